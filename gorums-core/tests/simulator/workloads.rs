@@ -1,14 +1,16 @@
 //! A workload fails a service that is dead, and other tests get a warning.
 
 use std::cell::RefCell;
+use std::process::Command;
 use std::time::Duration;
 
-use gorums::testing::sim::{self, Failure, Model, Nemesis, Report, Simulation, Workload};
+use gorums::Server;
+use gorums::testing::sim::{self, Failure, FaultKind, Model, Nemesis, Report, Sim, Simulation, Workload};
 use tokio::time::{Instant, sleep};
 
 use crate::machines::idle_node;
-use crate::register::{Bug, OneCopy, Op, add_node, execute};
-use crate::{SECOND, one_seed};
+use crate::register::{Bug, Disk, OneCopy, Op, RegisterClient, RegisterServer, add_node, execute};
+use crate::{MS, SECOND, one_seed};
 
 fn workload() -> Workload<OneCopy> {
     Workload::new().read(|_| Op::Read).write(Op::Write).nemesis(Nemesis::during(2 * SECOND))
@@ -113,4 +115,75 @@ fn a_script_without_a_workload_gets_warnings() {
         history.invoke(Op::Read).returned(0);
     });
     assert!(report.warnings()[0].starts_with("no Write has ever returned"));
+}
+
+/// The script fails if node 1 restarts after the first second, which takes one fault and no client.
+#[test]
+fn a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_that() {
+    const NAME: &str =
+        "workloads::a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_that";
+    let result = Simulation::new().fixed_seeds(1..21).try_run(async |sim| {
+        sim.node(1, async |host| {
+            assert!(host.starts() < 2 || sim::elapsed() < SECOND);
+            std::future::pending().await
+        });
+        let register = RefCell::new(OneCopy::default());
+        sim.workload(workload().nemesis(Nemesis::during(12 * SECOND)), async move |client| {
+            client.run(async |op| sim::Result::Ok(register.borrow_mut().apply(&op))).await
+        })
+        .await;
+    });
+    let failure = result.unwrap_err();
+    let outcome = format!("{} {:?}", failure.trace().fingerprint(), failure.faults());
+    if std::env::var_os("GORUMS_FAULTS").is_some() {
+        return eprintln!("{outcome}");
+    }
+    let command = failure.command().unwrap();
+    assert!(failure.faults().len() == 1 && command.contains(",ms="), "{failure}");
+    assert!(!failure.trace().to_string().contains(" begins "), "{}", failure.trace());
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child
+        .args(["--nocapture", "--exact", NAME])
+        .envs(command.split(' ').take(2).filter_map(|word| word.split_once('=')));
+    let printed = String::from_utf8(child.output().unwrap().stderr).unwrap();
+    assert!(printed.contains(&outcome), "here {outcome}, and there {printed}");
+}
+
+/// Each node reads from the others now and then, so they call one another.
+fn add_talking_node(sim: &Sim, id: u32) {
+    sim.node(id, async move |host| {
+        let others = host.configuration().connect_lazy()?.without([id]);
+        tokio::spawn(async move {
+            loop {
+                let _ = others.read(()).all().await;
+                sleep(500 * MS).await;
+            }
+        });
+        host.serve(Server::builder().add_service(RegisterServer::new(Disk::default()))).await
+    });
+}
+
+#[test]
+fn nodes_that_call_one_another_take_turns_at_being_cut_off_until_a_write_succeeds() {
+    let simulation = Simulation::new().fixed_seeds(1..5).must_reach(["two turns"]).check_repeats();
+    simulation.run(async |sim| {
+        (1..=3).for_each(|id| add_talking_node(&sim, id));
+        let nemesis = Nemesis::during(2 * SECOND).only([FaultKind::Hold]);
+        sim.workload(workload().clients(1).nemesis(nemesis), async |client| {
+            let nodes = client.host().configuration().connect_lazy()?;
+            client.run(async |op| execute(&nodes, op, Bug::None).await).await
+        })
+        .await;
+        let trace = sim.trace().to_string();
+        let lines: Vec<_> =
+            trace.lines().filter(|line| line.contains("** ") || line.contains(" ends ")).collect();
+        let is_turn = |lines: &&[&str]| {
+            let is_at_once = lines[0][..9] == lines[2][..9];
+            is_at_once
+                && lines[0].contains("ends Write")
+                && lines[1].ends_with("ends")
+                && lines[2].ends_with("is held")
+        };
+        sim::count("two turns", (lines.windows(3).filter(is_turn).count() >= 2).into());
+    });
 }

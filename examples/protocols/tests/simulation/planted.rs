@@ -15,6 +15,7 @@ use crate::abd::{Op, Register};
 
 /// A bug counts as missed after so many seeds.
 const SEEDS: u64 = 300;
+const DEFAULT_SEEDS: u64 = 20;
 
 fn workload() -> Workload<Register> {
     Workload::new().read(|_| Op::Read).write(Op::Write)
@@ -38,20 +39,12 @@ async fn save(file: &File, content: &impl Serialize, waits: bool) {
 
 /// Prints the first seed that finds each bug, and returns the bugs that none finds.
 fn missed<B: Copy + Debug + Send + Sync + 'static>(
-    bugs: &[B],
-    script: impl AsyncFn(Sim, Option<B>) + Copy + Send + Sync + 'static,
-) -> Vec<B> {
-    missed_from_seed(1, bugs, script)
-}
-
-/// Like [`missed`], but without the seeds before `first`.
-fn missed_from_seed<B: Copy + Debug + Send + Sync + 'static>(
-    first: u64,
+    seeds: u64,
     bugs: &[B],
     script: impl AsyncFn(Sim, Option<B>) + Copy + Send + Sync + 'static,
 ) -> Vec<B> {
     let is_missed = |bug: &B| {
-        let (bug, simulation) = (*bug, Simulation::new().fixed_seeds(first..SEEDS + 1).shrink(false));
+        let (bug, simulation) = (*bug, Simulation::new().fixed_seeds(1..seeds + 1).shrink(false));
         let Err(failure) = simulation.try_run(async move |sim| script(sim, Some(bug)).await) else {
             return true;
         };
@@ -70,11 +63,10 @@ fn the_registers_pass_without_their_bugs() {
     Simulation::new().seeds(1).run(async |sim| primary_backup::script(sim, None).await);
 }
 
-/// To save time, each search starts at the seed that the guide's table gives for the bug.
 #[test]
-fn a_missing_sync_is_found() {
-    assert_eq!(missed_from_seed(37, &[caspaxos::Bug::AcceptNotSynced], caspaxos::script), []);
-    assert_eq!(missed_from_seed(11, &[commit::Bug::VoteBeforeSync], commit::script), []);
+fn a_missing_sync_is_found_by_the_default_run() {
+    assert_eq!(missed(DEFAULT_SEEDS, &[caspaxos::Bug::AcceptNotSynced], caspaxos::script), []);
+    assert_eq!(missed(DEFAULT_SEEDS, &[commit::Bug::VoteBeforeSync], commit::script), []);
 }
 
 #[test]
@@ -83,16 +75,16 @@ fn all_but_the_hard_bugs_are_found() {
     if std::env::var_os("GORUMS_SOAK").is_none() {
         return eprintln!("skipped without GORUMS_SOAK=1");
     }
-    assert_eq!(missed(abd::BUGS, abd::script), []);
-    assert_eq!(missed(caspaxos::BUGS, caspaxos::script), []);
-    assert_eq!(missed(commit::BUGS, commit::script), []);
-    assert_eq!(missed(primary_backup::BUGS, primary_backup::script), []);
+    assert_eq!(missed(SEEDS, abd::BUGS, abd::script), []);
+    assert_eq!(missed(SEEDS, caspaxos::BUGS, caspaxos::script), []);
+    assert_eq!(missed(SEEDS, commit::BUGS, commit::script), []);
+    assert_eq!(missed(SEEDS, primary_backup::BUGS, primary_backup::script), []);
     eprintln!(
         "missed: {:?}",
         (
-            missed(abd::HARD_BUGS, abd::script),
-            missed(caspaxos::HARD_BUGS, caspaxos::script),
-            missed(primary_backup::HARD_BUGS, primary_backup::script)
+            missed(SEEDS, abd::HARD_BUGS, abd::script),
+            missed(SEEDS, caspaxos::HARD_BUGS, caspaxos::script),
+            missed(SEEDS, primary_backup::HARD_BUGS, primary_backup::script)
         )
     );
 }

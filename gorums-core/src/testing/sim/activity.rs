@@ -8,7 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::host::Host;
 use super::script::Sim;
 use super::trace::{HostId, Message};
-use super::world::{Role, World};
+use super::world::World;
 
 /// The topic of all work on disks. No method has this name.
 pub(super) const STORAGE: &str = "(storage)";
@@ -46,8 +46,16 @@ pub(super) struct Activity {
     pub(super) topics: BTreeMap<String, u64>,
     /// The hosts that have exchanged messages, the lower one first.
     pairs: BTreeSet<(HostId, HostId)>,
+    /// The hosts that are clients.
+    pub(super) clients: BTreeSet<HostId>,
+    /// Whether any two other hosts have exchanged messages.
+    have_nodes_talked: bool,
+    /// Whether a host has replied to one that is no client. Otherwise, nodes send one another only one-way messages, if any.
+    pub(super) have_nodes_replied: bool,
     /// The clients of a workload that are busy with a write.
     pub(super) writers: BTreeSet<HostId>,
+    /// How many rotations run now. They wait for writes, so the writers of a workload hurry.
+    pub(super) rotations: usize,
 }
 
 impl Activity {
@@ -62,7 +70,10 @@ impl Activity {
         if let Action::Sent(message) = action
             && let Some((from, to)) = message.from.zip(message.to)
         {
-            self.pairs.insert((from.min(to), from.max(to)));
+            if self.pairs.insert((from.min(to), from.max(to))) {
+                self.have_nodes_talked |= !self.clients.contains(&from) && !self.clients.contains(&to);
+            }
+            self.have_nodes_replied |= message.is_reply && !self.clients.contains(&to);
         }
         self.subscribers.retain(|subscriber| subscriber.send(action.clone()).is_ok());
     }
@@ -81,9 +92,7 @@ impl Activity {
 impl World {
     /// Whether any two hosts that are no clients have exchanged messages.
     pub(super) fn nodes_talk(&self) -> bool {
-        let state = self.state.lock();
-        let is_client = |id: &HostId| state.hosts[id.0].role == Role::Client;
-        self.activity.lock().pairs.iter().any(|(one, other)| !is_client(one) && !is_client(other))
+        self.activity.lock().have_nodes_talked
     }
 }
 

@@ -1,10 +1,10 @@
 //! What a failed simulation tells its user.
 
-use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::diagram;
+use super::reduction::Reduction;
 use super::run::{Run, Runner};
 use super::shrink::shrink;
 use super::trace::Trace;
@@ -31,37 +31,31 @@ struct Details {
 }
 
 impl Failure {
-    /// Repeats a failed run to see whether its seed can be trusted, and then shrinks it. `selected` are the faults that it was
-    /// limited to.
-    pub(super) fn of_run(
-        runner: &Runner,
-        run: Run,
-        selected: Option<&BTreeSet<usize>>,
-        shrinks: bool,
-    ) -> Self {
+    /// Repeats a failed run to see whether its seed can be trusted, and then shrinks it, unless it is a shrunk run already.
+    pub(super) fn of_run(runner: &Runner, run: Run, shrinks: bool) -> Self {
         if run.problem.as_ref().is_some_and(|problem| problem.kind == Problem::TOO_SLOW) {
-            return Self::new(run, selected.is_some(), "");
+            return Self::new(run, "");
         }
-        let again = runner.run(run.seed, selected.cloned());
+        let again = runner.run(run.seed, run.reduction.clone());
         if again.trace.fingerprint() != run.trace.fingerprint() {
             let remark = format!("The seed does not repeat exactly. {}\n", divergence(&run, &again));
-            return Self::new(run, selected.is_some(), &remark);
+            return Self::new(run, &remark);
         }
         let drawn = run.faults.len();
-        let run = if shrinks { shrink(runner, run) } else { run };
+        let run = if shrinks && run.reduction == Reduction::default() { shrink(runner, run) } else { run };
         if run.faults.len() == drawn {
-            return Self::new(run, selected.is_some(), "");
+            return Self::new(run, "");
         }
         let remark =
             format!("It also fails without the other {} faults of the seed.\n", drawn - run.faults.len());
-        Self::new(run, true, &remark)
+        Self::new(run, &remark)
     }
 
     /// Two runs of one seed have different traces.
     pub(super) fn of_divergence(mut run: Run, again: &Run) -> Self {
         let text = format!("the seed does not repeat exactly. {}", divergence(&run, again));
         run.problem = Some(Problem::new("divergence", text));
-        Self::new(run, false, "")
+        Self::new(run, "")
     }
 
     /// No single seed is at fault.
@@ -69,15 +63,13 @@ impl Failure {
         Self(Box::new(Details { printed: reason.clone(), reason, ..Details::default() }))
     }
 
-    fn new(run: Run, lists_faults: bool, remark: &str) -> Self {
+    fn new(run: Run, remark: &str) -> Self {
         let (seed, test) = (run.seed, test_name());
         let reason = run.problem.as_ref().map(|problem| problem.text.clone()).unwrap_or_default();
         let faults = fault_lines(&run);
         let mut command = format!("GORUMS_SEED={seed} ");
-        if lists_faults {
-            let numbers: Vec<_> = run.faults.keys().map(ToString::to_string).collect();
-            let numbers = if numbers.is_empty() { "none".to_owned() } else { numbers.join(",") };
-            command = format!("{command}GORUMS_FAULTS={numbers} ");
+        if run.reduction != Reduction::default() {
+            command = format!("{command}GORUMS_FAULTS={} ", run.reduction);
         }
         command.push_str(&super::program::command().unwrap_or_else(|| cargo_command(test.as_deref())));
         let files = save(&run, test.as_deref());

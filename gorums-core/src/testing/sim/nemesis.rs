@@ -6,6 +6,8 @@ mod draw;
 mod fault;
 mod gaps;
 mod kind;
+mod rotation;
+mod schedule;
 mod scope;
 mod stranding;
 mod trigger;
@@ -13,34 +15,19 @@ mod trigger;
 use std::rc::Rc;
 use std::time::Duration;
 
-use fastrand::Rng;
 use futures_util::future::{OptionFuture, join_all, join4};
 use tokio::time::sleep;
 
-use self::burst::Burst;
-use self::draw::{duration_between, part_of, whole_ms};
-use self::fault::{Fault, Victim};
-use self::gaps::Gaps;
 pub use self::kind::FaultKind;
 use self::kind::{ALL_KINDS, CustomFault, Kind};
-use self::scope::prefer;
+use self::schedule::Schedule;
+pub(super) use self::schedule::Timeline;
 use super::host::Host;
 use super::script::Sim;
-use super::world::{Role, derive_seed};
+use super::world::Role;
 
-/// How many timed faults a seed draws: from a few that stand alone to many that overlap.
-const FAULT_COUNT: std::ops::RangeInclusive<usize> = 3..=24;
-/// The shortest fault lasts about one round trip.
-const SHORTEST: Duration = Duration::from_millis(20);
-/// The share of the seeds that have jitter all the time.
-const BACKGROUND_JITTER_SHARE: f64 = 0.7;
-/// The share of the seeds that have bursts, by default and with [`Nemesis::mostly_bursts`].
-const BURST_SHARE: f64 = 0.5;
-const HIGH_BURST_SHARE: f64 = 0.9;
-/// The share of the built-in timed faults that stay beside bursts, with [`Nemesis::mostly_bursts`].
-const THINNED_SHARE: f64 = 0.05;
-/// The share of the seeds that have [gaps](Gaps), with [`Nemesis::mostly_bursts`].
-const GAP_SHARE: f64 = 0.3;
+/// How often a crash loses the disk, with [`Nemesis::lose_disks`]. The others test a recovery with the disk.
+const LOST_DISK_SHARE: f64 = 0.5;
 
 /// Describes the faults that [`Sim::nemesis`] draws from the seed.
 ///
@@ -58,8 +45,10 @@ pub struct Nemesis {
     victims: Option<Vec<Host>>,
     crashes_clients: bool,
     prefers_bursts: bool,
+    /// It runs beside a workload, so it learns when operations succeed, and shrinking may shorten its time.
+    has_workload: bool,
     max_down: Option<usize>,
-    loses_disks: bool,
+    lost_disk_share: f64,
     aim: Option<Aim>,
     /// The virtual time by which all faults have ended. Set when the nemesis begins.
     end: Duration,
@@ -75,15 +64,6 @@ struct Target {
     candidates: Vec<Host>,
 }
 
-/// All faults of one nemesis.
-#[derive(Default)]
-struct Schedule {
-    /// Each with its start, since the nemesis began.
-    timed: Vec<(Duration, Fault)>,
-    bursts: Vec<Burst>,
-    gaps: Option<Gaps>,
-}
-
 impl Nemesis {
     /// Causes all kinds of faults for so much virtual time. All faults have ended by then.
     pub fn during(duration: Duration) -> Self {
@@ -95,8 +75,9 @@ impl Nemesis {
             victims: None,
             crashes_clients: false,
             prefers_bursts: false,
+            has_workload: false,
             max_down: None,
-            loses_disks: false,
+            lost_disk_share: 0.0,
             aim: None,
             end: Duration::ZERO,
         }
@@ -124,6 +105,9 @@ impl Nemesis {
     ///
     /// It also adds three patterns. Several hosts crash, each in the middle of its own work on a disk. A write is left on one
     /// node while the others go on without it. And in about a quarter of the seeds, calls miss one node after the other.
+    ///
+    /// A workload adds two more. Nodes that call one another take turns at being cut off, each until the others have held an
+    /// election or finished a write. And a node loses power just as it sends a message while a [file](Host::file) is not synced.
     pub fn mostly_bursts(mut self) -> Self {
         self.prefers_bursts = true;
         self
@@ -160,7 +144,7 @@ impl Nemesis {
     /// Lets half of the crashes of nodes also [lose the whole disk](Host::lose_disk). They stay within
     /// [`max_down`](Self::max_down), which is 1 unless you set it.
     pub fn lose_disks(mut self) -> Self {
-        self.loses_disks = true;
+        self.lost_disk_share = LOST_DISK_SHARE;
         self.max_down.get_or_insert(1);
         self
     }
@@ -189,6 +173,11 @@ impl Nemesis {
         self
     }
 
+    #[cfg(feature = "linearizability")]
+    pub(super) fn for_workload(self) -> Self {
+        Self { has_workload: true, ..self.mostly_bursts() }
+    }
+
     /// The hosts that a kind of fault may hit.
     fn candidates(&self, sim: &Sim, kind: &Kind) -> Vec<Host> {
         let twins = sim.world.state.lock().links.twins();
@@ -203,73 +192,6 @@ impl Nemesis {
         });
         hosts
     }
-
-    /// Draws all faults at once, so that leaving one out does not change the others.
-    fn draw(&self, sim: &Sim) -> Schedule {
-        let first_number = sim.world.state.lock().faults_drawn + 1;
-        let mut rng = Rng::with_seed(derive_seed(sim.seed(), ("nemesis", first_number)));
-        let target = |kind: &Kind| Target { kind: kind.clone(), candidates: self.candidates(sim, kind) };
-        let targets: Vec<_> =
-            self.kinds.iter().map(target).filter(|target| !target.candidates.is_empty()).collect();
-        if targets.is_empty() || self.duration.is_zero() {
-            return Schedule::default();
-        }
-        let mut timed = self.draw_timed(&mut rng, targets.clone());
-        let (mut bursts, mut gaps) = (Vec::new(), None);
-        if rng.f64() < if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE } || timed.is_empty() {
-            bursts = Burst::draw_all(&mut rng.fork(), self, &targets);
-            if self.prefers_bursts && rng.f64() < GAP_SHARE {
-                gaps = Gaps::new(&targets);
-            }
-            if let Some(target) = targets.into_iter().find(|target| target.kind.is(FaultKind::Reorder)) {
-                timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork())));
-            }
-        }
-        if self.prefers_bursts && !bursts.is_empty() {
-            timed.retain(|(_, fault)| {
-                let is_background = fault.lasts == self.duration;
-                is_background || !matches!(fault.kind, Kind::BuiltIn(_)) || rng.f64() < THINNED_SHARE
-            });
-        }
-        let faults =
-            timed.iter_mut().map(|(_, fault)| fault).chain(bursts.iter_mut().flat_map(Burst::faults_mut));
-        for (fault, number) in faults.zip(first_number..) {
-            fault.number = number;
-            sim.world.state.lock().faults_drawn = number;
-        }
-        if let Some(gaps) = &mut gaps {
-            let mut state = sim.world.state.lock();
-            gaps.first_number = state.faults_drawn + 1;
-            state.faults_drawn += Gaps::count(self);
-        }
-        Schedule { timed, bursts, gaps }
-    }
-
-    fn draw_timed(&self, rng: &mut Rng, mut targets: Vec<Target>) -> Vec<(Duration, Fault)> {
-        targets.retain(|target| !target.kind.is(FaultKind::Reorder) && !target.kind.is(FaultKind::PowerLoss));
-        if targets.is_empty() {
-            return Vec::new();
-        }
-        // Many bugs need only an unusual order of messages, so most seeds have jitter all the time, at a client if they can.
-        let jitter = targets.iter().find(|target| target.kind.is(FaultKind::Jitter));
-        let mut background = jitter.filter(|_| rng.f64() < BACKGROUND_JITTER_SHARE).cloned();
-        rng.shuffle(&mut targets);
-        targets.truncate(rng.usize(1..=targets.len()));
-        let mut starts: Vec<_> = (0..rng.usize(FAULT_COUNT)).map(|_| part_of(rng, self.duration)).collect();
-        starts.sort();
-        let draw = |start| {
-            if let Some(mut target) = background.take() {
-                prefer(&mut target.candidates, |host| host.role == Role::Client);
-                return (Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork()));
-            }
-            let target = targets[rng.usize(..targets.len())].clone();
-            // The longer of two draws, as most protocols do not notice a short fault at a random time.
-            let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST, self.longest));
-            let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
-            (start, Fault::new(target, Victim::Any, lasts, rng.fork()))
-        };
-        starts.into_iter().map(draw).collect()
-    }
 }
 
 impl_debug! { Nemesis, |nemesis| duration = nemesis.duration, victims = nemesis.victims }
@@ -282,20 +204,30 @@ impl Sim {
     ///
     /// If the future is dropped, the faults that are in effect stay.
     pub async fn nemesis(&self, nemesis: Nemesis) {
-        let nemesis = &Nemesis { end: self.world.now().saturating_add(nemesis.duration), ..nemesis };
-        let hosts = self.hosts();
+        let (hosts, now) = (self.hosts(), self.world.now());
         self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
-        let Schedule { timed, bursts, gaps } = nemesis.draw(self);
-        let has_gaps = gaps.is_some();
-        self.world.state.lock().has_gaps = has_gaps;
+        let mut schedule = nemesis.draw(self);
+        let mut skipped = Duration::ZERO;
+        if nemesis.has_workload {
+            let window = self.world.reduction.window.clone().unwrap_or(Duration::ZERO..nemesis.duration);
+            skipped = self.world.reduction.window.as_ref().map_or(skipped, |window| schedule.cut(window));
+            let mut state = self.world.state.lock();
+            state.timeline = Some(Timeline { began: now, skipped, window });
+            state.delays_messages =
+                nemesis.victims.is_none() && nemesis.kinds.iter().any(|kind| kind.is(FaultKind::Jitter));
+        }
+        let nemesis =
+            &Nemesis { end: now.saturating_add(nemesis.duration.saturating_sub(skipped)), ..nemesis };
+        let Schedule { timed, bursts, gaps, time } = schedule;
+        self.world.state.lock().has_gaps = gaps.is_some();
         let timed = timed.into_iter().map(|(start, fault)| async move {
             sleep(start).await;
             fault.run(self, nemesis).await;
         });
-        // Bursts would undo the work of the gaps. But nodes that call one another need long faults to change their roles.
-        let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis, has_gaps));
-        let gaps = OptionFuture::from(gaps.map(|gaps| gaps.run(self, nemesis)));
-        join4(join_all(timed), join_all(bursts), gaps, sleep(nemesis.duration)).await;
+        let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis));
+        let gaps = OptionFuture::from(gaps.map(|gaps| gaps.run(self, nemesis, time.clone())));
+        join4(join_all(timed), join_all(bursts), gaps, sleep(time.end)).await;
+        self.world.state.lock().delays_messages &= !nemesis.has_workload;
         for host in hosts {
             // A script with a plain nemesis may expect its next call to succeed. A workload tries again.
             host.with_state(|host| host.sockets.reset_orphans(nemesis.prefers_bursts));

@@ -1,6 +1,6 @@
 //! Runs a script once, on a thread of its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,6 +11,8 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 
 use super::coverage::Coverage;
+use super::nemesis::Timeline;
+use super::reduction::Reduction;
 use super::scheduler::Scheduler;
 use super::script::Sim;
 use super::stepper::Stepper;
@@ -37,11 +39,15 @@ pub(super) struct Runner {
 /// What is left of a run.
 pub(super) struct Run {
     pub(super) seed: u64,
+    pub(super) reduction: Reduction,
     pub(super) trace: Trace,
     pub(super) problem: Option<Problem>,
     pub(super) counts: BTreeMap<String, u64>,
     /// The faults that the nemesis has caused, by their numbers.
     pub(super) faults: BTreeMap<usize, FaultRecord>,
+    /// `None` without a workload.
+    pub(super) timeline: Option<Timeline>,
+    pub(super) workload_clients: usize,
     pub(super) coverage: Coverage,
 }
 
@@ -60,16 +66,16 @@ impl Runner {
         Self { script, latency, time_limit }
     }
 
-    /// Runs the script with only these faults of its nemesis, or with all.
+    /// Runs the script for a seed, or for the part of it that shrinking has kept.
     ///
     /// Each run gets a new thread, so that no thread-local state of an earlier run can change its course.
-    pub(super) fn run(&self, seed: u64, faults: Option<BTreeSet<usize>>) -> Run {
+    pub(super) fn run(&self, seed: u64, reduction: Reduction) -> Run {
         let (progress, world) = (Arc::<AtomicU64>::default(), Arc::<OnceLock<Arc<World>>>::default());
         let (done, ended) = sync_channel::<()>(0);
         let work = {
             let (runner, progress, world) = (self.clone(), progress.clone(), world.clone());
             move || {
-                runner.run_here(seed, faults, &world, &progress);
+                runner.run_here(seed, reduction, &world, &progress);
                 drop(done);
             }
         };
@@ -88,10 +94,13 @@ impl Runner {
         let (trace, state) = (world.trace.lock().clone(), world.state.lock());
         Run {
             seed,
+            reduction: world.reduction.clone(),
             trace,
             problem: world.problem(),
             counts: state.counts.clone(),
             faults: state.faults.clone(),
+            timeline: state.timeline.clone(),
+            workload_clients: state.workload_clients,
             coverage: state.coverage.clone(),
         }
     }
@@ -99,7 +108,7 @@ impl Runner {
     fn run_here(
         &self,
         seed: u64,
-        faults: Option<BTreeSet<usize>>,
+        reduction: Reduction,
         published: &Arc<OnceLock<Arc<World>>>,
         progress: &AtomicU64,
     ) {
@@ -107,7 +116,7 @@ impl Runner {
         let stepper = Stepper::new(derive_seed(seed, "runtime"), move || {
             World::set_current(for_blocking_jobs.upgrade().and_then(|world| world.get().cloned()));
         });
-        let world = World::new(seed, self.latency.clone(), faults, stepper.handle().clone());
+        let world = World::new(seed, self.latency.clone(), reduction, stepper.handle().clone());
         let world = published.get_or_init(|| Arc::new(world));
         World::set_current(Some(world.clone()));
         let sim = Sim::new(world.clone());

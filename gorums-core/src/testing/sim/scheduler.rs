@@ -24,6 +24,7 @@ const LONGEST_STEP: Duration = Duration::from_millis(32);
 const LONGEST_LAG: Duration = Duration::from_millis(128);
 /// The steps of a host grow to this part of the time for which it has heard nothing.
 const STEPS_PER_QUIET_PERIOD: u32 = 16;
+const LONG_STEPS_PER_QUIET_PERIOD: u32 = 4;
 
 pub(super) struct Scheduler {
     sim: Sim,
@@ -36,6 +37,9 @@ pub(super) struct Scheduler {
     base_step: Duration,
     /// Whether only the clients of a workload make calls. Messages then drive the nodes, which may [doze](Host::doze) between them.
     nodes_only_answer: bool,
+    /// Whether the nodes of a workload call one another, while its nemesis may delay any message anyway. Such nodes cannot doze,
+    /// and their steps would take a third of the real time.
+    has_long_steps: bool,
 }
 
 /// A runtime, and the program that runs on it.
@@ -69,7 +73,15 @@ impl Scheduler {
         };
         let script = Process::new(&sim.world, stepper, main, derive_seed(sim.seed(), "jitter"));
         let base_step = latency.end().saturating_sub(*latency.start()) / 2;
-        Self { sim, script, hosts: Vec::new(), now: Duration::ZERO, base_step, nodes_only_answer: false }
+        Self {
+            sim,
+            script,
+            hosts: Vec::new(),
+            now: Duration::ZERO,
+            base_step,
+            nodes_only_answer: false,
+            has_long_steps: false,
+        }
     }
 
     /// Runs until the script has ended, the run has failed, or the time is up. Publishes the time in `progress`, in
@@ -182,8 +194,9 @@ impl Scheduler {
         let mut next = end_of_step(self.now, LONGEST_STEP);
         // This is slow to find out, and seldom changes.
         if self.now + LONGEST_STEP == next {
-            let has_workload = self.sim.world.state.lock().coverage.has_workload();
-            self.nodes_only_answer = has_workload && !self.sim.world.nodes_talk();
+            let (nodes_talk, state) = (self.sim.world.nodes_talk(), self.sim.world.state.lock());
+            self.nodes_only_answer = state.coverage.has_workload() && !nodes_talk;
+            self.has_long_steps = state.delays_messages && nodes_talk;
         }
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
             if self.nodes_only_answer
@@ -200,6 +213,11 @@ impl Scheduler {
             if host.stepper.clock() <= self.now {
                 let quiet = self.now.saturating_sub(host.last_woken);
                 let step = self.base_step.max(quiet / STEPS_PER_QUIET_PERIOD);
+                let step = if self.has_long_steps {
+                    (2 * self.base_step).max(quiet / LONG_STEPS_PER_QUIET_PERIOD)
+                } else {
+                    step
+                };
                 host.stepper.advance_to_next_timer(end_of_step(self.now, step));
             }
             next = next.min(host.stepper.clock());

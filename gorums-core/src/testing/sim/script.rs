@@ -107,6 +107,7 @@ impl Sim {
         assert!(!is_taken, "the simulation already has a host called {name}: give each its own name or id");
         let id = self.world.trace.lock().add_host(name);
         self.local.borrow_mut().programs.push(program);
+        self.world.activity.lock().clients.extend((role == Role::Client).then_some(id));
         {
             let mut state = self.world.state.lock();
             state.links.set_name(name, id);
@@ -122,7 +123,10 @@ impl Sim {
                 skew: Arc::default(),
                 sockets: super::socket::Sockets::default(),
                 crash_hooks: Vec::new(),
-                rng: Rng::with_seed(derive_seed(self.seed(), ("host", name))),
+                rng: Rng::with_seed(derive_seed(
+                    self.world.reduction.timing_seed(self.seed()),
+                    ("host", name),
+                )),
             });
         }
         let host = Host::new(&self.world, id);

@@ -1,6 +1,6 @@
 //! Runs a script for many seeds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::failure::{Failure, save};
+use super::reduction::Reduction;
 use super::report::Report;
 use super::run::{Run, Runner};
 use super::script::Sim;
@@ -30,7 +31,7 @@ const SEEDS_PER_UNDECIDED: u64 = 5;
 /// |---|---|
 /// | `GORUMS_SEEDS=2000`, `GORUMS_SEEDS=500..900` | runs the seeds from 1 to 2000, or those in the range |
 /// | `GORUMS_SEED=17` | runs only this seed, and writes its trace and diagram even if it passes |
-/// | `GORUMS_FAULTS=2,5` | with `GORUMS_SEED`: the nemesis causes only the faults with these numbers; `none` for none |
+/// | `GORUMS_FAULTS=2,5` | with `GORUMS_SEED`: the nemesis causes only the faults with these numbers; `none` for none. A failure may add the time, the clients and the timing that it was shrunk to |
 #[derive(Clone, Debug)]
 #[must_use = "call `run` with a script"]
 pub struct Simulation {
@@ -107,7 +108,8 @@ impl Simulation {
         self
     }
 
-    /// Sets whether a failing run is repeated with fewer faults, up to 150 times. The default is `true`.
+    /// Sets whether a failing run is repeated with fewer faults, and a workload also with less time and fewer clients. That takes
+    /// at most as much virtual time as 150 runs. The default is `true`.
     pub fn shrink(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;
         self
@@ -138,7 +140,7 @@ impl Simulation {
         let (report, failed) = self.sweep(&runner, &selection);
         match failed {
             Some((run, None)) => {
-                return Err(Failure::of_run(&runner, run, selection.faults.as_ref(), self.shrinks));
+                return Err(Failure::of_run(&runner, run, self.shrinks));
             }
             Some((run, Some(again))) => return Err(Failure::of_divergence(run, &again)),
             None => {}
@@ -173,9 +175,9 @@ impl Simulation {
         let work = || {
             let take_seed = |seed: u64| (seed < end.load(SeqCst)).then(|| seed + 1);
             while let Ok(seed) = next.fetch_update(SeqCst, SeqCst, take_seed) {
-                let run = runner.run(seed, selection.faults.clone());
+                let run = runner.run(seed, selection.reduction.clone());
                 let repeats = self.checks_repeats && run.problem.is_none();
-                let again = repeats.then(|| runner.run(seed, selection.faults.clone()));
+                let again = repeats.then(|| runner.run(seed, selection.reduction.clone()));
                 let again = again.filter(|again| again.trace.fingerprint() != run.trace.fingerprint());
                 if run.problem.is_some() || again.is_some() {
                     end.fetch_min(seed, SeqCst);
@@ -212,15 +214,16 @@ impl Simulation {
         if seeds.is_empty() {
             return Err(format!("there is no seed in {seeds:?}: a simulation needs at least one"));
         }
-        let faults = one.and(variable("GORUMS_FAULTS")).map(|text| parse_faults(&text)).transpose()?;
-        Ok(Selection { seeds, faults, is_single: one.is_some(), test: super::failure::test_name() })
+        let reduction =
+            one.and(variable("GORUMS_FAULTS")).map_or(Ok(Reduction::default()), |text| text.parse())?;
+        Ok(Selection { seeds, reduction, is_single: one.is_some(), test: super::failure::test_name() })
     }
 }
 
 /// What the test and the environment ask for.
 struct Selection {
     seeds: Range<u64>,
-    faults: Option<BTreeSet<usize>>,
+    reduction: Reduction,
     /// `GORUMS_SEED` has chosen the seed.
     is_single: bool,
     test: Option<String>,
@@ -241,24 +244,16 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     })
 }
 
-fn parse_faults(text: &str) -> Result<BTreeSet<usize>, String> {
-    let numbers = text.split(',').filter(|part| part.trim() != "none");
-    numbers.map(|part| number("GORUMS_FAULTS", part).map(|number| number as usize)).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn seeds_and_faults_are_read_as_people_type_them() {
+    fn seeds_are_read_as_people_type_them() {
         assert_eq!(parse_seeds("3"), Ok(1..4));
         assert_eq!(parse_seeds(" 500 .. 900\n"), Ok(500..900));
         assert_eq!(parse_seeds("5..=9"), Ok(5..10));
         assert!(parse_seeds("1,000").unwrap_err().contains("GORUMS_SEEDS has \"1,000\""));
         assert!(parse_seeds(&u64::MAX.to_string()).is_err());
-        assert_eq!(parse_faults("2, 5"), Ok([2, 5].into()));
-        assert_eq!(parse_faults("none"), Ok([].into()));
-        assert!(parse_faults("2;5").is_err());
     }
 }

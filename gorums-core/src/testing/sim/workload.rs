@@ -153,6 +153,7 @@ impl Sim {
         );
         let is_first = self.world.state.lock().coverage.returned_under_faults.replace(0).is_none();
         assert!(is_first, "a run can have only one workload: give the other one a simulation of its own");
+        self.world.state.lock().workload_clients = count;
         self.trace_details();
         let shared = Rc::new(Shared {
             workload,
@@ -166,12 +167,16 @@ impl Sim {
         let add_client = |index: usize| {
             let (shared, program) = (shared.clone(), program.clone());
             self.client(format!("client{}", index + 1), async move |host| {
+                if host.world.reduction.idle_clients.contains(&(index + 1)) {
+                    shared.progress.borrow_mut()[index].is_done = true;
+                    return Ok(());
+                }
                 program(Client::new(host, index, shared.clone())).await
             })
         };
         let clients: Vec<_> = (0..count).map(add_client).collect();
 
-        self.nemesis(shared.workload.nemesis.clone().mostly_bursts()).await;
+        self.nemesis(shared.workload.nemesis.clone().for_workload()).await;
         let returned = shared.history.returned();
         self.world.state.lock().coverage.returned_under_faults = Some(returned);
 

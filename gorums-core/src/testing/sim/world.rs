@@ -1,7 +1,7 @@
 //! The state of one run, which its script, its hosts and its scheduler share.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{RangeBounds, RangeInclusive};
@@ -18,6 +18,8 @@ use super::clock::Skew;
 use super::coverage::Coverage;
 use super::file::File;
 use super::links::Links;
+use super::nemesis::Timeline;
+use super::reduction::Reduction;
 use super::runtimes::Runtimes;
 use super::socket::Sockets;
 use super::stepper::Stepper;
@@ -42,8 +44,7 @@ pub(super) struct World {
     pub(super) network: Network,
     /// The runtime of the script. It also carries the bytes of all links, so that they move while hosts stand still.
     pub(super) runtime: Handle,
-    /// The numbers of the faults that the nemesis may cause; `None` for all.
-    pub(super) enabled_faults: Option<BTreeSet<usize>>,
+    pub(super) reduction: Reduction,
     pub(super) state: Mutex<State>,
     pub(super) trace: Arc<Mutex<Trace>>,
     pub(super) activity: Arc<Mutex<Activity>>,
@@ -70,6 +71,11 @@ pub(super) struct State {
     /// The latest nemesis lets each call miss a node.
     #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads ask for it"))]
     pub(super) has_gaps: bool,
+    /// The nemesis of a workload runs, and may delay any message.
+    pub(super) delays_messages: bool,
+    /// Set when the nemesis of a workload begins.
+    pub(super) timeline: Option<Timeline>,
+    pub(super) workload_clients: usize,
     pub(super) coverage: Coverage,
     script_rng: Rng,
     id_rng: Rng,
@@ -165,18 +171,21 @@ impl World {
     pub(super) fn new(
         seed: u64,
         latency: RangeInclusive<Duration>,
-        enabled_faults: Option<BTreeSet<usize>>,
+        reduction: Reduction,
         runtime: Handle,
     ) -> Self {
         let network = Network::new();
         let state = State {
             hosts: Vec::new(),
-            links: Links::new(latency, derive_seed(seed, "links")),
+            links: Links::new(latency, derive_seed(reduction.timing_seed(seed), "links")),
             commands: VecDeque::new(),
             counts: BTreeMap::new(),
             faults_drawn: 0,
             faults: BTreeMap::new(),
             has_gaps: false,
+            delays_messages: false,
+            timeline: None,
+            workload_clients: 0,
             coverage: Coverage::default(),
             script_rng: Rng::with_seed(derive_seed(seed, "script")),
             id_rng: Rng::with_seed(derive_seed(seed, "ids")),
@@ -187,7 +196,7 @@ impl World {
             seed,
             network,
             runtime,
-            enabled_faults,
+            reduction,
             state,
             trace,
             activity: Arc::default(),

@@ -11,8 +11,9 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::draw::{duration_between, outage, part_of, weighted, whole_ms};
-use super::fault::{DiskWait, Fault, Victim};
+use super::fault::{DiskWait, Fault, Moment, Victim};
 use super::kind::{FaultKind, Kind};
+use super::rotation::{self, Rotation};
 use super::stranding::Stranding;
 use super::trigger::Trigger;
 use super::{Nemesis, Target};
@@ -38,22 +39,25 @@ const TAKEOVER_SHARE: f64 = 0.7;
 const INSTANT_RESTART_SHARE: f64 = 0.7;
 /// How often each of several victims of a crash goes on until it works on its disk, with [`Nemesis::mostly_bursts`].
 const DISK_CRASH_SHARE: f64 = 0.4;
-/// The weights of [`DiskWait::skips`]. The first moment is usually a write that is not yet synced.
+/// The weights of the skips of [`Moment::Work`]. The first moment is usually a write that is not yet synced.
 const DISK_SKIPS: [(u32, usize); 3] = [(4, 0), (1, 1), (1, 2)];
 /// How often a fault hits the caller and not the server. The caller usually coordinates the round.
 const CALLER_SHARE: f64 = 0.75;
 
 pub(super) struct Burst {
     /// Since the nemesis began.
-    start: Duration,
+    pub(super) start: Duration,
     /// Its faults end within this time, unless they wait for a disk or for a write.
-    length: Duration,
+    pub(super) length: Duration,
+    /// If it is set, the burst only runs if this tells whether nodes have called one another by its start.
+    pub(super) needs_talking_nodes: Option<bool>,
     plan: Plan,
 }
 
 enum Plan {
     Chain(Vec<Step>),
     Stranding(Box<Stranding>),
+    Rotation(Rotation),
 }
 
 /// The faults that one event sets off.
@@ -71,6 +75,15 @@ struct Step {
 }
 
 impl Burst {
+    fn new(start: Duration, length: Duration, nemesis: &Nemesis, plan: Plan) -> Self {
+        Self {
+            start,
+            length: length.min(nemesis.duration.saturating_sub(start)),
+            needs_talking_nodes: None,
+            plan,
+        }
+    }
+
     /// Fills the time of the nemesis with bursts. Returns none if no kind of fault suits them.
     pub(super) fn draw_all(rng: &mut Rng, nemesis: &Nemesis, all_targets: &[Target]) -> Vec<Self> {
         let mut targets: Vec<_> =
@@ -99,24 +112,35 @@ impl Burst {
             } else {
                 draw_chain(rng, &targets, nemesis)
             };
-            bursts.push(Self { start, length: length.min(nemesis.duration.saturating_sub(start)), plan });
+            bursts.push(Self::new(start, length, nemesis, plan));
             // Clients need a quiet moment to see the damage.
             start += length + part_of(rng, length / 8);
         }
         bursts
     }
 
+    /// Fills the time of the nemesis with rotations. Returns none if the nemesis does not allow them.
+    pub(super) fn draw_rotations(rng: &mut Rng, nemesis: &Nemesis, targets: &[Target]) -> Vec<Self> {
+        let starts =
+            (0..).map(|index| rotation::LENGTH * index).take_while(|start| *start < nemesis.duration);
+        let burst = |start| {
+            let plan = Plan::Rotation(Rotation::draw(rng, targets, nemesis.longest)?);
+            Some(Self::new(start, rotation::LENGTH, nemesis, plan))
+        };
+        starts.map_while(burst).collect()
+    }
+
     pub(super) fn faults_mut(&mut self) -> Vec<&mut Fault> {
         match &mut self.plan {
             Plan::Chain(steps) => steps.iter_mut().flat_map(|step| &mut step.faults).collect(),
             Plan::Stranding(stranding) => stranding.faults_mut().collect(),
+            Plan::Rotation(rotation) => rotation.faults_mut().collect(),
         }
     }
 
-    /// With `needs_talking_nodes`, it does nothing unless nodes have called one another by its start.
-    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, needs_talking_nodes: bool) {
+    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis) {
         sleep(self.start).await;
-        if needs_talking_nodes && !sim.world.nodes_talk() {
+        if self.needs_talking_nodes.is_some_and(|needs| needs != sim.world.nodes_talk()) {
             return;
         }
         let end = sim.world.now() + self.length;
@@ -124,6 +148,7 @@ impl Burst {
         match self.plan {
             Plan::Chain(steps) => run_chain(steps, sim, nemesis, hosts, end).await,
             Plan::Stranding(stranding) => stranding.run(sim, nemesis, hosts).await,
+            Plan::Rotation(rotation) => rotation.run(sim, nemesis, end).await,
         }
     }
 }
@@ -173,7 +198,9 @@ fn draw_chain(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (
     }
     if nemesis.max_down.is_some() {
         // Only the first of several crashes may fit into the budget.
-        steps.iter_mut().for_each(|step| rng.shuffle(&mut step.faults));
+        for step in &mut steps {
+            rng.shuffle(&mut step.faults);
+        }
     }
     // On average, the next step begins after a quarter of the pace.
     (Plan::Chain(steps), whole_ms(pace.max(FASTEST_PACE) * (3 + count) / 4))
@@ -220,7 +247,8 @@ impl Step {
             // After an instant restart, callers send their requests again, which often repairs the damage.
             let outage = if rng.bool() { outage(rng).min(longest) } else { Duration::ZERO };
             for fault in &mut self.faults {
-                fault.disk_wait = Some(DiskWait { skips, patience: self.patience, outage });
+                fault.disk_wait =
+                    Some(DiskWait { moment: Moment::Work(skips), patience: self.patience, outage });
             }
         }
     }

@@ -15,6 +15,7 @@ use super::trigger::Cue;
 use super::{Nemesis, Target};
 use crate::testing::Traffic;
 use crate::testing::sim::activity::{Action, STORAGE};
+use crate::testing::sim::file::File;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::links::{Cause, Disturbance};
 use crate::testing::sim::script::{Sim, names};
@@ -30,8 +31,6 @@ const GENERAL_JITTER_SHARE: f64 = 0.2;
 const BANDWIDTH: (f64, f64) = (20e3, 20e6);
 /// How often a fault hits the host that the nemesis aims at.
 pub(super) const AIMED_SHARE: f64 = 0.6;
-/// How often a crash loses the disk, with [`Nemesis::lose_disks`].
-const LOST_DISK_SHARE: f64 = 0.5;
 /// The fastest drift of a clock: about the rate at which a time daemon corrects a large error.
 const MAX_DRIFT_PPM: i64 = 80_000;
 
@@ -45,7 +44,7 @@ pub(super) struct Fault {
     pub(super) cue: Option<Cue>,
     /// Ends it before its time.
     pub(super) early_end: Option<CancellationToken>,
-    /// It first waits until its victim works on its disk.
+    /// It first waits for a moment of its victim's work on a disk.
     pub(super) disk_wait: Option<DiskWait>,
     pub(super) kind: Kind,
     candidates: Vec<Host>,
@@ -57,12 +56,22 @@ pub(super) struct Fault {
 /// Puts off a crash until its victim is in the middle of its own work on a disk.
 #[derive(Clone, Copy)]
 pub(super) struct DiskWait {
-    /// How many moments of such work pass first. This reaches the gap between two syncs.
-    pub(super) skips: usize,
-    /// After this time, the victim crashes anyway.
+    pub(super) moment: Moment,
+    /// How long it waits at most.
     pub(super) patience: Duration,
     /// How long it stays down if the crash has caught it at work.
     pub(super) outage: Duration,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Moment {
+    /// Any work on the disk, after so many other moments of it. This reaches the gap between two syncs. If there is none, the
+    /// victim crashes anyway.
+    Work(usize),
+    /// The victim has changed a file, and has not yet synced it.
+    Unsynced,
+    /// It also sends a message, which may promise more than its disk holds.
+    UnsyncedSend,
 }
 
 /// The host that a fault hits. If an end of the cue's call is no candidate, the other end is hit, or else any candidate.
@@ -76,6 +85,8 @@ pub(super) enum Victim {
     /// The caller. A fault of the network hits what it sends to all nodes but the cue's server.
     RestOfCall,
     Host(Host),
+    /// This node. A fault of the network [isolates](Scope::isolating) it.
+    Isolated(Host),
 }
 
 impl Fault {
@@ -90,11 +101,13 @@ impl Fault {
 
     /// Causes the fault and ends it, unless shrinking has left it out.
     pub(super) async fn run(mut self, sim: &Sim, nemesis: &Nemesis) {
-        if !is_enabled(sim, self.number) {
+        if !sim.world.reduction.allows(self.number) {
             return;
         }
         let victim = self.choose_victim(nemesis);
-        self.wait_for_disk(sim, &victim).await;
+        if !self.wait_for_disk(sim, &victim).await {
+            return;
+        }
         match self.kind.clone() {
             Kind::Custom(name, fault) => {
                 self.begin(sim, &format!("{name} at {victim}"));
@@ -111,7 +124,7 @@ impl Fault {
     fn choose_victim(&mut self, nemesis: &Nemesis) -> Host {
         let drawn = self.candidates[self.rng.usize(..self.candidates.len())].clone();
         let ends = match (&self.victim, &self.cue) {
-            (Victim::Host(host), _) => return host.clone(),
+            (Victim::Host(host) | Victim::Isolated(host), _) => return host.clone(),
             (Victim::Caller | Victim::Coordinator | Victim::RestOfCall, Some(cue)) => {
                 vec![&cue.caller, &cue.server]
             }
@@ -122,26 +135,41 @@ impl Fault {
         aimed.iter().chain(ends).find(|host| self.candidates.contains(host)).cloned().unwrap_or(drawn)
     }
 
-    async fn wait_for_disk(&mut self, sim: &Sim, victim: &Host) {
-        let has_disks = sim.world.activity.lock().topics.contains_key(STORAGE);
-        let Some(DiskWait { skips, patience, outage }) = self.disk_wait.filter(|_| has_disks) else { return };
+    /// Returns whether the fault is to begin now.
+    async fn wait_for_disk(&mut self, sim: &Sim, victim: &Host) -> bool {
+        let Some(DiskWait { moment, patience, outage }) = self.disk_wait else { return true };
+        let begins_anyway = matches!(moment, Moment::Work(_));
+        if !sim.world.activity.lock().topics.contains_key(STORAGE) {
+            return begins_anyway;
+        }
+        let is_unsynced = || victim.with_state(|host| host.files.values().any(File::has_unsynced_changes));
         let mut moments = BTreeSet::new();
         let work = sim.next_action(|action| {
-            let is_own = matches!(action, Action::Stored(id) if *id == victim.id);
-            let is_due = is_own && moments.insert(sim.world.now()) && moments.len() > skips;
+            let is_due = match (moment, action) {
+                (Moment::Work(skips), Action::Stored(id)) => {
+                    *id == victim.id && moments.insert(sim.world.now()) && moments.len() > skips
+                }
+                (Moment::Unsynced, Action::Stored(id)) => *id == victim.id && is_unsynced(),
+                (Moment::UnsyncedSend, Action::Sent(message)) => {
+                    message.from == Some(victim.id) && is_unsynced()
+                }
+                _ => false,
+            };
             is_due.then(|| Cue::of(sim, action))?
         });
-        self.cue = timeout(patience, work).await.ok();
+        let early_end = self.early_end.clone().filter(|_| !begins_anyway).unwrap_or_default();
+        self.cue = timeout(patience, early_end.run_until_cancelled(work)).await.ok().flatten();
         if self.cue.is_some() {
             (self.lasts, self.early_end) = (outage, None);
         }
+        self.cue.is_some() || begins_anyway
     }
 
     async fn cause(&mut self, sim: &Sim, nemesis: &Nemesis, kind: FaultKind, victim: &Host) {
         match kind {
             FaultKind::Crash => self.take_down(sim, nemesis, victim, Host::crash, "is down").await,
             FaultKind::PowerLoss => {
-                self.take_down(sim, nemesis, victim, Host::lose_power, "has no power").await
+                self.take_down(sim, nemesis, victim, Host::lose_power, "has no power").await;
             }
             FaultKind::Pause if victim.status() == Status::Running => {
                 self.record(sim, &format!("{victim} is paused"));
@@ -201,7 +229,7 @@ impl Fault {
         }
         self.cue.take_if(|_| sim.world.now() > asked);
         sim.world.state.lock().coverage.budgeted_crashes += usize::from(budget.is_some());
-        let loses_disk = nemesis.loses_disks && victim.is_node() && self.rng.f64() < LOST_DISK_SHARE;
+        let loses_disk = victim.is_node() && self.rng.f64() < nemesis.lost_disk_share;
         self.record(
             sim,
             &format!("{victim} {effect}{}", if loses_disk { " and loses its disk" } else { "" }),
@@ -276,6 +304,7 @@ impl Fault {
     async fn disturb_links(&mut self, sim: &Sim, victim: &Host, traffic: Traffic, effect: &str) {
         let scope = match (&self.victim, &self.cue) {
             (Victim::Coordinator, _) => Scope::among_nodes(sim, victim),
+            (Victim::Isolated(_), _) => Some(Scope::isolating(sim, victim)),
             (Victim::RestOfCall, Some(cue)) if cue.caller == *victim => Some(Scope::rest_of_call(sim, cue)),
             _ => None,
         };
@@ -295,7 +324,9 @@ impl Fault {
         }
         // Each sender retransmits by a timer of its own, so held links recover one by one. An old message on one of them can then
         // arrive well before the news on another.
-        let is_staggered = self.cue.is_some() && matches!(how, Disturbance::Traffic(Traffic::Hold));
+        let is_staggered = self.cue.is_some()
+            && !matches!(self.victim, Victim::Isolated(_))
+            && matches!(how, Disturbance::Traffic(Traffic::Hold));
         let recovery = if is_staggered { part_of(&mut self.rng, self.lasts / 2) } else { Duration::ZERO };
         self.wait(self.lasts.saturating_sub(recovery)).await;
         if is_staggered {
@@ -352,11 +383,6 @@ impl Fault {
     fn end(&self, sim: &Sim) {
         sim.world.announce(format_args!("fault #{} ends", self.number));
     }
-}
-
-/// False if shrinking has left out the fault with this number.
-pub(super) fn is_enabled(sim: &Sim, number: usize) -> bool {
-    sim.world.enabled_faults.as_ref().is_none_or(|enabled| enabled.contains(&number))
 }
 
 #[expect(clippy::cast_sign_loss, reason = "all bounds are positive")]

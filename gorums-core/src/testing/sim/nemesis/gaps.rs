@@ -4,14 +4,14 @@
 //! newer one. A gap lasts for a number of calls or operations, and not for a time, so it fits the rounds of any protocol.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use fastrand::Rng;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::fault::{AIMED_SHARE, is_enabled};
+use super::fault::AIMED_SHARE;
 use super::kind::FaultKind;
 use super::scope::prefer;
 use super::{Nemesis, Target};
@@ -71,8 +71,12 @@ impl Gaps {
         (nemesis.duration.as_millis() / CALL_PERIOD.as_millis()) as usize
     }
 
-    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis) {
-        let end = sim.world.now() + nemesis.duration;
+    /// Causes gaps during this `time` from now.
+    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, time: Range<Duration>) {
+        let end = sim.world.now() + time.end;
+        if !time.start.is_zero() {
+            sleep(time.start).await;
+        }
         let mut numbers = (self.first_number..).take(Self::count(nemesis));
         let mut actions = sim.world.activity.lock().subscribe();
         let (mut open, mut latest_calls) = (Vec::<Gap>::new(), BTreeMap::new());
@@ -94,7 +98,7 @@ impl Gaps {
                 && now < end
                 && let Some(number) = numbers.next()
                 && open.iter().all(|gap| gap.caller != call.from.id)
-                && is_enabled(sim, number)
+                && sim.world.reduction.allows(number)
             {
                 open.extend(self.open(sim, nemesis, number, &call, end));
             }

@@ -51,6 +51,13 @@ impl Scope {
             .then(|| Self::between(std::slice::from_ref(victim), &peers))
     }
 
+    /// All links of a node. But if nodes call one another, it keeps its clients, and so can give them outdated answers.
+    pub(super) fn isolating(sim: &Sim, victim: &Host) -> Self {
+        let mut peers = sim.hosts();
+        peers.retain(|peer| peer != victim && (peer.role != Role::Client || !sim.world.nodes_talk()));
+        Self::between(std::slice::from_ref(victim), &peers)
+    }
+
     /// The links from the caller to all nodes but the one that its call has reached.
     pub(super) fn rest_of_call(sim: &Sim, cue: &Cue) -> Self {
         let mut nodes = sim.hosts();

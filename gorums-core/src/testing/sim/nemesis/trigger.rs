@@ -105,9 +105,15 @@ impl Trigger {
     /// Waits for the event at one of these hosts. `None` if it does not occur in time.
     pub(super) async fn wait(self, sim: &Sim, hosts: &[Host], patience: Duration) -> Option<Cue> {
         let (mut skips, nodes_talk) = (self.skips, sim.world.nodes_talk());
+        let is_one_way = nodes_talk && !sim.world.activity.lock().have_nodes_replied;
+        let wanted = match self.stage {
+            Stage::ReplySent if is_one_way => Stage::RequestSent,
+            Stage::ReplyReceived if is_one_way => Stage::RequestReceived,
+            stage => stage,
+        };
         let mut calls = BTreeSet::new();
         let event = sim.next_action(|action| {
-            if stage_of(action).is_some_and(|stage| stage != self.stage) || !self.has_topic(sim, action) {
+            if stage_of(action).is_some_and(|stage| stage != wanted) || !self.has_topic(sim, action) {
                 return None;
             }
             let cue = Cue::of(sim, action)?;
@@ -132,9 +138,9 @@ impl Trigger {
 
     fn has_topic(self, sim: &Sim, action: &Action) -> bool {
         let Some(topic) = action.topic() else { return false };
+        let is_rare = is_rare(sim, topic);
         let Activity { topics, writers, .. } = &*sim.world.activity.lock();
         let own = topics[topic];
-        let is_rare = topics.iter().any(|(name, other)| name != STORAGE && *other >= own * RARITY);
         match self.topic {
             Topic::Routine => !is_rare && topic != STORAGE,
             Topic::Internal => true,
@@ -170,6 +176,12 @@ impl Cue {
         let (caller, server) = if message.is_reply { (to, from) } else { (from, to) };
         Some(Self { caller, server, text })
     }
+}
+
+/// Whether a topic that has occurred is [rare](RARITY).
+pub(super) fn is_rare(sim: &Sim, topic: &str) -> bool {
+    let topics = &sim.world.activity.lock().topics;
+    topics.iter().any(|(name, other)| name != STORAGE && *other >= topics[topic] * RARITY)
 }
 
 fn stage_of(action: &Action) -> Option<Stage> {

@@ -32,6 +32,10 @@ const SHORT_PAUSE_MS: u64 = 5;
 const LONGEST_BACKOFF_MS: u64 = 1_000;
 /// After so many failures in a row, a client only reads until the service is back. Each ambiguous write makes the check harder.
 const WRITE_ATTEMPTS: u32 = 2;
+/// While a rotation waits for writes, the clients that write at least this often are *eager*: they pause only briefly, and after
+/// any failure, they read until they have found the new leader.
+const EAGER_WRITE_SHARE: f64 = 0.5;
+const LONGEST_EAGER_PAUSE_MS: u64 = 200;
 /// Time for several round trips and a reconnect. An operation that takes longer goes on beside the next one.
 const LONGEST_TURN: Duration = Duration::from_millis(300);
 /// A client waits at most this long for its turn, because the client before it may be paused.
@@ -84,9 +88,12 @@ impl<M: Model> Client<M> {
         let writes = if habit.write_share > 0.0 || reads.is_empty() { &workload.writes[..] } else { &[] };
         let kinds = |access| if access == Access::Read { reads } else { writes };
 
+        let is_eager =
+            || habit.write_share >= EAGER_WRITE_SHARE && self.host.world.activity.lock().rotations > 0;
         let mut failures = 0;
         while !self.shared.is_calm.get() {
-            let wants_write = !writes.is_empty() && failures < WRITE_ATTEMPTS && chance(habit.write_share);
+            let attempts = if is_eager() { 1 } else { WRITE_ATTEMPTS };
+            let wants_write = !writes.is_empty() && failures < attempts && chance(habit.write_share);
             let access = if wants_write || reads.is_empty() { Access::Write } else { Access::Read };
             let make = &kinds(access)[random(..kinds(access).len() as u64) as usize];
             let has_succeeded = self.in_turn(self.attempt(make, access, &mut execute)).await;
@@ -94,6 +101,8 @@ impl<M: Model> Client<M> {
             let backs_off = reads.is_empty() && failures >= WRITE_ATTEMPTS;
             if backs_off {
                 pause(LONGEST_BACKOFF_MS).await;
+            } else if is_eager() {
+                pause(LONGEST_EAGER_PAUSE_MS).await;
             } else {
                 self.rest(habit).await;
             }

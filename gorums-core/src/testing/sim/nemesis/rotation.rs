@@ -1,0 +1,239 @@
+//! A burst in which the nodes take turns at being away, so that each quorum overlaps the last one in as few nodes as possible.
+//!
+//! A turn lasts until the others have got somewhere: they hold an election, or finish a write. So it fits the timeouts of any
+//! protocol. The nodes that stay through a change of turns are the only link between two quorums, and often restart just then.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_util::future::{join, join_all};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::draw::weighted;
+use super::fault::{DiskWait, Fault, Moment, Victim};
+use super::kind::FaultKind;
+use super::trigger::{Cue, is_rare};
+use super::{Nemesis, Target};
+use crate::testing::sim::activity::Action;
+use crate::testing::sim::host::Host;
+use crate::testing::sim::script::Sim;
+use crate::testing::sim::world::Role;
+
+/// Time for about half a dozen elections.
+pub(super) const LENGTH: Duration = Duration::from_secs(4);
+/// Enough to fill that time if each turn ends with the next write.
+const TURNS: usize = 32;
+/// Ends a turn if the others cannot go on. It outlasts common election timeouts and a client's retry.
+const LONGEST_TURN: Duration = Duration::from_millis(1_500);
+/// How often the node that seems to lead is the next to go away.
+const LEADER_SHARE: f64 = 0.8;
+/// How often a rotation checks whether the nodes have begun to call one another.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+/// The weights of the faults that keep a node away. A held link leads, because it later delivers outdated messages.
+const ABSENCES: [(u32, FaultKind); 3] = [(12, FaultKind::Hold), (2, FaultKind::Cut), (1, FaultKind::Pause)];
+const ONSETS: [(u32, Onset); 8] = [
+    (4, Onset::Election(0)),
+    (1, Onset::Election(1)),
+    (1, Onset::Election(2)),
+    (3, Onset::Written),
+    (4, Onset::Writing),
+    (2, Onset::Answering),
+    (1, Onset::Read),
+    (1, Onset::Served),
+];
+const RESTARTS: [(u32, Option<Restart>); 4] =
+    [(5, None), (3, Some(Restart::Staying)), (1, Some(Restart::StayingAtWork)), (1, Some(Restart::Leaving))];
+
+pub(super) struct Rotation {
+    turns: Vec<Turn>,
+    nodes: Vec<Host>,
+}
+
+struct Turn {
+    /// The event that begins it, and ends the previous one.
+    onset: Onset,
+    /// One for each node of a largest minority.
+    absences: Vec<Fault>,
+    restart: Option<(Restart, Fault)>,
+    /// Chooses the victims.
+    rng: Rng,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Onset {
+    /// A rare message arrives, after so many others. If there is none, a write succeeds.
+    Election(usize),
+    /// A write succeeds.
+    Written,
+    /// An operation succeeds, and then a write arrives at the node that has answered it.
+    Writing,
+    /// The same, but that node answers the write.
+    Answering,
+    /// A write succeeds, and then another operation.
+    Read,
+    /// Any operation succeeds.
+    Served,
+}
+
+/// The node that restarts.
+#[derive(Clone, Copy)]
+enum Restart {
+    Staying,
+    /// A node that stays, in the middle of its next work on a disk.
+    StayingAtWork,
+    Leaving,
+}
+
+impl Rotation {
+    /// `None` if there are too few nodes, or if the nemesis may not keep them away.
+    pub(super) fn draw(rng: &mut Rng, targets: &[Target], longest: Duration) -> Option<Self> {
+        let find = |kind| targets.iter().find(|target| target.kind.is(kind));
+        let kinds: Vec<_> =
+            ABSENCES.into_iter().filter_map(|(weight, kind)| Some((weight, find(kind)?))).collect();
+        let nodes: Vec<_> =
+            kinds.first()?.1.candidates.iter().filter(|host| host.is_node()).cloned().collect();
+        let fault = |rng: &mut Rng, target: &Target, lasts| {
+            Fault::new(target.clone(), Victim::Any, lasts, rng.fork())
+        };
+        let turn = |_| {
+            let (absence, restart) =
+                (*weighted(rng, &kinds), weighted(rng, &RESTARTS).zip(find(FaultKind::Crash)));
+            Turn {
+                onset: *weighted(rng, &ONSETS),
+                absences: (0..((nodes.len() - 1) / 2).max(1)).map(|_| fault(rng, absence, longest)).collect(),
+                restart: restart.map(|(restart, crash)| (restart, fault(rng, crash, Duration::ZERO))),
+                rng: rng.fork(),
+            }
+        };
+        (nodes.len() > 1).then(|| (0..TURNS).map(turn).collect()).map(|turns| Self { turns, nodes })
+    }
+
+    pub(super) fn faults_mut(&mut self) -> impl Iterator<Item = &mut Fault> {
+        let turns = self.turns.iter_mut();
+        turns.flat_map(|turn| turn.absences.iter_mut().chain(turn.restart.as_mut().map(|(_, fault)| fault)))
+    }
+
+    /// Does nothing unless the nodes call one another.
+    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, end: Duration) {
+        let left = || end.saturating_sub(sim.world.now());
+        // Nodes may stay silent until their first election, or their first write.
+        while !sim.world.nodes_talk() {
+            if left() <= CHECK_PERIOD {
+                return;
+            }
+            sleep(CHECK_PERIOD).await;
+        }
+        sim.world.activity.lock().rotations += 1;
+        self.take_turns(sim, nemesis, left).await;
+        sim.world.activity.lock().rotations -= 1;
+    }
+
+    /// A turn waits for its onset even if shrinking has left out its faults, so that the later turns keep their places.
+    async fn take_turns(self, sim: &Sim, nemesis: &Nemesis, left: impl Fn() -> Duration) {
+        let (mut away, mut faults) = (Vec::new(), Vec::<Fault>::new());
+        for turn in self.turns {
+            let (is_over, patience) = (CancellationToken::new(), LONGEST_TURN.min(left()));
+            for fault in &mut faults {
+                (fault.lasts, fault.early_end) = (fault.lasts.min(patience), Some(is_over.clone()));
+                fault.disk_wait.iter_mut().for_each(|wait| wait.patience = wait.patience.min(patience));
+            }
+            let onset = async {
+                let cue = timeout(patience, turn.onset.wait(sim, &away)).await.ok();
+                is_over.cancel();
+                cue
+            };
+            let (_, cue) =
+                join(join_all(faults.into_iter().map(|fault| fault.run(sim, nemesis))), onset).await;
+            if left().is_zero() {
+                return;
+            }
+            faults = turn.assign(nemesis, &self.nodes, &mut away, cue.as_ref());
+        }
+    }
+}
+
+impl Turn {
+    /// Chooses the nodes that are `away` from now on, and returns the faults with their victims.
+    fn assign(
+        mut self,
+        nemesis: &Nemesis,
+        nodes: &[Host],
+        away: &mut Vec<Host>,
+        cue: Option<&Cue>,
+    ) -> Vec<Fault> {
+        let mut nodes = nodes.to_vec();
+        self.rng.shuffle(&mut nodes);
+        let leader = nemesis.aim.as_ref().and_then(|aim| aim()).or_else(|| Some(cue?.caller.clone()));
+        let leader = leader.filter(|_| self.rng.f64() < LEADER_SHARE);
+        nodes.sort_by_key(|node| (away.contains(node), Some(node) != leader.as_ref()));
+        *away = nodes[..self.absences.len()].to_vec();
+        let mut faults = self.absences;
+        for (fault, node) in faults.iter_mut().zip(&*away) {
+            fault.victim = Victim::Isolated(node.clone());
+        }
+        if let Some((restart, mut fault)) = self.restart {
+            let place = if matches!(restart, Restart::Leaving) { 0 } else { away.len() };
+            fault.victim = Victim::Host(nodes[place].clone());
+            if matches!(restart, Restart::StayingAtWork) {
+                fault.disk_wait = Some(DiskWait {
+                    moment: Moment::Unsynced,
+                    patience: LONGEST_TURN,
+                    outage: Duration::ZERO,
+                });
+            }
+            faults.push(fault);
+        }
+        for fault in &mut faults {
+            fault.cue = cue.cloned();
+        }
+        faults
+    }
+}
+
+impl Onset {
+    /// The caller of the cue is the node that seems to lead.
+    async fn wait(mut self, sim: &Sim, away: &[Host]) -> Cue {
+        // The latest reply to a client, and the node that has answered the latest operation that succeeded.
+        let (mut reply, mut leader) = (None::<Cue>, None);
+        sim.next_action(|action| match (action, self) {
+            (Action::Received(message), _) => {
+                let cue = Cue::of(sim, action)?;
+                if cue.caller.role != Role::Client {
+                    let Self::Election(skips) = self else { return None };
+                    let is_counted = action.topic().is_some_and(|topic| is_rare(sim, topic))
+                        && (message.is_reply || !sim.world.activity.lock().have_nodes_replied);
+                    if !is_counted || away.contains(&cue.caller) || away.contains(&cue.server) {
+                        return None;
+                    }
+                    self = Self::Election(skips.saturating_sub(1));
+                    return (skips == 0).then_some(cue);
+                }
+                let is_write = sim.world.activity.lock().writers.contains(&cue.caller.id);
+                let cue = Cue { caller: cue.server.clone(), ..cue };
+                if message.is_reply {
+                    reply = Some(cue);
+                    return None;
+                }
+                (self == Self::Writing && is_write && leader.as_ref() == Some(&cue.server)).then_some(cue)
+            }
+            (Action::Sent(message), Self::Answering) if message.is_reply => {
+                let cue = Cue::of(sim, action)?;
+                let is_write = sim.world.activity.lock().writers.contains(&cue.caller.id);
+                (is_write && leader.as_ref() == Some(&cue.server))
+                    .then(|| Cue { caller: cue.server.clone(), ..cue })
+            }
+            (Action::Returned { .. }, Self::Writing | Self::Answering) => {
+                leader = reply.as_ref().map(|cue| cue.server.clone());
+                None
+            }
+            (Action::Returned { is_write: true }, Self::Read) => {
+                self = Self::Served;
+                None
+            }
+            (Action::Returned { is_write }, _) => reply.clone().filter(|_| *is_write || self == Self::Served),
+            (Action::Sent(_) | Action::Stored(_), _) => None,
+        })
+        .await
+    }
+}

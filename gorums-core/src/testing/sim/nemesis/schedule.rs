@@ -1,0 +1,211 @@
+//! The faults of one nemesis: how they are drawn, and how shrinking cuts out a part of them.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::burst::Burst;
+use super::draw::{duration_between, part_of, whole_ms};
+use super::fault::{DiskWait, Fault, Moment, Victim};
+use super::gaps::Gaps;
+use super::kind::{FaultKind, Kind};
+use super::scope::prefer;
+use super::{Nemesis, Target};
+use crate::testing::sim::script::Sim;
+use crate::testing::sim::world::{Role, derive_seed};
+
+/// How many timed faults a seed draws: from a few that stand alone to many that overlap.
+const FAULT_COUNT: std::ops::RangeInclusive<usize> = 3..=24;
+/// The shortest fault lasts about one round trip.
+const SHORTEST: Duration = Duration::from_millis(20);
+/// The share of the seeds that have jitter all the time.
+const BACKGROUND_JITTER_SHARE: f64 = 0.7;
+/// The share of the seeds that have bursts, by default and with [`Nemesis::mostly_bursts`].
+const BURST_SHARE: f64 = 0.5;
+const HIGH_BURST_SHARE: f64 = 0.9;
+/// The share of the built-in timed faults that stay beside bursts, with [`Nemesis::mostly_bursts`].
+const THINNED_SHARE: f64 = 0.05;
+/// The share of the seeds that have [gaps](Gaps), with [`Nemesis::mostly_bursts`].
+const GAP_SHARE: f64 = 0.3;
+/// The share of a workload's seeds with bursts in which these are [rotations](super::rotation), if nodes call one another.
+const ROTATION_SHARE: f64 = 0.55;
+/// The share of a workload's seeds that have [ambushes](Nemesis::draw_ambushes). The others stay undisturbed, for protocols that
+/// rightly send while they sync.
+const AMBUSH_SHARE: f64 = 0.7;
+/// Each node has one ambush in each such period, which waits for half of it.
+const AMBUSH_PERIOD: Duration = Duration::from_secs(1);
+/// Shrinking leaves so much time before the faults, to connect, to elect a leader and to write.
+const WARM_UP: Duration = Duration::from_millis(1_200);
+
+/// All faults of one nemesis.
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// Each with its start, since the nemesis began.
+    pub(super) timed: Vec<(Duration, Fault)>,
+    pub(super) bursts: Vec<Burst>,
+    pub(super) gaps: Option<Gaps>,
+    /// When there are faults, since the nemesis began.
+    pub(super) time: Range<Duration>,
+}
+
+/// Relates the time of a run to the schedule of its workload, as that was drawn.
+#[derive(Clone)]
+pub(in crate::testing::sim) struct Timeline {
+    /// When the nemesis began.
+    pub(super) began: Duration,
+    /// How much of the start of the schedule was cut off.
+    pub(super) skipped: Duration,
+    /// The part of the schedule that runs.
+    pub(in crate::testing::sim) window: Range<Duration>,
+}
+
+impl Timeline {
+    /// The time in the schedule for a time of the run.
+    pub(in crate::testing::sim) fn place_of(&self, time: Duration) -> Duration {
+        time.saturating_sub(self.began) + self.skipped
+    }
+}
+
+impl Schedule {
+    /// Numbers the new faults from `next`, and returns the first number that is still free.
+    fn number_faults(&mut self, mut next: usize) -> usize {
+        let timed = self.timed.iter_mut().map(|(_, fault)| fault);
+        for fault in
+            timed.chain(self.bursts.iter_mut().flat_map(Burst::faults_mut)).filter(|fault| fault.number == 0)
+        {
+            fault.number = next;
+            next += 1;
+        }
+        next
+    }
+
+    /// Keeps only the faults and the whole bursts that overlap the window, and lets them begin sooner. Returns by how much.
+    pub(super) fn cut(&mut self, window: &Range<Duration>) -> Duration {
+        self.bursts.retain(|burst| burst.start < window.end && burst.start + burst.length > window.start);
+        let start = self.bursts.iter().map(|burst| burst.start).fold(window.start, Duration::min);
+        let end = self.bursts.iter().map(|burst| burst.start + burst.length).fold(window.end, Duration::max);
+        let (skipped, end) = (start.saturating_sub(WARM_UP), end.min(self.time.end));
+        self.bursts.iter_mut().for_each(|burst| burst.start -= skipped);
+        self.timed.retain_mut(|(at, fault)| {
+            let latest_end = *at + fault.lasts + fault.disk_wait.map_or(Duration::ZERO, |wait| wait.patience);
+            let (overlaps, own_start) = (*at < window.end && latest_end >= window.start, skipped.max(*at));
+            fault.lasts = end.min(*at + fault.lasts).saturating_sub(own_start);
+            *at = own_start.saturating_sub(skipped);
+            overlaps
+        });
+        self.time = window.start.saturating_sub(skipped)..end.saturating_sub(skipped);
+        skipped
+    }
+}
+
+impl Nemesis {
+    /// Draws all faults at once, so that leaving one out does not change the others.
+    pub(super) fn draw(&self, sim: &Sim) -> Schedule {
+        let first_number = sim.world.state.lock().faults_drawn + 1;
+        let mut rng = Rng::with_seed(derive_seed(sim.seed(), ("nemesis", first_number)));
+        let target = |kind: &Kind| Target { kind: kind.clone(), candidates: self.candidates(sim, kind) };
+        let targets: Vec<_> =
+            self.kinds.iter().map(target).filter(|target| !target.candidates.is_empty()).collect();
+        let time = Duration::ZERO..self.duration;
+        if targets.is_empty() || self.duration.is_zero() {
+            return Schedule { time, ..Schedule::default() };
+        }
+        let mut timed = self.draw_timed(&mut rng, targets.clone());
+        let (mut bursts, mut gaps) = (Vec::new(), None);
+        if rng.f64() < if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE } || timed.is_empty() {
+            bursts = Burst::draw_all(&mut rng.fork(), self, &targets);
+            if self.prefers_bursts && rng.f64() < GAP_SHARE {
+                gaps = Gaps::new(&targets);
+            }
+            // Bursts would undo the work of the gaps. But nodes that call one another need long faults to change their roles.
+            for burst in &mut bursts {
+                burst.needs_talking_nodes = gaps.is_some().then_some(true);
+            }
+            if let Some(target) = targets.iter().find(|target| target.kind.is(FaultKind::Reorder)).cloned() {
+                timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork())));
+            }
+        }
+        if self.prefers_bursts && !bursts.is_empty() {
+            timed.retain(|(_, fault)| {
+                let is_background = fault.lasts == self.duration;
+                is_background || !matches!(fault.kind, Kind::BuiltIn(_)) || rng.f64() < THINNED_SHARE
+            });
+        }
+        let mut schedule = Schedule { timed, bursts, gaps, time };
+        let mut next = schedule.number_faults(first_number);
+        if let Some(gaps) = &mut schedule.gaps {
+            gaps.first_number = next;
+            next += Gaps::count(self);
+        }
+        if self.has_workload {
+            self.add_workload_patterns(&mut rng, &targets, &mut schedule);
+        }
+        sim.world.state.lock().faults_drawn = schedule.number_faults(next) - 1;
+        schedule
+    }
+
+    fn add_workload_patterns(&self, rng: &mut Rng, targets: &[Target], schedule: &mut Schedule) {
+        if rng.f64() < AMBUSH_SHARE {
+            schedule.timed.extend(self.draw_ambushes(rng, targets));
+        }
+        if schedule.bursts.is_empty() || rng.f64() >= ROTATION_SHARE {
+            return;
+        }
+        let rotations = Burst::draw_rotations(rng, self, targets);
+        if !rotations.is_empty() {
+            // Where nodes call one another, the rotations take the place of the other bursts.
+            schedule.bursts.retain(|burst| burst.needs_talking_nodes.is_none());
+            schedule.bursts.iter_mut().for_each(|burst| burst.needs_talking_nodes = Some(false));
+            schedule.bursts.extend(rotations);
+        }
+    }
+
+    fn draw_timed(&self, rng: &mut Rng, mut targets: Vec<Target>) -> Vec<(Duration, Fault)> {
+        targets.retain(|target| !target.kind.is(FaultKind::Reorder) && !target.kind.is(FaultKind::PowerLoss));
+        if targets.is_empty() {
+            return Vec::new();
+        }
+        // Many bugs need only an unusual order of messages, so most seeds have jitter all the time, at a client if they can.
+        let jitter = targets.iter().find(|target| target.kind.is(FaultKind::Jitter));
+        let mut background = jitter.filter(|_| rng.f64() < BACKGROUND_JITTER_SHARE).cloned();
+        rng.shuffle(&mut targets);
+        targets.truncate(rng.usize(1..=targets.len()));
+        let mut starts: Vec<_> = (0..rng.usize(FAULT_COUNT)).map(|_| part_of(rng, self.duration)).collect();
+        starts.sort();
+        let draw = |start| {
+            if let Some(mut target) = background.take() {
+                prefer(&mut target.candidates, |host| host.role == Role::Client);
+                return (Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork()));
+            }
+            let target = targets[rng.usize(..targets.len())].clone();
+            // The longer of two draws, as most protocols do not notice a short fault at a random time.
+            let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST, self.longest));
+            let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
+            (start, Fault::new(target, Victim::Any, lasts, rng.fork()))
+        };
+        starts.into_iter().map(draw).collect()
+    }
+
+    /// Ambushes are losses of power that wait for a node to send a message before it has synced. The message still arrives.
+    fn draw_ambushes(&self, rng: &mut Rng, targets: &[Target]) -> Vec<(Duration, Fault)> {
+        let Some(target) = targets.iter().find(|target| target.kind.is(FaultKind::PowerLoss)) else {
+            return Vec::new();
+        };
+        let (mut faults, mut start) = (Vec::new(), part_of(rng, AMBUSH_PERIOD));
+        while start + AMBUSH_PERIOD < self.duration {
+            for node in target.candidates.iter().filter(|host| host.is_node()) {
+                let mut fault =
+                    Fault::new(target.clone(), Victim::Host(node.clone()), Duration::ZERO, rng.fork());
+                fault.disk_wait = Some(DiskWait {
+                    moment: Moment::UnsyncedSend,
+                    patience: AMBUSH_PERIOD / 2,
+                    outage: Duration::ZERO,
+                });
+                faults.push((start, fault));
+            }
+            start += AMBUSH_PERIOD;
+        }
+        faults
+    }
+}

@@ -1,0 +1,100 @@
+//! The parts of a seed that shrinking has kept, and their text in `GORUMS_FAULTS`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::world::derive_seed;
+
+/// The default leaves a seed as it is.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Reduction {
+    /// The numbers of the faults that the nemesis may cause; `None` for all.
+    pub(super) faults: Option<BTreeSet<usize>>,
+    /// The part of its schedule of faults that a workload runs; `None` for all.
+    pub(super) window: Option<Range<Duration>>,
+    /// The clients of a workload that do nothing, counted from 1.
+    pub(super) idle_clients: BTreeSet<usize>,
+    /// Each value draws other latencies, and other random numbers on the hosts. The script and the faults stay the same.
+    pub(super) timing: u64,
+}
+
+impl Reduction {
+    pub(super) fn allows(&self, fault: usize) -> bool {
+        self.faults.as_ref().is_none_or(|faults| faults.contains(&fault))
+    }
+
+    /// The seed for latencies, and for the random numbers of hosts.
+    pub(super) fn timing_seed(&self, seed: u64) -> u64 {
+        if self.timing == 0 { seed } else { derive_seed(seed, self.timing) }
+    }
+}
+
+/// Such as `2,5,ms=300..900,idle=4,timing=7`.
+impl fmt::Display for Reduction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut words: Vec<_> = self.faults.iter().flatten().map(ToString::to_string).collect();
+        if words.is_empty() && self.faults.is_some() {
+            words.push("none".to_owned());
+        }
+        if let Some(Range { start, end }) = &self.window {
+            words.push(format!("ms={}..{}", start.as_millis(), end.as_millis()));
+        }
+        words.extend(self.idle_clients.iter().map(|client| format!("idle={client}")));
+        words.extend((self.timing > 0).then(|| format!("timing={}", self.timing)));
+        f.write_str(&words.join(","))
+    }
+}
+
+impl FromStr for Reduction {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut reduction = Self::default();
+        for word in text.split(',').map(str::trim) {
+            reduction.read_word(word).ok_or_else(|| {
+                format!("GORUMS_FAULTS has {word:?}: copy it from a failure, or write numbers, such as 2,5")
+            })?;
+        }
+        Ok(reduction)
+    }
+}
+
+impl Reduction {
+    fn read_word(&mut self, word: &str) -> Option<()> {
+        match word.split_once('=') {
+            None if word == "none" => _ = self.faults.get_or_insert_default(),
+            None => _ = self.faults.get_or_insert_default().insert(word.parse().ok()?),
+            Some(("ms", range)) => {
+                let (start, end) = range.split_once("..")?;
+                self.window = Some(
+                    Duration::from_millis(start.parse().ok()?)..Duration::from_millis(end.parse().ok()?),
+                );
+            }
+            Some(("idle", client)) => _ = self.idle_clients.insert(client.parse().ok()?),
+            Some(("timing", timing)) => self.timing = timing.parse().ok()?,
+            Some(_) => return None,
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn faults_are_read_as_people_type_them_and_as_they_are_printed() {
+        let faults = |text: &str| text.parse::<Reduction>().map(|reduction| reduction.faults);
+        assert_eq!(faults("2, 5"), Ok(Some([2, 5].into())));
+        assert_eq!(faults("none"), Ok(Some([].into())));
+        for wrong in ["2;5", "ms=3", "time=1", "idle=x"] {
+            assert!(faults(wrong).unwrap_err().contains(wrong));
+        }
+        for text in ["2,5,ms=300..900,idle=1,idle=4,timing=7", "none,idle=2", "ms=0..20"] {
+            assert_eq!(text.parse::<Reduction>().unwrap().to_string(), text);
+        }
+    }
+}
