@@ -18,6 +18,8 @@ const MAX_ATTEMPTS: u64 = 1_000;
 const FEW_FAULTS: usize = 4;
 /// The search ends after so many rounds without progress: with few faults, and with more.
 const PATIENCE: (u32, u32) = (2, 12);
+/// Without a workload, each attempt takes the whole time, so new timings are not worth it.
+const PATIENCE_WITHOUT_WORKLOAD: u32 = 1;
 /// The lengths of the windows before the failure that are tried, in milliseconds: from one round to several elections.
 const WINDOWS_MS: [u64; 8] = [200, 400, 700, 1_100, 1_600, 2_300, 3_300, 4_800];
 /// The faults are split into at most so many groups. With many faults, trying each alone would use up the budget.
@@ -31,7 +33,12 @@ pub(super) fn shrink(runner: &Runner, run: Run) -> Run {
     let mut stale_rounds = 0;
     loop {
         let before = search.best.faults.len();
-        if before == 0 || stale_rounds >= if before <= FEW_FAULTS { PATIENCE.0 } else { PATIENCE.1 } {
+        let patience = match search.best.timeline {
+            None => PATIENCE_WITHOUT_WORKLOAD,
+            Some(_) if before <= FEW_FAULTS => PATIENCE.0,
+            Some(_) => PATIENCE.1,
+        };
+        if before == 0 || stale_rounds >= patience {
             break;
         }
         search.cut_start();
