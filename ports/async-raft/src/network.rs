@@ -12,11 +12,12 @@ use async_raft::raft::{
 use async_raft::{RaftError, RaftNetwork};
 use gorums::{Configuration, Node, NodeError, Status};
 
-use crate::node::Raft;
-use crate::storage::{Write, sort_members};
+use crate::storage::{Output, Storage, Write, sort_members};
 
 /// async-raft repeats a failed append at once. Without a pause, it would spin while a peer is down.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
+
+pub(crate) type Raft = async_raft::Raft<Write, Output, Network, Storage>;
 
 #[gorums::service(package = "ports", codec = "postcard")]
 pub(crate) trait Peer {

@@ -10,15 +10,13 @@ use common::disk::Disk;
 use common::store::{Answer, Op, Refusal, Store, StoreServer};
 use gorums::BoundSystem;
 
-use crate::network::{Network, PeerServer};
-use crate::storage::{Output, Storage, Write, sorted_set};
+use crate::network::{Network, PeerServer, Raft};
+use crate::storage::{Storage, Write, sorted_set};
 
 /// async-raft also uses this as the timeout of an append, so it has to cover a round trip and a few syncs.
 const HEARTBEAT_MS: u64 = 100;
 /// Several heartbeats. The longest timeout is twice as long.
 const ELECTION_TIMEOUT_MS: u64 = 400;
-
-pub(crate) type Raft = async_raft::Raft<Write, Output, Network, Storage>;
 
 /// Runs a node. async-raft has its own tasks and timers, so it needs no loop.
 pub async fn run(system: BoundSystem, disk: Disk) -> common::Result {
