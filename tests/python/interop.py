@@ -112,9 +112,12 @@ class Interop(unittest.TestCase):
         self.assertIn(detail.SerializeToString(), trailers["grpc-status-details-bin"])
 
     def test_a_long_status_keeps_its_code(self) -> None:
-        # Like tonic, the server sends the whole status, and grpcio refuses one that is over its own limit.
-        too_long = grpc.StatusCode.RESOURCE_EXHAUSTED if sys.argv[2] == "true" else grpc.StatusCode.FAILED_PRECONDITION
-        for length, code in (2_900, grpc.StatusCode.FAILED_PRECONDITION), (20_000, too_long):
+        cases = {2_900: grpc.StatusCode.FAILED_PRECONDITION, 20_000: grpc.StatusCode.FAILED_PRECONDITION}
+        if sys.argv[2] == "true":
+            # Like tonic, the server sends the whole status, with the text three times. grpcio takes 8 KiB of it, refuses more than
+            # 16 KiB, and decides at random in between.
+            cases = {1_500: grpc.StatusCode.FAILED_PRECONDITION, 20_000: grpc.StatusCode.RESOURCE_EXHAUSTED}
+        for length, code in cases.items():
             call = self.stub.Fail.future(Failure(code=9, text="x" * length))
             self.assertEqual(call.code(), code)
 
