@@ -216,15 +216,17 @@ async fn what_a_peer_sent_before_it_left_is_read_although_a_write_fails() {
 fn the_read_buffer_grows_only_if_frames_arrive_together() {
     let largest_buffer = |frames_in_a_read: usize| {
         let mut parser = parser::Parser::<FRAME>::new(0, true);
-        parser.buffer().extend_from_slice(&frame(SETTINGS, 0, &SETTING));
-        let capacities = (0..200).map(|_| {
-            while parser.next_frame().unwrap().is_some() {}
-            let buffer = parser.buffer();
-            let capacity = buffer.capacity();
-            buffer.extend_from_slice(&frame(DATA, 1, &[7; 50]).repeat(frames_in_a_read));
-            capacity
-        });
-        capacities.max().unwrap()
+        let (data, mut largest) = (frame(DATA, 1, &[7; 50]).repeat(frames_in_a_read), 0);
+        for mut arrived in std::iter::once(&frame(SETTINGS, 0, &SETTING)[..]).chain([&data[..]; 200]) {
+            while !arrived.is_empty() {
+                let buffer = parser.buffer();
+                let room = buffer.capacity() - buffer.len();
+                largest = largest.max(room);
+                buffer.extend_from_slice(arrived.split_off(..room.min(arrived.len())).unwrap());
+                while parser.next_frame().unwrap().is_some() {}
+            }
+        }
+        largest
     };
     assert!(largest_buffer(1) < parser::READ / 2, "{}", largest_buffer(1));
     assert!(largest_buffer(4) >= parser::READ, "{}", largest_buffer(4));
