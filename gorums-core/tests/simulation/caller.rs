@@ -221,7 +221,10 @@ impl Calling {
         let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scene.plan.swarm.nodes + 2));
         let mut answered = Vec::new();
         let hint = |error: &NodeError| {
-            answered.push(error.node());
+            // A request that cannot be encoded fails for all nodes at once, and none of them is asked.
+            if !matches!(error.kind(), gorums::NodeErrorKind::Encode) {
+                answered.push(error.node());
+            }
             hint_of(error.node())
         };
         let result = rpc.failover_with(&self.nodes, hint).await;
