@@ -85,17 +85,18 @@ async fn the_intended_differences_are_those_of_the_guide() {
     });
     let request = |number, len| framed(0, &Text { text: "x".repeat(len), number }.encode_to_vec());
     let cases = [
-        (None, request(0, 5 << 20), [Code::OutOfRange, Code::ResourceExhausted]),
-        (None, Vec::new(), [Code::Internal, Code::Unimplemented]),
-        (None, request(0, 1).repeat(2), [Code::Ok, Code::Unimplemented]),
-        (Some(("grpc-timeout", "soon")), request(0, 1), [Code::Ok, Code::Internal]),
-        (Some(("grpc-timeout", "1S")), request(1, 1), [Code::Cancelled, Code::DeadlineExceeded]),
-        (None, request(2, 1), [Code::Cancelled, Code::Internal]),
+        (None, request(0, 5 << 20), &[Code::OutOfRange][..], Code::ResourceExhausted),
+        (None, Vec::new(), &[Code::Internal][..], Code::Unimplemented),
+        // This depends on the version of tonic, which `.ci/newest` updates.
+        (None, request(0, 1).repeat(2), &[Code::Ok, Code::Internal][..], Code::Unimplemented),
+        (Some(("grpc-timeout", "soon")), request(0, 1), &[Code::Ok][..], Code::Internal),
+        (Some(("grpc-timeout", "1S")), request(1, 1), &[Code::Cancelled][..], Code::DeadlineExceeded),
+        (None, request(2, 1), &[Code::Cancelled][..], Code::Internal),
     ];
-    for (side, twin) in [Twin::Tonic, Twin::Gorums].into_iter().enumerate() {
+    for twin in [Twin::Tonic, Twin::Gorums] {
         let actor = Actor::new(vec![quick.clone(), slow.clone(), panicking.clone()]);
         let (network, _) = start(twin, &actor, CancellationToken::new());
-        for (header, body, codes) in &cases {
+        for (header, body, of_tonic, of_gorums) in &cases {
             let headers = [header.as_slice(), &[("token", "1")]].concat();
             let (response, mut requests) = open(&network, Kind::Unary.path(), &headers).await;
             requests.send_data(body.clone().into(), true).unwrap();
@@ -103,7 +104,8 @@ async fn the_intended_differences_are_those_of_the_guide() {
                 Ok(response) => read_response(response).await.1.code(),
                 Err(reset) => Status::from_error(reset.into()).code(),
             };
-            assert_eq!(code, codes[side], "{twin:?} {header:?} {} bytes", body.len());
+            let is_expected = if twin == Twin::Tonic { of_tonic.contains(&code) } else { code == *of_gorums };
+            assert!(is_expected, "{twin:?} {header:?} {} bytes: {code:?}", body.len());
         }
     }
 }
