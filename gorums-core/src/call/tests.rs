@@ -19,21 +19,22 @@ use crate::link::node::Node;
 use crate::link::queue::Queue;
 use crate::method::{CallType, Method};
 
-const ASK: Method<String, String> = Method::prost("test.Ask", CallType::QuorumCall);
+pub(super) const ASK: Method<String, String> = Method::prost("test.Ask", CallType::QuorumCall);
 const WATCH: Method<String, String> = Method::prost("test.Watch", CallType::StreamingQuorumCall);
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Hands the request that waits for each node to a connection.
-fn hand_over(nodes: &Configuration) -> MessageId {
-    let mut ids = nodes.iter().filter_map(|node| {
-        let request = node.channel().with_queue(Queue::pop)?;
+/// Hands the request that waits for each node to a connection. Returns its id, and the nodes for which it waited.
+pub(super) fn hand_over(nodes: &Configuration) -> (MessageId, Vec<u32>) {
+    let (mut ids, mut asked) = (Vec::new(), Vec::new());
+    for node in nodes {
+        let Some(request) = node.channel().with_queue(Queue::pop) else { continue };
         assert!(nodes.pool().pending().mark_sent(request.id, node.channel().ordinal(), Epoch(1)));
-        Some(request.id)
-    });
-    let id = ids.next().unwrap();
-    assert!(ids.all(|other| other == id));
-    id
+        ids.push(request.id);
+        asked.push(node.id().get());
+    }
+    assert!(ids.iter().all(|id| *id == ids[0]));
+    (ids[0], asked)
 }
 
 fn deliver(node: &Node, id: MessageId, reply: &str) {
@@ -48,7 +49,7 @@ async fn an_rpc_gets_a_reply_that_comes_after_its_deadline() {
     for looks_before in [false, true] {
         let call = NodeTarget::rpc(&nodes.nodes()[0], &ASK, String::new()).timeout(SECOND).send();
         let mut call = Box::pin(call);
-        let id = hand_over(&nodes);
+        let (id, _) = hand_over(&nodes);
         if looks_before {
             assert!(call.as_mut().now_or_never().is_none());
         }
@@ -71,7 +72,7 @@ async fn a_quorum_call_gets_a_quorum_that_comes_after_its_deadline() {
         let call = QuorumTarget::quorum_call(&nodes, &ASK, String::new()).timeout(SECOND).majority();
         let mut call = Box::pin(call);
         assert!(call.as_mut().now_or_never().is_none());
-        let id = hand_over(&nodes);
+        let (id, _) = hand_over(&nodes);
         advance(2 * SECOND).await;
         nodes.iter().take(replies).for_each(|node| deliver(node, id, "late"));
         match call.now_or_never().unwrap() {
@@ -102,7 +103,7 @@ async fn a_call_that_is_one_too_many_names_every_node() {
 async fn a_stream_of_replies_yields_those_that_came_and_then_the_deadline() {
     let nodes = Node::detached(1);
     let mut call = QuorumTarget::streaming_call(&nodes, &WATCH, String::new()).timeout(SECOND).send();
-    let id = hand_over(&nodes);
+    let (id, _) = hand_over(&nodes);
     advance(2 * SECOND).await;
     deliver(&nodes.nodes()[0], id, "one");
     deliver(&nodes.nodes()[0], id, "two");

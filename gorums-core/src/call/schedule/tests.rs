@@ -6,37 +6,20 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::FutureExt;
 use prost::Message;
-use tokio::time::advance;
-
-use tokio::time::Instant;
+use tokio::time::{Instant, advance};
 
 use crate::call::stage::Stage;
+use crate::call::tests::{ASK, hand_over};
 use crate::codec::Encoding;
 use crate::codec::payload::Payload;
 use crate::configuration::{Configuration, QuorumTarget};
-use crate::id::MessageId;
 use crate::link::calls::entry::Incoming;
-use crate::link::ids::Epoch;
 use crate::link::node::Node;
 use crate::link::queue::{Body, Queue};
-use crate::method::{CallType, Method};
+use crate::method::Method;
 use crate::wire;
 
-const ASK: Method<String, String> = Method::prost("test.Ask", CallType::QuorumCall);
 const MS: Duration = Duration::from_millis(1);
-
-/// Hands what waits for the nodes to a connection. Gives the nodes that got something, and the id.
-fn hand_over(nodes: &Configuration) -> (Vec<u32>, Option<MessageId>) {
-    let (mut got, mut id) = (Vec::new(), None);
-    for node in nodes {
-        if let Some(request) = node.channel().with_queue(Queue::pop) {
-            assert!(nodes.pool().pending().mark_sent(request.id, node.channel().ordinal(), Epoch(1)));
-            got.push(node.id().get());
-            id = Some(request.id);
-        }
-    }
-    (got, id)
-}
 
 fn call(nodes: &Configuration) -> crate::call::QuorumFuture<String, String> {
     QuorumTarget::quorum_call(nodes, &ASK, "ask".to_owned()).staged(Stage::after(10 * MS)).first()
@@ -51,7 +34,7 @@ async fn only_nodes_that_have_the_request_are_told_that_it_was_given_up() {
     }
     let mut call = Box::pin(call(&nodes));
     assert!(call.as_mut().now_or_never().is_none());
-    assert_eq!(hand_over(&nodes).0, [1]);
+    assert_eq!(hand_over(&nodes).1, [1]);
     drop(call);
     let told: Vec<_> = streams.iter().map(|stream| stream.len() > 0).collect();
     assert_eq!(told, [true, false, false]);
@@ -66,12 +49,12 @@ async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_as
     assert!(call.as_mut().now_or_never().is_none());
     advance(10 * MS).await;
     assert!(call.as_mut().now_or_never().is_none());
-    let (got, id) = hand_over(&nodes);
+    let (id, got) = hand_over(&nodes);
     assert_eq!(got, [1, 2, 3]);
     advance(5 * MS).await;
     drop(call);
     let asked = |node: &Node| {
-        let (id, reply) = (id.unwrap(), Incoming::Reply(Payload::default()));
+        let reply = Incoming::Reply(Payload::default());
         let late = nodes.pool().pending().deliver(id, node.channel().ordinal(), || reply, Instant::now());
         late.unwrap_err().request_start.unwrap().at - start
     };

@@ -10,6 +10,10 @@ fn register(table: &PendingTable) -> MessageId {
     table.register(|entry| entry.begin(targets.roster(), Mode::Each, Instant::now())).unwrap()
 }
 
+fn lost() -> Fault {
+    Fault::sent(crate::NodeErrorKind::ConnectionLost, None)
+}
+
 fn end(table: &PendingTable, id: MessageId) -> Option<Vec<RawReply>> {
     table.end(id, Entry::take_replies)
 }
@@ -76,12 +80,7 @@ fn only_what_was_sent_on_the_stream_that_broke_fails() {
             && table.mark_sent(resent, Ordinal(0), Epoch(1))
             && table.mark_sent(resent, Ordinal(0), Epoch(2))
     );
-    table.fail_sent(
-        &table.all_calls(),
-        Ordinal(0),
-        Epoch(1),
-        &Fault::sent(crate::NodeErrorKind::ConnectionLost, None),
-    );
+    table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
     let failed = |id| !table.awaits_answer(id, Ordinal(0));
     assert_eq!([queued, sent, resent].map(failed), [false, true, false]);
 }
@@ -139,8 +138,7 @@ fn exactly_one_of_many_ends_a_call() {
         let ended = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             scope.spawn(|| ended.fetch_add(usize::from(reply(&table, id, 0)), Relaxed));
-            let lost = Fault::sent(crate::NodeErrorKind::ConnectionLost, None);
-            scope.spawn(|| ended.fetch_add(usize::from(table.fail(id, Ordinal(0), lost)), Relaxed));
+            scope.spawn(|| ended.fetch_add(usize::from(table.fail(id, Ordinal(0), lost())), Relaxed));
         });
         assert_eq!(ended.into_inner(), 1);
         assert_eq!(end(&table, id).unwrap().len(), 1);
@@ -177,12 +175,7 @@ fn pruning_keeps_exactly_the_calls_that_wait_on_the_stream() {
         }
         sent.prune(&table, Ordinal(0), Epoch(1));
         assert_eq!(sent.slots.len(), waiting.len());
-        table.fail_sent(
-            &sent,
-            Ordinal(0),
-            Epoch(1),
-            &Fault::sent(crate::NodeErrorKind::ConnectionLost, None),
-        );
+        table.fail_sent(&sent, Ordinal(0), Epoch(1), &lost());
         assert!(waiting.iter().all(|id| !table.awaits_answer(*id, Ordinal(0))));
     }
 }
