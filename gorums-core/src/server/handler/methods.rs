@@ -146,11 +146,10 @@ impl Methods {
     /// interceptors, the methods stay as they are.
     pub(crate) fn finish(mut self) -> Arc<Self> {
         self.make_droppable();
-        let limit = |handler: Handler| match self.limits.remove(handler.name()) {
+        wrap_all(&mut self.table, &mut |handler| match self.limits.remove(handler.name()) {
             Some(limit) => limited(handler, limit),
             None => handler,
-        };
-        self.table = self.table.into_iter().map(limit).collect();
+        });
         for method in self.limits.keys() {
             let offered: Vec<_> = self.table.iter().map(Handler::name).collect();
             tracing::warn!(method, ?offered, "`max_concurrent_handlers` names a method that is not offered");
@@ -159,12 +158,11 @@ impl Methods {
         if let [only] = &*self.interceptors
             && let Some(measure) = (&**only as &dyn std::any::Any).downcast_ref::<crate::MeasureHandlers>()
         {
-            self.table = self.table.into_iter().map(|handler| measure.around(handler)).collect();
+            wrap_all(&mut self.table, &mut |handler| measure.around(handler));
             return Arc::new(self);
         }
         if let [outermost, inner @ ..] = &*std::mem::take(&mut self.interceptors) {
-            let wrap = |handler| outermost.clone().wrap(inner, handler);
-            self.table = self.table.into_iter().map(wrap).collect();
+            wrap_all(&mut self.table, &mut |handler| outermost.clone().wrap(inner, handler));
             // The interceptors themselves may be what waits.
             self.make_droppable();
         }
@@ -174,8 +172,8 @@ impl Methods {
     /// Lets the handlers be dropped when their requests are abandoned, if the server asks for that.
     fn make_droppable(&mut self) {
         if self.drops_abandoned_handlers || self.drops_abandoned_grpc_handlers {
-            let wrap = |handler| dropped_when_abandoned(handler, !self.drops_abandoned_handlers);
-            self.table = std::mem::take(&mut self.table).into_iter().map(wrap).collect();
+            let only_grpc = !self.drops_abandoned_handlers;
+            wrap_all(&mut self.table, &mut |handler| dropped_when_abandoned(handler, only_grpc));
         }
     }
 
@@ -313,6 +311,13 @@ impl<S: Service> From<S> for Methods {
 impl fmt::Debug for Methods {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.places.keys()).finish()
+    }
+}
+
+/// Puts a layer around each handler.
+fn wrap_all(table: &mut Vec<Handler>, wrap: &mut dyn FnMut(Handler) -> Handler) {
+    for handler in std::mem::take(table) {
+        table.push(wrap(handler));
     }
 }
 

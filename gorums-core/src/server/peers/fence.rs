@@ -11,7 +11,7 @@ mod departed;
 mod expired;
 mod refused;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ pub(crate) struct Fences(Mutex<Clients>);
 /// A client is either connected or departed.
 #[derive(Default)]
 struct Clients {
-    /// Not a hash map, which would keep its memory when the clients have gone.
-    connected: BTreeMap<String, Streams>,
+    /// Its order is random, so nothing may depend on it.
+    connected: HashMap<String, Streams>,
     departed: Departed,
     departed_refusals: DepartedRefusals,
 }
@@ -266,6 +266,8 @@ impl Drop for Fence {
                     let (dial, refused) = (streams.dial, std::mem::take(&mut streams.refused));
                     clients.departed_refusals.keep(client, refused);
                     clients.connected.remove(client);
+                    let remaining = clients.connected.len();
+                    clients.connected.shrink_to(2 * remaining);
                     clients.departed.remember(client, dial, Instant::now());
                 }
             }
