@@ -138,6 +138,27 @@ impl Faults {
     }
 }
 
+/// Once a connection is warm, short calls are encoded without growing a buffer, however they are started.
+async fn short_calls_reuse_their_buffers(nodes: &Configuration, faults: &mut Faults) {
+    const CALLS: usize = 400;
+    let calls: [(_, &dyn Fn() -> _); 3] = [
+        ("plain", &|| nodes.read(0)),
+        ("staged", &|| nodes.read(0).staged(gorums::Stage::adaptive())),
+        ("with a request for each node", &|| nodes.read(0).map_request(|len, _| Some(*len))),
+    ];
+    for (name, call) in calls {
+        call().all().await.unwrap();
+        let before = HEAP.stats().reallocations;
+        for _ in 0..CALLS {
+            call().all().await.unwrap();
+        }
+        let grown = HEAP.stats().reallocations - before;
+        faults
+            .0
+            .extend((grown > CALLS / 10).then(|| format!("{CALLS} calls, {name}: {grown} reallocations")));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_runtime_rests_after_every_kind_of_work() {
     let mut faults = Faults::default();
@@ -190,6 +211,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             faults.check_heap("after long frames", idle, 5 * FRAME_BYTES / 2);
         })
         .await;
+    faults.after("short calls in a row", short_calls_reuse_their_buffers).await;
     faults
         .after("waiting senders", async |nodes, faults| {
             nodes.stall(100).await.unwrap();

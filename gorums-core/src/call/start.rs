@@ -255,7 +255,9 @@ impl Setup {
             let node_override =
                 requests.overrides.get(index).filter(|node_override| !node_override.is_unchanged());
             let request = if node_override.is_some() || node.channel().is_local() {
-                own = None;
+                if let Some(previous) = own.take() {
+                    previous.body.recycle();
+                }
                 &mut own
             } else {
                 &mut shared
@@ -274,16 +276,19 @@ impl Setup {
             len @ ..=INLINE_PLACES => Places::from_buf_and_len([None; INLINE_PLACES], len),
             len => Places::from_elem(None, len),
         };
-        for (index, (node, place)) in targets.iter().zip(&mut places).enumerate() {
+        let (nodes, slots) = (targets.nodes(), &mut places[..]);
+        for (index, node) in nodes.iter().enumerate() {
             if omitted.is_empty() || !omitted.contains(&Target::at(index)) {
                 match offer_to(index, node) {
-                    Ok(given) => *place = given,
+                    Ok(place) => slots[index] = place,
                     Err(fault) => on_refusal(node, fault),
                 }
             }
         }
         if let Some(shared) = shared {
             shared.body.recycle();
+        } else if let Some(own) = own {
+            own.body.recycle();
         }
         places
     }
