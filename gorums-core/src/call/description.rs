@@ -43,6 +43,7 @@ impl<Req, Resp> Description<Req, Resp> {
         self
     }
 
+    #[inline(always)]
     pub(super) fn start(&mut self, how: Start<'_>) -> Replies<Resp> {
         let (setup, requests) = self.prepare();
         Replies { reader: setup.start_call(how, requests), decoder: self.take_decoder() }

@@ -21,6 +21,7 @@ use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Progress, Records, ReplyPoll};
 use crate::link::calls::handling;
+use crate::link::calls::pending::PendingTable;
 use crate::link::ids::{Place, Target};
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
@@ -246,11 +247,18 @@ impl Flight {
         let (Some(id), Some(pool)) = (self.id(), self.targets.pool()) else {
             return self.poll_reply_without_entry(waker);
         };
-        match pool.pending().poll_reply(id, waker) {
-            ReplyPoll::Wait if handling::is_in_handler() && self.fail_if_self_deadlocked() => {
-                pool.pending().poll_reply(id, waker)
-            }
-            look => look,
+        if handling::is_in_handler() {
+            return self.poll_reply_in_handler(pool.pending(), id, waker);
+        }
+        pool.pending().poll_reply(id, waker)
+    }
+
+    /// The same for a call that a handler makes, which may wait for that handler itself.
+    #[inline(never)]
+    fn poll_reply_in_handler(&self, table: &PendingTable, id: MessageId, waker: &Waker) -> ReplyPoll {
+        match table.poll_reply(id, waker) {
+            ReplyPoll::Wait if self.fail_if_self_deadlocked() => table.poll_reply(id, waker),
+            polled => polled,
         }
     }
 

@@ -7,7 +7,7 @@ use tonic::metadata::MetadataMap;
 use crate::call::flight::Flight;
 use crate::call::request::{Override, Requests, Template, Timing, offer};
 use crate::codec::MessageError;
-use crate::codec::message::{AnyMessage, Writable};
+use crate::codec::message::AnyMessage;
 use crate::codec::payload::Payload;
 use crate::error::Fault;
 use crate::link::ids::Target;
@@ -89,6 +89,7 @@ impl PreparedRequests {
         }
         flight.queue_places.resize(flight.node_count(), None);
         flight.queue_places[target.index()] = request.place;
+        request.body.recycle();
     }
 }
 
@@ -97,8 +98,12 @@ impl AnyMessage for Prepared {
         Ok(self.encoded.len())
     }
 
-    fn writable(&self) -> Result<Writable<'_>, MessageError> {
-        Ok(Writable::Measured { message: self, len: self.encoded.len() })
+    fn measure(&self) -> Option<usize> {
+        Some(self.encoded.len())
+    }
+
+    fn encode_unmeasured(&self) -> Result<Bytes, MessageError> {
+        Ok(self.encoded.clone())
     }
 
     fn write_measured(&self, buf: &mut BytesMut) {

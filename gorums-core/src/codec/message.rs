@@ -10,14 +10,28 @@ pub(crate) trait AnyMessage {
     /// The length with which the message counts towards limits if it stays in the process.
     fn local_len(&self) -> Result<usize, MessageError>;
 
-    /// Does everything about encoding that may fail.
-    fn writable(&self) -> Result<Writable<'_>, MessageError>;
+    /// The length of the encoded message, if it is known without encoding the message, and encoding cannot fail.
+    fn measure(&self) -> Option<usize>;
 
-    /// Appends the message, if [`writable`](Self::writable) has only measured it.
+    /// Appends a message that [`measure`](Self::measure) has a length for.
     fn write_measured(&self, buf: &mut BytesMut);
+
+    /// Encodes a message that [`measure`](Self::measure) has no length for.
+    fn encode_unmeasured(&self) -> Result<Bytes, MessageError>;
 
     /// A copy for a node in this process.
     fn copy(&self) -> Payload;
+}
+
+impl dyn AnyMessage + '_ {
+    /// Does everything about encoding that may fail.
+    #[inline(always)]
+    pub(crate) fn writable(&self) -> Result<Writable<'_>, MessageError> {
+        match self.measure() {
+            Some(len) => Ok(Writable::Measured { message: self, len }),
+            None => self.encode_unmeasured().map(Writable::Encoded),
+        }
+    }
 }
 
 /// A message that is ready to be written: its length is known, and writing it does not fail.
@@ -77,13 +91,14 @@ impl<T> AnyMessage for Typed<T> {
         }
     }
 
-    fn writable(&self) -> Result<Writable<'_>, MessageError> {
-        match self.codec.encoding {
-            Encoding::Measured { len, .. } => {
-                Ok(Writable::Measured { message: self, len: len(&self.message) })
-            }
-            Encoding::Whole { encode, .. } => encode(&self.message).map(Writable::Encoded),
-        }
+    fn measure(&self) -> Option<usize> {
+        let Encoding::Measured { len, .. } = self.codec.encoding else { return None };
+        Some(len(&self.message))
+    }
+
+    fn encode_unmeasured(&self) -> Result<Bytes, MessageError> {
+        let Encoding::Whole { encode, .. } = self.codec.encoding else { unreachable!("it can be measured") };
+        encode(&self.message)
     }
 
     fn write_measured(&self, buf: &mut BytesMut) {

@@ -48,7 +48,7 @@ impl Payload {
     pub(crate) fn into_bytes(self) -> Result<Bytes, MessageError> {
         match self {
             Self::Encoded(payload) => Ok(payload),
-            Self::Value(value) => value.writable().map(Writable::into_bytes),
+            Self::Value(value) => (&*value as &dyn AnyMessage).writable().map(Writable::into_bytes),
         }
     }
 }
@@ -78,15 +78,21 @@ impl AnyMessage for Payload {
         }
     }
 
-    fn writable(&self) -> Result<Writable<'_>, MessageError> {
-        match self {
-            Self::Encoded(payload) => Ok(Writable::Encoded(payload.clone())),
-            Self::Value(value) => value.writable(),
+    fn measure(&self) -> Option<usize> {
+        if let Self::Value(value) = self { value.measure() } else { None }
+    }
+
+    fn write_measured(&self, buf: &mut BytesMut) {
+        if let Self::Value(value) = self {
+            value.write_measured(buf);
         }
     }
 
-    fn write_measured(&self, _: &mut BytesMut) {
-        unreachable!("a payload lets its value write itself");
+    fn encode_unmeasured(&self) -> Result<Bytes, MessageError> {
+        match self {
+            Self::Encoded(payload) => Ok(payload.clone()),
+            Self::Value(value) => value.encode_unmeasured(),
+        }
     }
 
     fn copy(&self) -> Payload {

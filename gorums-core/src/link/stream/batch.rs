@@ -1,7 +1,7 @@
 //! The messages that are being written: they were taken out of the queue together, in as few pieces as possible.
 
 use std::collections::VecDeque;
-use std::ops::Range;
+use std::mem;
 
 use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
@@ -27,8 +27,6 @@ pub(crate) struct Batch {
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
     dequeued_requests: VecDeque<Outgoing>,
-    /// Empty between batches, and a field for the same reason.
-    contiguous_requests: ContiguousRequests,
     resend_buffer: ResendBuffer,
     sent_calls: SentCalls,
 }
@@ -40,7 +38,6 @@ impl Batch {
             pieces: VecDeque::new(),
             len: 0,
             dequeued_requests: VecDeque::new(),
-            contiguous_requests: ContiguousRequests::default(),
             resend_buffer: ResendBuffer::default(),
             sent_calls: SentCalls::default(),
         }
@@ -92,9 +89,10 @@ impl Batch {
         if is_stale {
             self.add_with_updated_timeouts(channel, &mut copied, now);
         } else if !self.dequeued_requests.is_empty() {
-            self.add_dequeued_requests(channel, &mut copied);
+            self.add_dequeued_requests(channel, copied.freeze());
         }
         wake_all(&admitted);
+        self.resend_buffer.prune_if_due(channel);
         if self.sent_calls.needs_pruning() {
             self.sent_calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
         }
@@ -110,30 +108,37 @@ impl Batch {
         Some(is_awaited)
     }
 
-    fn add_dequeued_requests(&mut self, channel: &Channel, copied: &mut BytesMut) {
-        let mut run = std::mem::take(&mut self.contiguous_requests);
-        let mut taken = std::mem::take(&mut self.dequeued_requests);
+    /// Adds the dequeued requests. The short ones lie back to back in `copied`, so adjacent ones become one piece.
+    fn add_dequeued_requests(&mut self, channel: &Channel, mut copied: Bytes) {
+        let mut taken = mem::take(&mut self.dequeued_requests);
+        // The length of the adjacent requests at the front of `copied` that are not in a piece yet.
+        let mut run_len = 0;
+        // The first short request that is kept for a resend keeps all of `copied` in memory.
+        let mut unkept_bytes = copied.len();
         for request in &taken {
-            let Some(awaited) = self.mark_sent(request, channel) else {
-                self.flush_contiguous_requests(&mut run, copied, channel);
-                copied.advance(request.copied_len());
+            let len = request.copied_len();
+            let Some(is_awaited) = self.mark_sent(request, channel) else {
+                self.push(copied.split_to(mem::take(&mut run_len)));
+                copied.advance(len);
                 continue;
             };
-            let resent = awaited && resend::is_resendable(request);
-            if let Body::Shared(message) = &request.body {
-                self.flush_contiguous_requests(&mut run, copied, channel);
-                self.push(message.clone());
-                if resent {
-                    self.resend_buffer.remember(std::iter::once(request.clone()), message.len(), channel);
-                }
-            } else {
-                run.add(request, resent);
+            if is_awaited && resend::is_resendable(request) {
+                let (message, kept_bytes) = match &request.body {
+                    Body::Shared(message) => (message.clone(), message.len()),
+                    _ => (copied.slice(run_len..run_len + len), mem::take(&mut unkept_bytes)),
+                };
+                let request = Outgoing { body: Body::Shared(message), ..*request };
+                self.resend_buffer.remember(request, kept_bytes);
             }
+            if let Body::Shared(message) = &request.body {
+                self.push(copied.split_to(mem::take(&mut run_len)));
+                self.push(message.clone());
+            }
+            run_len += len;
         }
         taken.clear();
         self.dequeued_requests = taken;
-        self.flush_contiguous_requests(&mut run, copied, channel);
-        self.contiguous_requests = run;
+        self.push(copied);
     }
 
     /// Like [`Self::add_dequeued_requests`], but rewrites the timeout in each message to the time that is left `now`.
@@ -165,65 +170,24 @@ impl Batch {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
                 request.copy_out_of_batch();
                 let len = request.len();
-                self.resend_buffer.remember(std::iter::once(request), len, channel);
+                self.resend_buffer.remember(request, len);
             }
         }
         self.push(joined.freeze());
-    }
-
-    /// Moves the requests of `run` from `copied` into the batch as one piece, and remembers those that may be resent.
-    fn flush_contiguous_requests(
-        &mut self,
-        run: &mut ContiguousRequests,
-        copied: &mut BytesMut,
-        channel: &Channel,
-    ) {
-        if run.len == 0 {
-            return;
-        }
-        let (len, resent) = (std::mem::take(&mut run.len), &mut run.resendable_requests);
-        let bytes = copied.split_to(len).freeze();
-        if !resent.is_empty() {
-            let requests = resent.drain(..).map(|(request, range)| {
-                let body = Body::Shared(bytes.slice(range));
-                Outgoing { body, ..request }
-            });
-            self.resend_buffer.remember(requests, len, channel);
-        }
-        self.push(bytes);
     }
 
     /// Frees spare memory and answered requests. Returns whether requests are still kept for a resend.
     pub(crate) fn trim(&mut self, channel: &Channel) -> bool {
         self.pieces.shrink_to_fit();
         self.dequeued_requests.shrink_to_fit();
-        self.contiguous_requests = ContiguousRequests::default();
         self.sent_calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
         self.resend_buffer.trim(channel)
     }
 
     /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
     pub(crate) fn take_unanswered(&mut self) -> Unanswered {
-        let resendable = std::mem::take(&mut self.resend_buffer).into_requests();
-        Unanswered { calls: std::mem::take(&mut self.sent_calls), resendable }
-    }
-}
-
-/// A run of short requests that are adjacent in the queue's buffer, and can be written as one piece.
-#[derive(Default)]
-struct ContiguousRequests {
-    len: usize,
-    /// The requests to resend if the stream breaks, each with its byte range within the run.
-    resendable_requests: Vec<(Outgoing, Range<usize>)>,
-}
-
-impl ContiguousRequests {
-    fn add(&mut self, request: &Outgoing, is_resendable: bool) {
-        let start = self.len;
-        self.len += request.copied_len();
-        if is_resendable {
-            self.resendable_requests.push((request.without_body(), start..self.len));
-        }
+        let resendable = mem::take(&mut self.resend_buffer).into_requests();
+        Unanswered { calls: mem::take(&mut self.sent_calls), resendable }
     }
 }
 
@@ -344,8 +308,7 @@ mod tests {
             (id, ended)
         });
         let mut batch = Batch::new(Epoch(1));
-        let mut copied =
-            channel.with_queue(|queue| queue.take(1 << 20, &mut batch.dequeued_requests, || now));
+        let copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.dequeued_requests, || now));
         for (id, ended) in calls {
             if ended == Some(false) {
                 assert!(!channel.withdraw(id, None), "it is in the batch");
@@ -354,7 +317,7 @@ mod tests {
                 pending.end(id, |_| {}).unwrap();
             }
         }
-        batch.add_dequeued_requests(channel, &mut copied);
+        batch.add_dequeued_requests(channel, copied.freeze());
         assert_eq!(batch.take_frame(100).concat(), [0, 0, 0, 1, 1, 1]);
         assert!(batch.is_empty());
         let counts = channel.stats().queue;

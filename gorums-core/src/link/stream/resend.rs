@@ -73,15 +73,16 @@ pub(super) struct ResendBuffer {
 const PRUNE_SLACK_COUNT_AND_BYTES: (usize, usize) = (64, 256 << 10);
 
 impl ResendBuffer {
-    /// Remembers sent requests for a possible resend. They share one buffer, whose size is `buffer_bytes`.
-    pub(super) fn remember(
-        &mut self,
-        requests: impl Iterator<Item = Outgoing>,
-        buffer_bytes: usize,
-        channel: &Channel,
-    ) {
-        self.requests.extend(requests);
+    /// Remembers a sent request for a possible resend. It keeps `buffer_bytes` in memory that no earlier request keeps.
+    #[inline(always)]
+    pub(super) fn remember(&mut self, request: Outgoing, buffer_bytes: usize) {
+        self.requests.push_back(request);
         self.bytes_since_prune += buffer_bytes;
+    }
+
+    /// Removes the answered requests, if enough requests or bytes have been added since the last time.
+    #[inline]
+    pub(super) fn prune_if_due(&mut self, channel: &Channel) {
         if self.requests.len() > self.prune_above_count_and_bytes.0
             || self.bytes_since_prune > self.prune_above_count_and_bytes.1
         {
@@ -99,6 +100,7 @@ impl ResendBuffer {
     /// Removes the requests that were answered, and the stragglers beyond `queue_limit`, which then fail if the stream breaks.
     /// A request that survives two prunings is copied, so that it does not
     /// keep its whole batch in memory.
+    #[inline(never)]
     fn remove_answered(&mut self, channel: &Channel) {
         let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);
         let (limit, mut straggler_bytes) = (channel.pool().options().queue_limit, 0);

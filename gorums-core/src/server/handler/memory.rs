@@ -1,11 +1,38 @@
-//! The memory in which the handlers of a stream start. Most finish at once, so the next one of the same size uses it again.
+//! The memory in which the handlers of a stream start. Most finish at once, so the next one of the same method uses it again.
 
-use std::task::Context;
+use std::any::Any;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
-use tokio_util::sync::ReusableBoxFuture;
+use futures_util::FutureExt;
+use sync_wrapper::SyncWrapper;
 
 /// A handler that has not finished at once. It sends its reply itself.
-pub(crate) type Running = ReusableBoxFuture<'static, ()>;
+pub(crate) struct Running(SyncWrapper<Box<dyn PinnedHandler>>);
+
+/// The pinned box of a handler. It has a box around it, because only an unpinned one can be asked for its type.
+trait PinnedHandler: Future<Output = ()> + Any + Send + Unpin {}
+
+impl<F: Future<Output = ()> + Send + 'static> PinnedHandler for Pin<Box<F>> {}
+
+impl Running {
+    pub(crate) fn new(handler: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self(SyncWrapper::new(Box::new(Box::pin(handler))))
+    }
+
+    #[inline]
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.0.get_mut().poll_unpin(cx)
+    }
+}
+
+impl Future for Running {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        self.get_mut().poll(cx)
+    }
+}
 
 /// The memory of the last handler, unless that has taken it along.
 #[derive(Default)]
@@ -21,19 +48,23 @@ impl From<Running> for HandlerMemory {
 impl HandlerMemory {
     /// Polls a handler once. One that has not finished takes the memory along.
     #[inline]
-    pub(crate) fn start(
+    pub(crate) fn start<F: Future<Output = ()> + Send + 'static>(
         &mut self,
-        handler: impl Future<Output = ()> + Send + 'static,
+        handler: F,
         cx: &mut Context<'_>,
     ) -> Option<Running> {
-        let running = match &mut self.0 {
-            Some(running) => {
-                running.set(handler);
-                running
-            }
-            None => self.0.insert(Running::new(handler)),
+        let polled = if let Some(finished) = self.as_any().and_then(<dyn Any>::downcast_mut::<Pin<Box<F>>>) {
+            finished.set(handler);
+            finished.as_mut().poll(cx)
+        } else {
+            self.0.insert(Running::new(handler)).poll(cx)
         };
-        if running.poll(cx).is_ready() { None } else { self.0.take() }
+        if polled.is_ready() { None } else { self.0.take() }
+    }
+
+    #[inline]
+    fn as_any(&mut self) -> Option<&mut dyn Any> {
+        Some(&mut **self.0.as_mut()?.0.get_mut())
     }
 }
 

@@ -101,11 +101,12 @@ impl Replier {
     }
 
     fn reply_as_bytes(&self, response: &dyn AnyMessage) -> bool {
+        if self.is_intercepted {
+            let reply = response.writable().map(Writable::into_bytes);
+            self.set_outcome(reply.map_err(|error| self.unencodable(&error)));
+            return true;
+        }
         match response.writable() {
-            reply if self.is_intercepted => {
-                self.set_outcome(reply.map(Writable::into_bytes).map_err(|error| self.unencodable(&error)));
-                true
-            }
             Ok(reply) => self.send(reply.len(), |buf| reply.write(buf)),
             Err(error) => self.refuse_reply(&error),
         }
