@@ -1,9 +1,14 @@
-//! Starts the library's tasks. They all have one type, because Tokio compiles its scheduler anew for each type of task.
+//! Starts and aborts the library's tasks. They all have one type, because Tokio compiles its scheduler anew for each type of task.
 
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::mem;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::task::Poll;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -14,4 +19,37 @@ pub(crate) fn spawn(task: Task) -> JoinHandle<()> {
 
 pub(crate) fn spawn_on(runtime: &Handle, task: Task) -> JoinHandle<()> {
     runtime.spawn(task)
+}
+
+/// Tells a group of tasks to stop at once.
+#[derive(Debug, Default)]
+pub(crate) struct AbortSignal {
+    token: CancellationToken,
+    /// Whether the token is cancelled. Each poll of a task reads this, and asking the token would take two locks.
+    is_raised: AtomicBool,
+}
+
+impl AbortSignal {
+    pub(crate) fn raise(&self) {
+        self.is_raised.store(true, SeqCst);
+        self.token.cancel();
+    }
+
+    /// A token that is cancelled when the signal is raised.
+    pub(crate) fn token(&self) -> &CancellationToken {
+        &self.token
+    }
+
+    /// Runs `task` until it ends, or the signal is raised. Await this directly in a task: only its first waker is registered.
+    pub(crate) async fn run_until_raised<F: Future>(&self, mut task: Pin<&mut F>) -> Option<F::Output> {
+        let (mut raised, mut is_first) = (pin!(self.token.cancelled()), true);
+        poll_fn(move |cx| {
+            if mem::take(&mut is_first) && raised.as_mut().poll(cx).is_ready() || self.is_raised.load(SeqCst)
+            {
+                return Poll::Ready(None);
+            }
+            task.as_mut().poll(cx).map(Some)
+        })
+        .await
+    }
 }

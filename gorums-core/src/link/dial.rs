@@ -9,6 +9,7 @@ mod stream;
 
 use std::future::poll_fn;
 use std::mem;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,7 +101,7 @@ impl Dialler {
 
     async fn run(&mut self) {
         let channel = self.channel.clone();
-        channel.pool().abort_token().run_until_cancelled(self.dial_and_serve_repeatedly()).await;
+        channel.pool().abort_signal.run_until_raised(pin!(self.dial_and_serve_repeatedly())).await;
         channel.close_and_fail_queued(None);
         self.publish_main_connection(MainConnection::Dialling);
         self.drain_tasks.close();

@@ -20,6 +20,7 @@ use crate::link::queue;
 use crate::observe::Propagator;
 use crate::overload::admission::Gates;
 use crate::peer::access::Access;
+use crate::task::AbortSignal;
 use crate::transport::{ClientSecurity, TransportOptions};
 
 /// The settings that all nodes of a pool share, including the defaults for calls.
@@ -86,8 +87,8 @@ pub(crate) struct Pool {
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
     close_token: CancellationToken,
-    /// Cancelled when the pool is aborted: its tasks then stop without writing their queued requests.
-    abort_token: CancellationToken,
+    /// Raised when the pool is aborted: its tasks then stop without writing their queued requests.
+    pub(crate) abort_signal: AbortSignal,
     #[cfg(feature = "_metrics")]
     metrics: Option<crate::link::node::metrics::Metrics>,
 }
@@ -111,7 +112,7 @@ impl Pool {
             home_runtime: Handle::try_current().ok(),
             clock_runtime_id: AtomicU64::new(0),
             close_token: CancellationToken::new(),
-            abort_token: CancellationToken::new(),
+            abort_signal: AbortSignal::default(),
         })
     }
 
@@ -182,13 +183,13 @@ impl Pool {
 
     /// The token that is cancelled when the pool's tasks have to stop at once, without draining.
     pub(crate) fn abort_token(&self) -> &CancellationToken {
-        &self.abort_token
+        self.abort_signal.token()
     }
 
     /// Closes every node at once. Queued requests are not written, and calls in flight end as `Closed`.
     pub(crate) async fn abort(&self) {
         self.close_token.cancel();
-        self.abort_token.cancel();
+        self.abort_signal.raise();
         self.close().await;
     }
 

@@ -126,7 +126,7 @@ impl Shared {
         self.pool.closing().cancel();
         self.tasks.abort();
         self.grpc_tasks().abort();
-        self.pool.abort_token().cancel();
+        self.pool.abort_signal.raise();
     }
 
     /// Shuts down in this order, in which each step prepares the next: stop accepting, so that no new connections come; take no more

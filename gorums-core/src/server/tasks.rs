@@ -1,18 +1,14 @@
 //! The tasks of a server: counted, and ended together.
 
-use std::future::poll_fn;
-use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::task::Poll;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::sync::CachePadded;
-use crate::task::Task;
+use crate::task::{AbortSignal, Task};
 
 /// A snapshot of what a server has open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,9 +53,7 @@ pub(crate) struct Tasks {
 
 #[derive(Debug, Default)]
 struct Shared {
-    aborting: CancellationToken,
-    /// The same, to be read without a lock: every task does that whenever it is polled.
-    is_aborted: AtomicBool,
+    abort: AbortSignal,
     counts: CachePadded<[AtomicUsize; Counted::Detached as usize + 1]>,
 }
 
@@ -96,8 +90,7 @@ impl Tasks {
 
     /// Drops what still runs.
     pub(crate) fn abort(&self) {
-        self.shared.is_aborted.store(true, SeqCst);
-        self.shared.aborting.cancel();
+        self.shared.abort.raise();
     }
 
     /// Runs a task until it ends or all tasks are dropped.
@@ -115,17 +108,7 @@ impl Tasks {
         let guard = CountGuard(self.shared.clone(), what);
         self.tracker.spawn(async move {
             let guard = guard;
-            let Shared { aborting, is_aborted, .. } = &*guard.0;
-            let (mut task, mut aborted, mut is_first) = (pin!(task), pin!(aborting.cancelled()), true);
-            poll_fn(|cx| {
-                // The waker of a task does not change, so the token needs it once.
-                if mem::take(&mut is_first) && aborted.as_mut().poll(cx).is_ready() || is_aborted.load(SeqCst)
-                {
-                    return Poll::Ready(None);
-                }
-                task.as_mut().poll(cx).map(Some)
-            })
-            .await
+            guard.0.abort.run_until_raised(pin!(task)).await
         })
     }
 }
