@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use self::lookup::Lookup;
 use crate::id::NodeId;
+use crate::ordered::sort_by_key;
 use crate::transport::{TransportError, TransportOptions};
 
 /// A byte stream to or from a node.
@@ -132,7 +133,7 @@ impl TcpDialler {
     pub(crate) async fn connect(&mut self, address: &str, options: &TransportOptions) -> io::Result<BoxedIo> {
         let mut addresses = self.lookup.resolve(address).await?;
         self.suspects.retain(|suspect| addresses.contains(suspect));
-        addresses.sort_by_key(|address| self.suspects.iter().position(|suspect| suspect == address));
+        sort_by_key(&mut addresses, |address| self.suspects.iter().position(|suspect| suspect == address));
         let (connected, stream) = connect_to_any(&addresses, &self.suspects).await?;
         self.suspects.retain(|suspect| *suspect != connected);
         self.unconfirmed = Some(connected);

@@ -6,10 +6,11 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
+use futures_util::FutureExt;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -85,7 +86,7 @@ impl DialledStream {
 
     /// Runs the stream until `until` resolves. Behind a proxy, the stream fails if it has no traffic for the keepalive
     /// time, because the proxy answers pings even if the node hangs.
-    async fn run_while_alive<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
+    async fn run_while_alive<T: Send>(&mut self, until: impl Future<Output = T> + Send) -> Result<T, End> {
         let options = self.driver.channel().pool().options().transport;
         let limit = options.keepalive_interval.saturating_add(options.keepalive_timeout);
         let mut until = pin!(until);
@@ -128,7 +129,15 @@ impl DialledStream {
         self.run(channel.pool().pending().wait_for_calls(is_awaited)).await
     }
 
-    async fn run<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
+    /// Runs the stream until `until` resolves, or the stream has ended.
+    async fn run<T: Send>(&mut self, until: impl Future<Output = T> + Send) -> Result<T, End> {
+        let mut output = None;
+        self.run_untyped(pin!(until.map(|value| output = Some(value)))).await?;
+        Ok(output.unwrap_or_else(|| unreachable!("`until` has resolved")))
+    }
+
+    /// The same with a trait object, so that the driver is compiled once.
+    async fn run_untyped(&mut self, until: Pin<&mut (dyn Future<Output = ()> + Send)>) -> Result<(), End> {
         let Self { driver, role, connection_state: shared, permit, .. } = self;
         let beside = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
             // The end of the connection needs no handling here: the stream reads its remaining data, and then fails by
@@ -140,12 +149,11 @@ impl DialledStream {
                 driver.channel().counters().record_ping(ping);
             }
         };
-        let until = pin!(until);
         let until = pin!(async {
             tokio::select! {
                 biased;
                 reason = permit.revoked() => Err(End::Lost(TransportError::Revoked(reason))),
-                value = until => Ok(value),
+                () = until => Ok(()),
             }
         });
         driver.run_beside(beside, until).await.unwrap_or_else(Err).map_err(|end| {
