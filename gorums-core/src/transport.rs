@@ -162,7 +162,6 @@ pub(crate) async fn connect(
 ) -> Result<Connected, TransportError> {
     let (io, activity) = watch(io, security.is_plain());
     let Secured { io, certificates } = security.secure(io, address, node).await?;
-    let (hop, io) = Hop::of(io, 0);
     let (socket, io) = Socket::new(io, Side::Client, options.lean_frames);
     let (requests, mut connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW)
@@ -176,13 +175,9 @@ pub(crate) async fn connect(
         .await?;
     let keepalive =
         connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options).with_policy(policy));
-    let streams = Streams { requests: requests.clone(), socket: socket.clone(), hop: hop.clone() };
+    let streams = Streams { requests: requests.clone(), socket: socket.clone(), hop: socket.hop() };
     let connection = connection::Client::new(connection, requests);
-    Ok(Connected {
-        streams,
-        connection: ClientConnection::new(connection, socket, keepalive, hop),
-        certificates,
-    })
+    Ok(Connected { streams, connection: ClientConnection::new(connection, socket, keepalive), certificates })
 }
 
 const USER_AGENT: &str = concat!("gorums-rust/", env!("CARGO_PKG_VERSION"));
@@ -235,7 +230,6 @@ pub(crate) async fn accept(
         io = delivery.count_writes(io);
         grpc_client = Some((delivery, times));
     }
-    let (hop, io) = Hop::of(io, lean::frame::PREFACE);
     let (socket, io) = Socket::new(io, Side::Server { max_streams }, options.lean_frames);
     let mut connection = builder
         .initial_window_size(STREAM_WINDOW)
@@ -251,5 +245,5 @@ pub(crate) async fn accept(
     if let (Some(keepalive), Some((delivery, times))) = (&mut keepalive, grpc_client) {
         keepalive.set_peer(times, Some(delivery));
     }
-    Ok(ServerConnection::new(connection, socket, keepalive, hop))
+    Ok(ServerConnection::new(connection, socket, keepalive))
 }

@@ -62,8 +62,8 @@ const SOCKET: usize = 1;
 const HTTP2: usize = 2;
 
 impl<H> Connection<H> {
-    pub(super) fn new(http2: H, socket: Socket, keepalive: Option<Keepalive>, hop: Hop) -> Box<Self> {
-        Box::new(Self { http2, socket, keepalive, parts: Parts::new(), hop })
+    pub(super) fn new(http2: H, socket: Socket, keepalive: Option<Keepalive>) -> Box<Self> {
+        Box::new(Self { http2, hop: socket.hop(), socket, keepalive, parts: Parts::new() })
     }
 
     fn poll<T>(

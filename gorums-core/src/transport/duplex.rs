@@ -28,6 +28,8 @@ pub(crate) struct Duplex {
     source: Source,
     /// Absent once it is known that the peer does not use lean frames.
     lean: Option<LeanStream>,
+    /// Whether [`poll_end`](Self::poll_end) waits for `h2`, so that nothing but lean frames can have come.
+    is_end_watched: bool,
     hop: Hop,
     /// Room that was asked for and not used.
     asked: usize,
@@ -83,6 +85,7 @@ impl Duplex {
             sink,
             source,
             lean,
+            is_end_watched: false,
             hop,
             asked: 0,
             max_frame: MAX_FRAME as usize,
@@ -234,6 +237,19 @@ impl Duplex {
         TransportError::Ended
     }
 
+    /// Ready when [`poll_receive`](Self::poll_receive) has to look for the end of a stream with lean frames. Until then, that
+    /// method leaves `h2` alone, which saves a lock and several cache misses for each batch.
+    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
+        let (Source::Open(body), Some(_)) = (&mut self.source, &self.lean) else { return Poll::Pending };
+        // `h2` reports an end or an error again when it is asked again.
+        let polled = body.poll_data(cx);
+        self.is_end_watched = polled.is_pending();
+        polled.map(|next| match next {
+            Some(Ok(data)) if !data.is_empty() => Err(h2::Error::from(Reason::PROTOCOL_ERROR).into()),
+            _ => Ok(()),
+        })
+    }
+
     /// What comes next; `None` after the last.
     pub(crate) fn poll_receive(
         &mut self,
@@ -247,6 +263,7 @@ impl Duplex {
                 let lean = |cx: &mut Context<'_>| self.lean.as_ref().map(|lean| lean.poll_receive(cx));
                 let data = match lean(cx) {
                     Some(Poll::Ready(data)) => Some(data),
+                    _ if self.is_end_watched => return Poll::Pending,
                     // Lean frames may have come meanwhile, in front of the end of the stream.
                     _ => match (ready!(body.poll_data(cx)), lean(cx)) {
                         (Some(Ok(data)), Some(_)) if !data.is_empty() => {

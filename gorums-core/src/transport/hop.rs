@@ -2,15 +2,10 @@
 //!
 //! Headers travel from end to end. Settings, windows, pings and GOAWAY belong to one hop.
 
-use std::io::{self, IoSlice};
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
+use crate::transport::STREAM_WINDOW;
 use crate::transport::lean::frame::{HEAD, Head, SETTING};
-use crate::transport::{BoxedIo, STREAM_WINDOW};
 
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const INITIAL_WINDOW_SIZE: u16 = 4;
@@ -24,12 +19,6 @@ const MAX_LEN: usize = 16 * SETTING.len();
 pub(crate) struct Hop(Option<Arc<OnceLock<Vec<u8>>>>);
 
 impl Hop {
-    /// Reads along on a byte stream whose first frame follows a preface of this length.
-    pub(super) fn of(io: BoxedIo, preface: usize) -> (Self, BoxedIo) {
-        let settings = Some(Arc::default());
-        (Self(settings.clone()), Box::new(Reader { io, settings, preface, read: Vec::new() }))
-    }
-
     fn settings(&self) -> Option<&Vec<u8>> {
         self.0.as_ref()?.get()
     }
@@ -62,67 +51,35 @@ impl Hop {
     }
 }
 
-struct Reader {
-    io: BoxedIo,
-    /// Where the settings go. Absent once they are known.
-    settings: Option<Arc<OnceLock<Vec<u8>>>>,
+/// Finds the settings of a [`Hop`] in the first bytes that a connection receives.
+pub(super) struct HopReader {
+    settings: Arc<OnceLock<Vec<u8>>>,
     preface: usize,
-    read: Vec<u8>,
+    /// The bytes so far; `None` once the settings are known.
+    received: Option<Vec<u8>>,
 }
 
-impl Reader {
-    #[cold]
-    fn poll_read_along(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
-        self.read.extend(buf.filled()[before..].iter().take(self.preface + HEAD + MAX_LEN));
-        let frame = self.read.get(self.preface..).unwrap_or_default();
+impl HopReader {
+    /// For a connection whose first frame follows a preface of this length.
+    pub(super) fn new(preface: usize) -> Self {
+        Self { settings: Arc::default(), preface, received: Some(Vec::new()) }
+    }
+
+    pub(super) fn hop(&self) -> Hop {
+        Hop(Some(self.settings.clone()))
+    }
+
+    /// Looks at the next bytes of the connection.
+    #[inline]
+    pub(super) fn read(&mut self, bytes: &[u8]) {
+        let Some(received) = &mut self.received else { return };
+        received.extend(bytes.iter().take(self.preface + HEAD + MAX_LEN));
+        let frame = received.get(self.preface..).unwrap_or_default();
         if let Some(settings) =
             Head::parse(frame).and_then(|head| frame.get(HEAD..HEAD + head.len.min(MAX_LEN)))
-            && let Some(known) = self.settings.take()
         {
-            known.get_or_init(|| settings.to_vec());
+            self.settings.get_or_init(|| settings.to_vec());
+            self.received = None;
         }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncRead for Reader {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.settings.is_some() {
-            self.poll_read_along(cx, buf)
-        } else {
-            Pin::new(&mut self.io).poll_read(cx, buf)
-        }
-    }
-}
-
-impl AsyncWrite for Reader {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
     }
 }

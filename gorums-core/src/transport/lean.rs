@@ -10,6 +10,7 @@ pub(super) mod frame;
 mod oracle;
 mod parser;
 mod state;
+mod streams;
 mod tuning;
 
 use std::io::{self, IoSlice};
@@ -23,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::state::State;
 use crate::sync::Mutex;
-use crate::transport::BoxedIo;
+use crate::transport::{BoxedIo, Hop};
 
 /// Which end of a connection this is.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,11 @@ impl Socket {
     /// Reads and writes lean frames, if they are in use. `h2` reports the errors.
     pub(super) fn poll(&self, cx: &mut Context<'_>) {
         self.with(|state| state.poll(cx));
+    }
+
+    /// The other end of the connection.
+    pub(super) fn hop(&self) -> Hop {
+        self.with(|state| state.hop_reader.hop())
     }
 
     /// A ping has taken this long.

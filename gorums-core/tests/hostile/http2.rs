@@ -295,6 +295,9 @@ async fn lean_frames() {
                 raw.write(&frame(LEAN_DATA, 0, 1, &[byte])).await;
             }
             raw.next_of(LEAN_DATA).await.expect("a reply");
+            // Ordinary data would have no place in the order of the lean frames.
+            raw.write(&frame(DATA, 0, 1, b"x")).await;
+            raw.next_of(RST_STREAM).await.expect("the end of the stream");
             raw.write(&frame(CREDIT, 0, 1, &[])).await;
             raw.drained(2 * crate::tools::SECOND).await;
         })

@@ -7,7 +7,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -37,6 +37,12 @@ const TRIM_DELAY: Duration = Duration::from_secs(10);
 pub(crate) trait Transport {
     /// Gives the messages that have arrived to the router. True if there may be more.
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError>;
+
+    /// Watches for the end of the stream with a waker of its own, so that [`receive`](Self::receive) need not. Ready when
+    /// `receive` has to run.
+    fn poll_end(&mut self, _: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
+        Poll::Pending
+    }
 
     /// Sends queued requests and replies, as far as flow control allows. Returns when the driver should run again.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError>;
@@ -168,6 +174,11 @@ impl<T: Transport> Driver<T> {
                     if closing.as_mut().poll(cx).is_ready() {
                         self.shut_down();
                         parts.wake(STREAM_FUTURE_INDEX);
+                    }
+                    match self.transport.poll_end(cx) {
+                        Poll::Ready(Err(error)) => return Part::Ready(Err(End::Lost(error))),
+                        Poll::Ready(Ok(())) => parts.wake(STREAM_FUTURE_INDEX),
+                        Poll::Pending => {}
                     }
                     Part::Waits
                 }

@@ -439,6 +439,10 @@ impl Transport for Network {
         Ok(true)
     }
 
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
+        if self.ended_directions.input { Poll::Pending } else { self.duplex.poll_end(cx) }
+    }
+
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
         let next = if self.write_error.is_some() {
             NextPass::Now

@@ -76,6 +76,16 @@ impl<const MAX: usize> Parser<MAX> {
         &mut self.input
     }
 
+    /// Goes back to the start of the buffer, if no frame in it is in use any more. A connection with one call at a time then
+    /// always reads into the same memory, and allocates none.
+    #[inline]
+    pub(super) fn rewind(&mut self) {
+        if self.input.is_empty() {
+            // Asking for more than the room that is left reclaims the part in front of it.
+            let _ = self.input.try_reclaim(self.input.capacity() + 1);
+        }
+    }
+
     /// Frees the buffer, unless it holds the beginning of a frame.
     pub(super) fn trim(&mut self) {
         if self.input.is_empty() && self.preface == 0 {

@@ -212,6 +212,17 @@ async fn what_a_peer_sent_before_it_left_is_read_although_a_write_fails() {
     assert_eq!(receive(&stream, 4).now_or_never().unwrap(), b"last");
 }
 
+#[tokio::test(start_paused = true)]
+async fn frames_that_come_one_at_a_time_are_read_into_the_same_memory() {
+    let (socket, _http2, mut peer) = greeted().await;
+    let (stream, mut addresses) = (socket.stream(1), Vec::new());
+    for _ in 0..50 {
+        peer.write_all(&frame(DATA, 1, &[7; 50])).await.unwrap();
+        addresses.push(poll_fn(|cx| stream.poll_receive(cx)).await.as_ptr());
+    }
+    assert_eq!(addresses, [addresses[0]; 50]);
+}
+
 #[test]
 fn the_read_buffer_grows_only_if_frames_arrive_together() {
     let largest_buffer = |frames_in_a_read: usize| {

@@ -1,0 +1,128 @@
+//! The side of a socket that `h2` reads and writes. Unless lean frames are used, `h2` gets the byte stream itself.
+
+use std::io::{self, IoSlice};
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{FRAME, State, park};
+use crate::transport::lean::Side;
+use crate::transport::lean::frame::{HEAD, HEADERS, Head, PREFACE, SETTING};
+
+/// The bytes from and for `h2`.
+#[derive(Default)]
+pub(super) struct Http2 {
+    pub(super) received: BytesMut,
+    /// Written, and no whole frame yet.
+    partial: BytesMut,
+    /// Its first frame, which gets the setting, is yet to be written.
+    announces: bool,
+    /// The value of [`State::written`] at which its frames are written.
+    sent_at: u64,
+    pub(super) reader: Option<Waker>,
+    pub(super) writer: Option<Waker>,
+}
+
+impl Http2 {
+    pub(super) fn new(announces: bool) -> Self {
+        Self { announces, ..Self::default() }
+    }
+}
+
+impl State {
+    pub(in crate::transport::lean) fn poll_read_http2(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.http2.received.is_empty() {
+            match self.parser.is_lean() {
+                _ if self.has_ended => return Poll::Ready(self.error.take().map_or(Ok(()), Err)),
+                None => {
+                    ready!(self.poll_read(cx));
+                    if self.is_lean() {
+                        // From now on, `poll` reads.
+                        self.woken.push(self.waker.clone());
+                    }
+                }
+                Some(false) => {
+                    let before = buf.filled().len();
+                    let polled = Pin::new(&mut self.io).poll_read(cx, buf);
+                    self.hop_reader.read(&buf.filled()[before..]);
+                    return polled;
+                }
+                Some(true) => return park(&mut self.http2.reader, cx),
+            }
+        }
+        let received = &mut self.http2.received;
+        if received.len() >= FRAME {
+            self.woken.push(self.waker.clone());
+        }
+        buf.put_slice(&received.split_to(buf.remaining().min(received.len())));
+        Poll::Ready(Ok(()))
+    }
+
+    pub(in crate::transport::lean) fn poll_write_http2(
+        &mut self,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.http2.sent_at > self.written {
+            ready!(self.poll_flush_http2(cx))?;
+        }
+        let Http2 { partial, announces, sent_at, .. } = &mut self.http2;
+        if self.parser.is_lean() == Some(false) && !*announces && partial.is_empty() {
+            return Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        }
+        for buf in bufs {
+            partial.extend_from_slice(buf);
+        }
+        let mut start = if *announces && self.side == Side::Client { PREFACE } else { 0 };
+        while let Some(head) = partial.get(start..).and_then(Head::of_whole_frame) {
+            let mut frame = partial.split_to(start + HEAD + head.len);
+            if mem::take(announces) {
+                self.output.extend_from_slice(&frame.split_to(mem::take(&mut start)));
+                self.output.extend_from_slice(&Head { len: SETTING.len() + head.len, ..head }.to_bytes());
+                self.output.extend_from_slice(&SETTING);
+                frame.advance(HEAD);
+            }
+            self.output.extend_from_slice(&frame);
+            if head.kind == HEADERS && head.stream > self.begun {
+                self.begun = head.stream;
+                self.woken.extend(self.streams.get_mut(head.stream).and_then(|stream| stream.writer.take()));
+            }
+            *sent_at = self.written + self.output.len() as u64;
+        }
+        Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()))
+    }
+
+    pub(in crate::transport::lean) fn poll_flush_http2(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.is_lean() {
+            // Lean frames may come into use while it waits.
+            self.http2.writer = None;
+            let flushed = self.poll_write(cx);
+            return if flushed.is_ready() { flushed } else { park(&mut self.http2.writer, cx) };
+        }
+        self.write();
+        if self.http2.sent_at <= self.written {
+            Poll::Ready(Ok(()))
+        } else {
+            park(&mut self.http2.writer, cx)
+        }
+    }
+
+    pub(in crate::transport::lean) fn poll_shutdown_http2(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.poll_flush_http2(cx))?;
+        let closed = Pin::new(&mut self.io).poll_shutdown(cx);
+        if closed.is_ready() { closed } else { park(&mut self.http2.writer, cx) }
+    }
+}
