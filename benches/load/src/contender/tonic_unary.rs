@@ -21,9 +21,9 @@ mod generated {
 use generated::peer_client::PeerClient;
 use generated::peer_server::{Peer, PeerServer};
 
-/// So many connections to each node, on which the calls take turns.
+/// Unary gRPC calls over `CONNECTIONS` connections to each node. Consecutive calls use the connections in turn.
 pub(crate) struct Tonic<const CONNECTIONS: usize> {
-    /// For each turn, a client of each node.
+    /// `CONNECTIONS` lists, each with one client for every node.
     clients: Vec<Vec<PeerClient<Channel>>>,
     calls: AtomicUsize,
 }
