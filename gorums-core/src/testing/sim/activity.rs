@@ -78,14 +78,29 @@ impl Activity {
         self.subscribers.retain(|subscriber| subscriber.send(action.clone()).is_ok());
     }
 
-    pub(super) fn subscribe(&mut self) -> UnboundedReceiver<Action> {
+    pub(super) fn subscribe(&mut self) -> Subscription {
         let (sender, receiver) = unbounded_channel();
         self.subscribers.push(sender);
-        receiver
+        Subscription(receiver)
     }
 
     pub(super) fn have_talked(&self, one: HostId, other: HostId) -> bool {
         self.pairs.contains(&(one.min(other), one.max(other)))
+    }
+}
+
+/// The actions since it was made.
+pub(super) struct Subscription(UnboundedReceiver<Action>);
+
+impl Subscription {
+    /// Waits for the first action for which `select` returns a value.
+    pub(super) async fn next<T>(&mut self, mut select: impl FnMut(&Action) -> Option<T>) -> T {
+        loop {
+            let action = self.0.recv().await.expect("the world keeps the sender of each open channel");
+            if let Some(selected) = select(&action) {
+                return selected;
+            }
+        }
     }
 }
 
@@ -140,15 +155,10 @@ impl Sim {
             .await
     }
 
-    /// Waits for the first action for which `select` returns a value.
-    pub(super) async fn next_action<T>(&self, mut select: impl FnMut(&Action) -> Option<T>) -> T {
+    /// Waits for the first action from now on for which `select` returns a value.
+    pub(super) async fn next_action<T>(&self, select: impl FnMut(&Action) -> Option<T>) -> T {
         let mut actions = self.world.activity.lock().subscribe();
-        loop {
-            let action = actions.recv().await.expect("the world keeps the sender of each open channel");
-            if let Some(selected) = select(&action) {
-                return selected;
-            }
-        }
+        actions.next(select).await
     }
 
     /// `None` unless the action concerns a message between two hosts.

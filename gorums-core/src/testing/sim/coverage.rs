@@ -13,6 +13,8 @@ pub(super) const UNDECIDED_ADVICE: &str =
 /// The totals of one run, or of many.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Coverage {
+    /// How often each named state was reached.
+    pub(super) counts: BTreeMap<String, u64>,
     pub(super) faults: usize,
     /// The faults that an event has set off.
     pub(super) triggered: usize,
@@ -39,6 +41,9 @@ pub(super) struct Outcomes {
 
 impl Coverage {
     pub(super) fn add(&mut self, other: &Self) {
+        for (name, count) in &other.counts {
+            *self.counts.entry(name.clone()).or_default() += count;
+        }
         self.faults += other.faults;
         self.triggered += other.triggered;
         self.crashes += other.crashes;

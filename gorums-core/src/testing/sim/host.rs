@@ -253,12 +253,8 @@ impl Host {
 
     /// Waits until the program has returned.
     pub async fn finished(&self) {
-        loop {
-            let notified = self.world.host_finished.notified();
-            if self.status() == Status::Finished {
-                return;
-            }
-            notified.await;
+        while self.status() != Status::Finished {
+            self.world.host_finished.notified().await;
         }
     }
 

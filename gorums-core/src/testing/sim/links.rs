@@ -84,15 +84,9 @@ impl Links {
 
     /// Ends all disturbances with this cause.
     pub(super) fn heal(&mut self, cause: Cause) {
-        let mut healed = Vec::new();
-        for (ends, disturbances) in &mut self.disturbances {
-            if let Some(index) = disturbances.iter().position(|(other, _)| *other == cause) {
-                disturbances.remove(index);
-                healed.push(*ends);
-            }
-        }
-        for (from, to) in healed {
-            self.apply(from, to);
+        let hit = self.disturbances.iter().filter(|(_, all)| all.iter().any(|(other, _)| *other == cause));
+        for (from, to) in hit.map(|(ends, _)| *ends).collect::<Vec<_>>() {
+            self.heal_one(from, to, cause);
         }
     }
 

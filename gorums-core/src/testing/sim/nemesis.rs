@@ -45,8 +45,8 @@ pub struct Nemesis {
     victims: Option<Vec<Host>>,
     crashes_clients: bool,
     prefers_bursts: bool,
-    /// It runs beside a workload, so it learns when operations succeed, and shrinking may shorten its time.
-    has_workload: bool,
+    /// Set if it runs beside a workload. It then learns when operations succeed, and shrinking may shorten its time.
+    workload_clients: Option<usize>,
     max_down: Option<usize>,
     lost_disk_share: f64,
     aim: Option<Aim>,
@@ -64,6 +64,13 @@ struct Target {
     candidates: Vec<Host>,
 }
 
+impl Target {
+    /// `None` if the nemesis may not cause this kind.
+    fn find(targets: &[Self], kind: FaultKind) -> Option<&Self> {
+        targets.iter().find(|target| target.kind.is(kind))
+    }
+}
+
 impl Nemesis {
     /// Causes all kinds of faults for so much virtual time. All faults have ended by then.
     pub fn during(duration: Duration) -> Self {
@@ -75,7 +82,7 @@ impl Nemesis {
             victims: None,
             crashes_clients: false,
             prefers_bursts: false,
-            has_workload: false,
+            workload_clients: None,
             max_down: None,
             lost_disk_share: 0.0,
             aim: None,
@@ -174,8 +181,8 @@ impl Nemesis {
     }
 
     #[cfg(feature = "linearizability")]
-    pub(super) fn for_workload(self) -> Self {
-        Self { has_workload: true, ..self.mostly_bursts() }
+    pub(super) fn for_workload(self, clients: usize) -> Self {
+        Self { workload_clients: Some(clients), ..self.mostly_bursts() }
     }
 
     /// The hosts that a kind of fault may hit.
@@ -208,11 +215,11 @@ impl Sim {
         self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
         let mut schedule = nemesis.draw(self);
         let mut skipped = Duration::ZERO;
-        if nemesis.has_workload {
+        if let Some(clients) = nemesis.workload_clients {
             let window = self.world.reduction.window.clone().unwrap_or(Duration::ZERO..nemesis.duration);
             skipped = self.world.reduction.window.as_ref().map_or(skipped, |window| schedule.cut(window));
             let mut state = self.world.state.lock();
-            state.timeline = Some(Timeline { began: now, skipped, window });
+            state.timeline = Some(Timeline { began: now, skipped, window, clients });
             state.delays_messages =
                 nemesis.victims.is_none() && nemesis.kinds.iter().any(|kind| kind.is(FaultKind::Jitter));
         }
@@ -227,7 +234,7 @@ impl Sim {
         let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis));
         let gaps = OptionFuture::from(gaps.map(|gaps| gaps.run(self, nemesis, time.clone())));
         join4(join_all(timed), join_all(bursts), gaps, sleep(time.end)).await;
-        self.world.state.lock().delays_messages &= !nemesis.has_workload;
+        self.world.state.lock().delays_messages &= nemesis.workload_clients.is_none();
         for host in hosts {
             // A script with a plain nemesis may expect its next call to succeed. A workload tries again.
             host.with_state(|host| host.sockets.reset_orphans(nemesis.prefers_bursts));

@@ -12,7 +12,6 @@ use super::run::Run;
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     fingerprints: BTreeMap<u64, u64>,
-    counts: BTreeMap<String, u64>,
     virtual_time: Duration,
     pub(super) real_time: Duration,
     pub(super) coverage: Coverage,
@@ -23,9 +22,6 @@ impl Report {
         self.coverage.add(&run.coverage);
         self.fingerprints.insert(run.seed, run.trace.fingerprint());
         self.virtual_time += run.trace.now;
-        for (name, count) in &run.counts {
-            *self.counts.entry(name.clone()).or_default() += count;
-        }
     }
 
     /// Prints the summary and the warnings. The test harness hides `eprintln!` in a test that passes, so warnings and the summary of
@@ -60,7 +56,7 @@ impl Report {
 
     /// How often all runs together have [reached](super::reached) a state.
     pub fn count(&self, state: &str) -> u64 {
-        self.counts.get(state).copied().unwrap_or(0)
+        self.coverage.counts.get(state).copied().unwrap_or(0)
     }
 
     /// The virtual time of all runs together.
@@ -82,6 +78,6 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.summary())?;
-        self.counts.iter().try_for_each(|(name, count)| write!(f, "\n{count:>9}  {name}"))
+        self.coverage.counts.iter().try_for_each(|(name, count)| write!(f, "\n{count:>9}  {name}"))
     }
 }

@@ -42,12 +42,10 @@ pub(super) struct Run {
     pub(super) reduction: Reduction,
     pub(super) trace: Trace,
     pub(super) problem: Option<Problem>,
-    pub(super) counts: BTreeMap<String, u64>,
     /// The faults that the nemesis has caused, by their numbers.
     pub(super) faults: BTreeMap<usize, FaultRecord>,
     /// `None` without a workload.
     pub(super) timeline: Option<Timeline>,
-    pub(super) workload_clients: usize,
     pub(super) coverage: Coverage,
 }
 
@@ -97,10 +95,8 @@ impl Runner {
             reduction: world.reduction.clone(),
             trace,
             problem: world.problem(),
-            counts: state.counts.clone(),
             faults: state.faults.clone(),
             timeline: state.timeline.clone(),
-            workload_clients: state.workload_clients,
             coverage: state.coverage.clone(),
         }
     }

@@ -1,5 +1,6 @@
 //! Lets the hosts of one run take turns, and moves their clocks together.
 
+use std::mem::take;
 use std::ops::RangeInclusive;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -104,7 +105,7 @@ impl Scheduler {
     fn run_due_hosts(&mut self) {
         self.run_script();
         let mut has_run = !self.has_ended();
-        while std::mem::take(&mut has_run) {
+        while take(&mut has_run) {
             for index in 0..self.hosts.len() {
                 let Some(host) = &mut self.hosts[index] else { continue };
                 if host.prepare_to_run(self.now) {
@@ -212,11 +213,10 @@ impl Scheduler {
             }
             if host.stepper.clock() <= self.now {
                 let quiet = self.now.saturating_sub(host.last_woken);
-                let step = self.base_step.max(quiet / STEPS_PER_QUIET_PERIOD);
                 let step = if self.has_long_steps {
                     (2 * self.base_step).max(quiet / LONG_STEPS_PER_QUIET_PERIOD)
                 } else {
-                    step
+                    self.base_step.max(quiet / STEPS_PER_QUIET_PERIOD)
                 };
                 host.stepper.advance_to_next_timer(end_of_step(self.now, step));
             }
@@ -246,13 +246,11 @@ impl Scheduler {
         self.sim.clear();
         // Hooks and commands hold runtimes and handles of hosts, and those hold the world.
         let mut state = self.sim.world.state.lock();
-        let hooks: Vec<_> =
-            state.hosts.iter_mut().map(|host| std::mem::take(&mut host.crash_hooks)).collect();
-        let runtimes: Vec<_> =
-            state.hosts.iter_mut().map(|host| std::mem::take(&mut host.runtimes)).collect();
-        let commands = std::mem::take(&mut state.commands);
+        let hosts =
+            state.hosts.iter_mut().map(|host| (take(&mut host.crash_hooks), take(&mut host.runtimes)));
+        let held = (hosts.collect::<Vec<_>>(), take(&mut state.commands));
         drop(state);
-        drop((hooks, runtimes, commands));
+        drop(held);
     }
 }
 

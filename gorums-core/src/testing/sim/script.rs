@@ -142,12 +142,8 @@ impl Sim {
 
     /// Waits until the programs of all clients have returned. It does not wait for a client that has crashed.
     pub async fn join_clients(&self) {
-        loop {
-            let notified = self.world.host_finished.notified();
-            if self.running_clients().is_empty() {
-                return;
-            }
-            notified.await;
+        while !self.running_clients().is_empty() {
+            self.world.host_finished.notified().await;
         }
     }
 

@@ -13,7 +13,7 @@ use super::trace::EventKind;
 /// All attempts together take at most as much virtual time as so many whole runs.
 const BUDGET: u32 = 150;
 /// Each attempt also costs the time to set up its hosts.
-const MAX_ATTEMPTS: u64 = 1_000;
+const MAX_ATTEMPTS: usize = 1_000;
 /// A reader can follow so many faults, so fewer are not worth a long search.
 const FEW_FAULTS: usize = 4;
 /// The search ends after so many rounds without progress: with few faults, and with more.
@@ -27,7 +27,8 @@ const MAX_GROUPS: usize = 16;
 
 /// Reduces the run for as long as it still fails in the same way, and returns the last run that did.
 pub(super) fn shrink(runner: &Runner, run: Run) -> Run {
-    let mut search = Search { runner, longest: run.trace.now, spent: Duration::ZERO, attempts: 0, best: run };
+    let mut search =
+        Search { runner, longest: run.trace.now, spent: Duration::ZERO, tried: Vec::new(), best: run };
     search.cut_end();
     search.leave_out_faults(Timing::Same, 2);
     let mut stale_rounds = 0;
@@ -60,13 +61,14 @@ struct Search<'a> {
     /// The virtual time of the longest run, and of all attempts together.
     longest: Duration,
     spent: Duration,
-    attempts: u64,
+    tried: Vec<Reduction>,
 }
 
 #[derive(Clone, Copy)]
 enum Timing {
-    /// That of the best run, so that all stays the same until the first change.
+    /// Keeps the latencies and random numbers of the best run. The attempt then follows that run up to the first thing left out.
     Same,
+    /// Draws new latencies and random numbers.
     New,
 }
 
@@ -115,7 +117,7 @@ impl Search<'_> {
     }
 
     fn leave_out_clients(&mut self) {
-        for client in (1..=self.best.workload_clients).rev() {
+        for client in (1..=self.best.timeline.as_ref().map_or(0, |timeline| timeline.clients)).rev() {
             let _ = [Timing::Same, Timing::New, Timing::New]
                 .into_iter()
                 .any(|timing| self.attempt(timing, |reduction| _ = reduction.idle_clients.insert(client)));
@@ -124,16 +126,18 @@ impl Search<'_> {
 
     /// Tries a change of the best run, unless the budget is spent. Returns whether that has given a better one.
     fn attempt(&mut self, timing: Timing, change: impl FnOnce(&mut Reduction)) -> bool {
-        if self.spent > self.longest * BUDGET || self.attempts == MAX_ATTEMPTS {
+        if self.spent > self.longest * BUDGET || self.tried.len() == MAX_ATTEMPTS {
             return false;
         }
-        self.attempts += 1;
         let mut reduction = self.best.reduction.clone();
         change(&mut reduction);
         if matches!(timing, Timing::New) {
-            reduction.timing = self.attempts;
+            reduction.timing = self.tried.len() as u64 + 1;
         }
-        self.run(reduction)
+        // Each round begins with the same attempts as the last one, and a run always repeats.
+        let is_new = !self.tried.contains(&reduction);
+        self.tried.push(reduction.clone());
+        is_new && self.run(reduction)
     }
 
     fn run(&mut self, reduction: Reduction) -> bool {

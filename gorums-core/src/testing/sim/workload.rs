@@ -153,7 +153,6 @@ impl Sim {
         );
         let is_first = self.world.state.lock().coverage.returned_under_faults.replace(0).is_none();
         assert!(is_first, "a run can have only one workload: give the other one a simulation of its own");
-        self.world.state.lock().workload_clients = count;
         self.trace_details();
         let shared = Rc::new(Shared {
             workload,
@@ -176,7 +175,7 @@ impl Sim {
         };
         let clients: Vec<_> = (0..count).map(add_client).collect();
 
-        self.nemesis(shared.workload.nemesis.clone().for_workload()).await;
+        self.nemesis(shared.workload.nemesis.clone().for_workload(count)).await;
         let returned = shared.history.returned();
         self.world.state.lock().coverage.returned_under_faults = Some(returned);
 

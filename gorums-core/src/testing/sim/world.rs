@@ -62,8 +62,6 @@ pub(super) struct State {
     pub(super) links: Links,
     /// For the scheduler, which alone may start, stop and drop runtimes.
     pub(super) commands: VecDeque<Command>,
-    /// How often each named state was reached.
-    pub(super) counts: BTreeMap<String, u64>,
     /// How many faults the nemesis has drawn.
     pub(super) faults_drawn: usize,
     /// The faults that it has caused, by their numbers.
@@ -75,7 +73,6 @@ pub(super) struct State {
     pub(super) delays_messages: bool,
     /// Set when the nemesis of a workload begins.
     pub(super) timeline: Option<Timeline>,
-    pub(super) workload_clients: usize,
     pub(super) coverage: Coverage,
     script_rng: Rng,
     id_rng: Rng,
@@ -174,36 +171,31 @@ impl World {
         reduction: Reduction,
         runtime: Handle,
     ) -> Self {
-        let network = Network::new();
         let state = State {
             hosts: Vec::new(),
             links: Links::new(latency, derive_seed(reduction.timing_seed(seed), "links")),
             commands: VecDeque::new(),
-            counts: BTreeMap::new(),
             faults_drawn: 0,
             faults: BTreeMap::new(),
             has_gaps: false,
             delays_messages: false,
             timeline: None,
-            workload_clients: 0,
             coverage: Coverage::default(),
             script_rng: Rng::with_seed(derive_seed(seed, "script")),
             id_rng: Rng::with_seed(derive_seed(seed, "ids")),
         };
-        let (state, trace, host_finished, streams, problem) =
-            (Mutex::new(state), Arc::default(), Notify::new(), Streams::default(), Mutex::default());
         Self {
             seed,
-            network,
+            network: Network::new(),
             runtime,
             reduction,
-            state,
-            trace,
+            state: Mutex::new(state),
+            trace: Arc::default(),
             activity: Arc::default(),
             faults_changed: Notify::new(),
-            host_finished,
-            streams,
-            problem,
+            host_finished: Notify::new(),
+            streams: Streams::default(),
+            problem: Mutex::default(),
         }
     }
 
@@ -329,6 +321,6 @@ pub fn reached(state: &str) {
 /// Adds to a counter of the [`Report`](super::Report), as if [`reached`] were called so many times.
 pub fn count(name: &str, amount: u64) {
     if let Some(world) = World::current() {
-        *world.state.lock().counts.entry(name.to_owned()).or_default() += amount;
+        *world.state.lock().coverage.counts.entry(name.to_owned()).or_default() += amount;
     }
 }

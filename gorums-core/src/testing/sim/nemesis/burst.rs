@@ -94,12 +94,8 @@ impl Burst {
             *weight *= rng.u32(1..=4);
         }
         let keeps_memory =
-            |target: &Target| target.kind.is(FaultKind::Pause) || target.kind.is(FaultKind::Hold);
-        let absences: Vec<_> = targets
-            .iter()
-            .filter(|(_, target)| keeps_memory(target))
-            .map(|(_, target)| (1, *target))
-            .collect();
+            |target: &&Target| target.kind.is(FaultKind::Pause) || target.kind.is(FaultKind::Hold);
+        let absences: Vec<_> = all_targets.iter().filter(keeps_memory).map(|target| (1, target)).collect();
         let (mut bursts, mut start) = (Vec::new(), part_of(rng, SLOWEST_PACE.min(nemesis.duration) / 4));
         while start < nemesis.duration && !targets.is_empty() {
             let strands = nemesis.prefers_bursts && rng.f64() < STRANDING_SHARE;
@@ -233,10 +229,7 @@ impl Step {
             trigger: Trigger::follow_up(rng),
             patience: whole_ms(pace * 2 / 3),
             takes_over,
-            faults: victims
-                .into_iter()
-                .map(|victim| Fault::new(target.clone(), victim, lasts, rng.fork()))
-                .collect(),
+            faults: victims.into_iter().map(|victim| Fault::new(target, victim, lasts, rng)).collect(),
         }
     }
 

@@ -63,6 +63,13 @@ pub(super) struct DiskWait {
     pub(super) outage: Duration,
 }
 
+impl DiskWait {
+    /// The victim starts again at once.
+    pub(super) fn new(moment: Moment, patience: Duration) -> Self {
+        Self { moment, patience, outage: Duration::ZERO }
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(super) enum Moment {
     /// Any work on the disk, after so many other moments of it. This reaches the gap between two syncs. If there is none, the
@@ -90,12 +97,8 @@ pub(super) enum Victim {
 }
 
 impl Fault {
-    pub(super) fn new(
-        Target { kind, candidates }: Target,
-        victim: Victim,
-        lasts: Duration,
-        rng: Rng,
-    ) -> Self {
+    pub(super) fn new(target: &Target, victim: Victim, lasts: Duration, rng: &mut Rng) -> Self {
+        let (Target { kind, candidates }, rng) = (target.clone(), rng.fork());
         Self { number: 0, lasts, cue: None, early_end: None, disk_wait: None, kind, candidates, victim, rng }
     }
 
@@ -167,10 +170,7 @@ impl Fault {
 
     async fn cause(&mut self, sim: &Sim, nemesis: &Nemesis, kind: FaultKind, victim: &Host) {
         match kind {
-            FaultKind::Crash => self.take_down(sim, nemesis, victim, Host::crash, "is down").await,
-            FaultKind::PowerLoss => {
-                self.take_down(sim, nemesis, victim, Host::lose_power, "has no power").await;
-            }
+            FaultKind::Crash | FaultKind::PowerLoss => self.take_down(sim, nemesis, victim).await,
             FaultKind::Pause if victim.status() == Status::Running => {
                 self.record(sim, &format!("{victim} is paused"));
                 let starts = victim.starts();
@@ -209,14 +209,12 @@ impl Fault {
         }
     }
 
-    async fn take_down(
-        &mut self,
-        sim: &Sim,
-        nemesis: &Nemesis,
-        victim: &Host,
-        stop: fn(&Host),
-        effect: &str,
-    ) {
+    async fn take_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
+        let (stop, effect): (fn(&Host), _) = if self.kind.is(FaultKind::Crash) {
+            (Host::crash, "is down")
+        } else {
+            (Host::lose_power, "has no power")
+        };
         let (asked, budget) = (sim.world.now(), nemesis.max_down.filter(|_| victim.is_node()));
         let spare = nemesis.end.saturating_sub(asked + self.lasts);
         let has_room = match budget {
@@ -230,10 +228,8 @@ impl Fault {
         self.cue.take_if(|_| sim.world.now() > asked);
         sim.world.state.lock().coverage.budgeted_crashes += usize::from(budget.is_some());
         let loses_disk = victim.is_node() && self.rng.f64() < nemesis.lost_disk_share;
-        self.record(
-            sim,
-            &format!("{victim} {effect}{}", if loses_disk { " and loses its disk" } else { "" }),
-        );
+        let loss = if loses_disk { " and loses its disk" } else { "" };
+        self.record(sim, &format!("{victim} {effect}{loss}"));
         stop(victim);
         if loses_disk {
             victim.lose_disk();

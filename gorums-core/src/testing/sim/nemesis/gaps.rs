@@ -8,7 +8,6 @@ use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use fastrand::Rng;
-use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
 
 use super::fault::AIMED_SHARE;
@@ -59,8 +58,7 @@ struct Gap {
 impl Gaps {
     /// `None` if links may be neither held nor cut.
     pub(super) fn new(targets: &[Target]) -> Option<Self> {
-        let find = |kind| targets.iter().find(|target| target.kind.is(kind));
-        let (hold, cut) = (find(FaultKind::Hold), find(FaultKind::Cut));
+        let [hold, cut] = [FaultKind::Hold, FaultKind::Cut].map(|kind| Target::find(targets, kind));
         let effects = [hold.map(|_| (Traffic::Hold, "held")), cut.map(|_| (Traffic::Drop, "lost"))];
         let candidates = hold.or(cut)?.candidates.clone();
         Some(Self { effects: effects.into_iter().flatten().collect(), candidates, first_number: 0 })
@@ -82,15 +80,15 @@ impl Gaps {
         let (mut open, mut latest_calls) = (Vec::<Gap>::new(), BTreeMap::new());
         while sim.world.now() < end {
             let next_end = open.iter().map(|gap| gap.latest_end).min().unwrap_or(end);
-            let is_relevant = |action: &Action| match action {
+            let mut is_relevant = |action: &Action| match action {
                 Action::Sent(message) => {
                     !message.is_reply && latest_calls.insert(message.from, message.call) != Some(message.call)
                 }
                 Action::Returned { .. } => true,
                 Action::Received(_) | Action::Stored(_) => false,
             };
-            let next = next_action(&mut actions, is_relevant);
-            let action = timeout(next_end.saturating_sub(sim.world.now()), next).await.ok().flatten();
+            let next = actions.next(|action| is_relevant(action).then(|| action.clone()));
+            let action = timeout(next_end.saturating_sub(sim.world.now()), next).await.ok();
             let now = sim.world.now();
             open.extract_if(.., |gap| gap.record(action.as_ref()) || now >= gap.latest_end)
                 .for_each(|gap| gap.close(sim));
@@ -164,18 +162,6 @@ impl Gap {
         let (now, mut state) = (sim.world.now(), sim.world.state.lock());
         state.links.heal_one(self.link.0, self.link.1, Cause::Fault(self.number));
         state.faults.entry(self.number).and_modify(|record| record.end = now);
-    }
-}
-
-async fn next_action(
-    actions: &mut UnboundedReceiver<Action>,
-    mut is_relevant: impl FnMut(&Action) -> bool,
-) -> Option<Action> {
-    loop {
-        let action = actions.recv().await?;
-        if is_relevant(&action) {
-            return Some(action);
-        }
     }
 }
 

@@ -88,14 +88,12 @@ enum Restart {
 impl Rotation {
     /// `None` if there are too few nodes, or if the nemesis may not keep them away.
     pub(super) fn draw(rng: &mut Rng, targets: &[Target], longest: Duration) -> Option<Self> {
-        let find = |kind| targets.iter().find(|target| target.kind.is(kind));
+        let find = |kind| Target::find(targets, kind);
         let kinds: Vec<_> =
             ABSENCES.into_iter().filter_map(|(weight, kind)| Some((weight, find(kind)?))).collect();
         let nodes: Vec<_> =
             kinds.first()?.1.candidates.iter().filter(|host| host.is_node()).cloned().collect();
-        let fault = |rng: &mut Rng, target: &Target, lasts| {
-            Fault::new(target.clone(), Victim::Any, lasts, rng.fork())
-        };
+        let fault = |rng: &mut Rng, target, lasts| Fault::new(target, Victim::Any, lasts, rng);
         let turn = |_| {
             let (absence, restart) =
                 (*weighted(rng, &kinds), weighted(rng, &RESTARTS).zip(find(FaultKind::Crash)));
@@ -176,11 +174,7 @@ impl Turn {
             let place = if matches!(restart, Restart::Leaving) { 0 } else { away.len() };
             fault.victim = Victim::Host(nodes[place].clone());
             if matches!(restart, Restart::StayingAtWork) {
-                fault.disk_wait = Some(DiskWait {
-                    moment: Moment::Unsynced,
-                    patience: LONGEST_TURN,
-                    outage: Duration::ZERO,
-                });
+                fault.disk_wait = Some(DiskWait::new(Moment::Unsynced, LONGEST_TURN));
             }
             faults.push(fault);
         }
@@ -196,6 +190,9 @@ impl Onset {
     async fn wait(mut self, sim: &Sim, away: &[Host]) -> Cue {
         // The latest reply to a client, and the node that has answered the latest operation that succeeded.
         let (mut reply, mut leader) = (None::<Cue>, None);
+        let writes_at = |cue: &Cue, leader: Option<&Host>| {
+            leader == Some(&cue.server) && sim.world.activity.lock().writers.contains(&cue.caller.id)
+        };
         sim.next_action(|action| match (action, self) {
             (Action::Received(message), _) => {
                 let cue = Cue::of(sim, action)?;
@@ -209,19 +206,14 @@ impl Onset {
                     self = Self::Election(skips.saturating_sub(1));
                     return (skips == 0).then_some(cue);
                 }
-                let is_write = sim.world.activity.lock().writers.contains(&cue.caller.id);
-                let cue = Cue { caller: cue.server.clone(), ..cue };
                 if message.is_reply {
-                    reply = Some(cue);
+                    reply = Some(cue.at_server());
                     return None;
                 }
-                (self == Self::Writing && is_write && leader.as_ref() == Some(&cue.server)).then_some(cue)
+                (self == Self::Writing && writes_at(&cue, leader.as_ref())).then(|| cue.at_server())
             }
             (Action::Sent(message), Self::Answering) if message.is_reply => {
-                let cue = Cue::of(sim, action)?;
-                let is_write = sim.world.activity.lock().writers.contains(&cue.caller.id);
-                (is_write && leader.as_ref() == Some(&cue.server))
-                    .then(|| Cue { caller: cue.server.clone(), ..cue })
+                Cue::of(sim, action).filter(|cue| writes_at(cue, leader.as_ref())).map(Cue::at_server)
             }
             (Action::Returned { .. }, Self::Writing | Self::Answering) => {
                 leader = reply.as_ref().map(|cue| cue.server.clone());

@@ -58,6 +58,8 @@ pub(in crate::testing::sim) struct Timeline {
     pub(super) skipped: Duration,
     /// The part of the schedule that runs.
     pub(in crate::testing::sim) window: Range<Duration>,
+    /// How many clients the workload has.
+    pub(in crate::testing::sim) clients: usize,
 }
 
 impl Timeline {
@@ -122,8 +124,8 @@ impl Nemesis {
             for burst in &mut bursts {
                 burst.needs_talking_nodes = gaps.is_some().then_some(true);
             }
-            if let Some(target) = targets.iter().find(|target| target.kind.is(FaultKind::Reorder)).cloned() {
-                timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork())));
+            if let Some(target) = Target::find(&targets, FaultKind::Reorder) {
+                timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, &mut rng)));
             }
         }
         if self.prefers_bursts && !bursts.is_empty() {
@@ -138,7 +140,7 @@ impl Nemesis {
             gaps.first_number = next;
             next += Gaps::count(self);
         }
-        if self.has_workload {
+        if self.workload_clients.is_some() {
             self.add_workload_patterns(&mut rng, &targets, &mut schedule);
         }
         sim.world.state.lock().faults_drawn = schedule.number_faults(next) - 1;
@@ -167,7 +169,7 @@ impl Nemesis {
             return Vec::new();
         }
         // Many bugs need only an unusual order of messages, so most seeds have jitter all the time, at a client if they can.
-        let jitter = targets.iter().find(|target| target.kind.is(FaultKind::Jitter));
+        let jitter = Target::find(&targets, FaultKind::Jitter);
         let mut background = jitter.filter(|_| rng.f64() < BACKGROUND_JITTER_SHARE).cloned();
         rng.shuffle(&mut targets);
         targets.truncate(rng.usize(1..=targets.len()));
@@ -176,32 +178,25 @@ impl Nemesis {
         let draw = |start| {
             if let Some(mut target) = background.take() {
                 prefer(&mut target.candidates, |host| host.role == Role::Client);
-                return (Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork()));
+                return (Duration::ZERO, Fault::new(&target, Victim::Any, self.duration, rng));
             }
-            let target = targets[rng.usize(..targets.len())].clone();
+            let target = &targets[rng.usize(..targets.len())];
             // The longer of two draws, as most protocols do not notice a short fault at a random time.
             let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST, self.longest));
             let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
-            (start, Fault::new(target, Victim::Any, lasts, rng.fork()))
+            (start, Fault::new(target, Victim::Any, lasts, rng))
         };
         starts.into_iter().map(draw).collect()
     }
 
     /// Ambushes are losses of power that wait for a node to send a message before it has synced. The message still arrives.
     fn draw_ambushes(&self, rng: &mut Rng, targets: &[Target]) -> Vec<(Duration, Fault)> {
-        let Some(target) = targets.iter().find(|target| target.kind.is(FaultKind::PowerLoss)) else {
-            return Vec::new();
-        };
+        let Some(target) = Target::find(targets, FaultKind::PowerLoss) else { return Vec::new() };
         let (mut faults, mut start) = (Vec::new(), part_of(rng, AMBUSH_PERIOD));
         while start + AMBUSH_PERIOD < self.duration {
             for node in target.candidates.iter().filter(|host| host.is_node()) {
-                let mut fault =
-                    Fault::new(target.clone(), Victim::Host(node.clone()), Duration::ZERO, rng.fork());
-                fault.disk_wait = Some(DiskWait {
-                    moment: Moment::UnsyncedSend,
-                    patience: AMBUSH_PERIOD / 2,
-                    outage: Duration::ZERO,
-                });
+                let mut fault = Fault::new(target, Victim::Host(node.clone()), Duration::ZERO, rng);
+                fault.disk_wait = Some(DiskWait::new(Moment::UnsyncedSend, AMBUSH_PERIOD / 2));
                 faults.push((start, fault));
             }
             start += AMBUSH_PERIOD;

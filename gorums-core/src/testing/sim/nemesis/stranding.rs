@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::draw::{outage, weighted};
 use super::fault::{Fault, Victim};
 use super::kind::FaultKind;
-use super::trigger::{Cue, Trigger};
+use super::trigger::Trigger;
 use super::{Nemesis, Target};
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
@@ -49,19 +49,17 @@ impl Stranding {
         absences: &[(u32, &Target)],
         longest: Duration,
     ) -> Option<Self> {
-        let find = |kind| targets.iter().find(|target| target.kind.is(kind)).cloned();
         let trigger = Trigger::write_arrives(rng);
         if rng.f64() < HELD_SHARE {
-            let hold = find(FaultKind::Hold)?;
-            let separation = Fault::new(hold, Victim::RestOfCall, LONGEST_HOLD.min(longest), rng.fork());
+            let hold = Target::find(targets, FaultKind::Hold)?;
+            let separation = Fault::new(hold, Victim::RestOfCall, LONGEST_HOLD.min(longest), rng);
             return Some(Self { trigger, outage: Duration::ZERO, crashes: Vec::new(), separation });
         }
-        let crash = find(FaultKind::Crash).filter(|_| !absences.is_empty())?;
+        let crash = Target::find(targets, FaultKind::Crash).filter(|_| !absences.is_empty())?;
         let (outage, absence) = (outage(rng).min(longest), *weighted(rng, absences));
-        let fault = |host: &Host| Fault::new(crash.clone(), Victim::Host(host.clone()), outage, rng.fork());
+        let fault = |host: &Host| Fault::new(crash, Victim::Host(host.clone()), outage, rng);
         let crashes = crash.candidates.iter().map(fault).collect();
-        let lasts = LONGEST_SEPARATION.min(longest);
-        let separation = Fault::new(absence.clone(), Victim::Server, lasts, rng.fork());
+        let separation = Fault::new(absence, Victim::Server, LONGEST_SEPARATION.min(longest), rng);
         Some(Self { trigger, outage, crashes, separation })
     }
 
@@ -94,7 +92,7 @@ impl Stranding {
             cue.text = format!("the outage ends that began as {}", cue.text);
         } else if sim.world.nodes_talk() {
             // The node passes the write on.
-            (separation.victim, cue) = (Victim::Coordinator, Cue { caller: cue.server.clone(), ..cue });
+            (separation.victim, cue) = (Victim::Coordinator, cue.at_server());
         }
         let (written, lasts) = (CancellationToken::new(), separation.lasts.min(left()));
         (separation.cue, separation.early_end, separation.lasts) = (Some(cue), Some(written.clone()), lasts);

@@ -157,11 +157,8 @@ impl Cue {
     pub(super) fn of(sim: &Sim, action: &Action) -> Option<Self> {
         if let Action::Stored(id) = action {
             let host = Host::new(&sim.world, *id);
-            return Some(Self {
-                text: format!("{host} works on its disk"),
-                caller: host.clone(),
-                server: host,
-            });
+            let text = format!("{host} works on its disk");
+            return Some(Self { caller: host.clone(), server: host, text });
         }
         let message = sim.message_of(action)?;
         let (from, to) = (message.from, message.to);
@@ -175,6 +172,11 @@ impl Cue {
         };
         let (caller, server) = if message.is_reply { (to, from) } else { (from, to) };
         Some(Self { caller, server, text })
+    }
+
+    /// Lets the server stand for the caller, for a node that passes a client's request on.
+    pub(super) fn at_server(self) -> Self {
+        Self { caller: self.server.clone(), ..self }
     }
 }
 
