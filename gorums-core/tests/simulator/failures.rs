@@ -1,6 +1,8 @@
 //! What makes a run fail, and what the failure tells.
 
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
+use std::sync::Mutex;
 
 use futures_util::FutureExt;
 use gorums::testing::Cluster;
@@ -9,7 +11,7 @@ use gorums::{NodeId, Server, ServerContext, Status};
 use tokio::time::sleep;
 
 use crate::register::{Bug, OneCopy, Op, add_node};
-use crate::{SECOND, one_seed};
+use crate::{MS, SECOND, one_seed};
 
 #[gorums_macros::service(package = "test")]
 trait Checked {
@@ -135,6 +137,21 @@ fn the_faults_are_shrunk_to_those_that_matter() {
     faults.sort_unstable();
     assert_eq!(faults, ["node1 is down", "node3 is down"], "{failure}");
     assert!(failure.command().unwrap().contains(" GORUMS_FAULTS="), "{failure}");
+}
+
+#[test]
+fn shrinking_tries_no_set_of_faults_twice() {
+    static RUNS: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+    let failure = failure(async |sim| {
+        let node = add_node(&sim, 1, Bug::None);
+        sim.nemesis(Nemesis::during(4 * SECOND).only([FaultKind::Crash]).longest(MS)).await;
+        RUNS.lock().unwrap().push(sim.trace().fingerprint());
+        assert!(node.starts() < 3);
+    });
+    let runs = RUNS.lock().unwrap();
+    let distinct = runs.iter().collect::<BTreeSet<_>>().len();
+    // The first run is repeated once, to see whether its seed can be trusted.
+    assert_eq!((failure.faults().len(), runs.len()), (2, distinct + 1), "{failure}");
 }
 
 #[test]

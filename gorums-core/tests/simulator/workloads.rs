@@ -5,7 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use gorums::Server;
-use gorums::testing::sim::{self, Failure, FaultKind, Model, Nemesis, Report, Sim, Simulation, Workload};
+use gorums::testing::sim::{
+    self, Failure, FaultKind, Host, Model, Nemesis, Report, Sim, Simulation, Workload,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::machines::idle_node;
@@ -149,9 +151,10 @@ fn a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_t
     assert!(printed.contains(&outcome), "here {outcome}, and there {printed}");
 }
 
-/// Each node reads from the others now and then, so they call one another.
-fn add_talking_node(sim: &Sim, id: u32) {
+/// Each node reads from the others now and then, so they call one another. It never syncs its file.
+fn add_talking_node(sim: &Sim, id: u32) -> Host {
     sim.node(id, async move |host| {
+        host.file("log").append(b"x")?;
         let others = host.configuration().connect_lazy()?.without([id]);
         tokio::spawn(async move {
             loop {
@@ -160,14 +163,16 @@ fn add_talking_node(sim: &Sim, id: u32) {
             }
         });
         host.serve(Server::builder().add_service(RegisterServer::new(Disk::default()))).await
-    });
+    })
 }
 
 #[test]
 fn nodes_that_call_one_another_take_turns_at_being_cut_off_until_a_write_succeeds() {
     let simulation = Simulation::new().fixed_seeds(1..5).must_reach(["two turns"]).check_repeats();
     simulation.run(async |sim| {
-        (1..=3).for_each(|id| add_talking_node(&sim, id));
+        for id in 1..=3 {
+            add_talking_node(&sim, id);
+        }
         let nemesis = Nemesis::during(2 * SECOND).only([FaultKind::Hold]);
         sim.workload(workload().clients(1).nemesis(nemesis), async |client| {
             let nodes = client.host().configuration().connect_lazy()?;
@@ -186,4 +191,62 @@ fn nodes_that_call_one_another_take_turns_at_being_cut_off_until_a_write_succeed
         };
         sim::count("two turns", (lines.windows(3).filter(is_turn).count() >= 2).into());
     });
+}
+
+/// Runs a workload of one client that keeps the register itself. Each operation also makes a call to node 3.
+async fn run_with_local_register(sim: &Sim, nemesis: Nemesis) {
+    let register = RefCell::new(OneCopy::default());
+    sim.workload(workload().clients(1).nemesis(nemesis), async move |client| {
+        let node = client.host().configuration().connect_lazy()?.without([1, 2]);
+        let execute = async |op| {
+            let _ = node.read(()).all().await;
+            sim::Result::Ok(register.borrow_mut().apply(&op))
+        };
+        client.run(execute).await
+    })
+    .await;
+}
+
+#[test]
+fn a_workload_causes_only_the_faults_that_its_nemesis_allows() {
+    let harmless = ["the calm phase", " ends", "starts again", "has not synced"];
+    for (kind, effect) in
+        [(FaultKind::Crash, "crashes"), (FaultKind::Hold, "is held"), (FaultKind::PowerLoss, "loses power")]
+    {
+        Simulation::new().fixed_seeds(1..5).must_reach([effect]).run(async move |sim| {
+            let nodes = [1, 2, 3].map(|id| add_talking_node(&sim, id));
+            run_with_local_register(&sim, Nemesis::during(3 * SECOND).only([kind]).among(&nodes[..2])).await;
+            let trace = sim.trace().to_string();
+            let faults = trace.lines().filter(|line| line.contains("** "));
+            for fault in faults.filter(|line| !harmless.iter().any(|text| line.contains(text))) {
+                assert!(fault.contains(effect), "{fault}");
+                sim::reached(effect);
+            }
+            assert_eq!(nodes[2].starts(), 1);
+        });
+    }
+}
+
+#[test]
+fn a_workload_delays_messages_only_if_its_nemesis_may_cause_jitter_on_all_hosts() {
+    for spares_by_kind in [true, false] {
+        one_seed().latency(5 * MS..=5 * MS).run(async move |sim| {
+            sim.node(1, async |host| {
+                let peer = host.configuration().connect_lazy()?.without([1, 3]);
+                peer.read(()).all().await?;
+                loop {
+                    sleep(Duration::from_millis(sim::random(70..100))).await;
+                    let start = Instant::now();
+                    peer.read(()).all().await?;
+                    // Both latencies, and at each end a sixteenth of the time for which it has heard nothing.
+                    assert!(start.elapsed() <= 25 * MS, "{:?}", start.elapsed());
+                }
+            });
+            add_node(&sim, 2, Bug::None);
+            let (nemesis, bystander) = (Nemesis::during(2 * SECOND), add_node(&sim, 3, Bug::None));
+            let nemesis =
+                if spares_by_kind { nemesis.only([FaultKind::Reorder]) } else { nemesis.among([&bystander]) };
+            run_with_local_register(&sim, nemesis).await;
+        });
+    }
 }
