@@ -7,7 +7,11 @@ pub use self::node::run;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use common::disk::Disk;
     use common::{simulation, tcp};
+    use gorums::testing::sim::Simulation;
 
     use super::run;
 
@@ -26,6 +30,22 @@ mod tests {
     #[test]
     fn seeds_repeat() {
         simulation::repeats(run::<false>);
+    }
+
+    #[test]
+    fn a_trace_names_the_kinds_of_messages() {
+        Simulation::new().fixed_seeds(1..2).run(async |sim| {
+            for id in 1..=3 {
+                sim.node(id, async |host| {
+                    run::<false>(host.system()?, Disk::Simulated(host.file("state"))).await
+                });
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let trace = sim.trace().to_string();
+            for name in ["Deliver/BLE/Request #", "Deliver/SequencePaxos/Prepare #"] {
+                assert!(trace.contains(name), "{trace}");
+            }
+        });
     }
 
     #[test]

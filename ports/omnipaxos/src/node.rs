@@ -1,5 +1,6 @@
 //! The transport, the ticks and the loop of a node.
 
+use std::fmt::Debug;
 use std::time::Duration;
 
 use common::disk::Disk;
@@ -22,14 +23,14 @@ const RESEND_TICKS: u64 = 5;
 /// With snapshots, a node compacts its log when it has so many decided entries.
 const ENTRIES_PER_SNAPSHOT: usize = 50;
 
-/// The transport: one method for all messages.
+/// The transport: one method for all messages. With `Debug`, a simulation tells their kinds apart.
 #[gorums::service(package = "ports", codec = "postcard")]
-trait Peer<M: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> {
+trait Peer<M: Debug + Serialize + DeserializeOwned + Clone + Send + Sync + 'static> {
     #[unicast]
     async fn deliver(&self, message: M);
 }
 
-impl<M: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Peer<M> for mpsc::Sender<M> {
+impl<M: Debug + Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Peer<M> for mpsc::Sender<M> {
     async fn deliver(&self, message: M) {
         let _ = self.send(message).await;
     }
