@@ -27,8 +27,8 @@ pub(crate) enum GiveWay {
 pub(super) struct BatchAge {
     /// How many batches were taken before this one.
     number: u64,
-    /// When the first handler ran ahead of it.
-    overtaken_at: Option<Instant>,
+    /// [`MAX_DELAY`] after the first handler ran ahead of it.
+    overdue_at: Option<Instant>,
 }
 
 /// The batch to which a handler last gave way, and how.
@@ -38,7 +38,7 @@ pub(crate) struct GivenWay(Option<(u64, GiveWay)>);
 impl BatchAge {
     /// How a handler that is about to run has to give way; `None` if it may run.
     pub(super) fn next_step(&mut self, given: &mut GivenWay, now: Instant) -> Option<GiveWay> {
-        if now - *self.overtaken_at.get_or_insert(now) < MAX_DELAY {
+        if now < *self.overdue_at.get_or_insert_with(|| now + MAX_DELAY) {
             return None;
         }
         let step = match given.0.filter(|(batch, _)| *batch == self.number) {
@@ -51,7 +51,7 @@ impl BatchAge {
     }
 
     pub(super) fn begin_next_batch(&mut self) {
-        *self = Self { number: self.number + 1, overtaken_at: None };
+        *self = Self { number: self.number + 1, overdue_at: None };
     }
 }
 

@@ -197,8 +197,13 @@ impl Meter {
         if !self.is_overloaded() || is_miss && !is_early_cancellation || latency > self.timeout {
             self.timeout = timeout;
         }
+        let seconds_since = |time: Option<Instant>| time.map_or(latency, |time| (ended - time).as_secs_f64());
+        let elapsed = seconds_since(self.last_request_end);
         if outcome != Outcome::Missed {
-            self.record_answer(sample, latency);
+            // The last request was usually answered, which saves a costly subtraction of instants.
+            let was_answered = self.last_answer_at == self.last_request_end;
+            let since_answer = if was_answered { elapsed } else { seconds_since(self.last_answer_at) };
+            self.record_answer(sample, latency, since_answer);
         }
         if is_early_cancellation {
             return;
@@ -209,7 +214,7 @@ impl Meter {
         if is_miss != is_later_than_assumed {
             self.unused_timeout_share += (1.0 - used_share - self.unused_timeout_share) / MIN_SAMPLES;
         }
-        let elapsed = (ended - self.last_request_end.replace(ended).unwrap_or(arrived)).as_secs_f64();
+        self.last_request_end = Some(ended);
         let kept = 1.0 - self.sample_weight(elapsed, latency);
         (self.recent_requests, self.recent_misses) =
             (kept * self.recent_requests + 1.0, kept * self.recent_misses + f64::from(is_miss));
@@ -237,11 +242,12 @@ impl Meter {
         &mut self,
         &Sample { arrived, ended, requests_ahead: ahead, .. }: &Sample,
         latency: f64,
+        seconds_since_last_answer: f64,
     ) {
+        self.last_answer_at = Some(ended);
         // Count only time in which the queue was busy: leave out the time before this request arrived, and cap a stall
         // at one timeout.
-        let busy_since = self.last_answer_at.replace(ended).map_or(arrived, |last| last.max(arrived));
-        let busy_time = (ended - busy_since).as_secs_f64().min(self.timeout);
+        let busy_time = seconds_since_last_answer.min(latency).min(self.timeout);
         let weight = self.sample_weight(busy_time, latency);
         let kept = 1.0 - weight / RATE_AVERAGING_FACTOR;
         (self.recent_answers, self.recent_busy_seconds) =
