@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::{COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, within};
+use crate::common::{
+    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, within,
+};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use gorums_core::testing::Traffic;
-use gorums_core::{
-    CallType, Configuration, Method, Methods, Node, Overflow, Replies, RpcFuture, Server, Service,
-};
+use gorums_core::{CallType, Configuration, Method, Node, Overflow, Replies, RpcFuture, Server, Service};
 use proptest::prelude::*;
 use tokio::time::{sleep, timeout};
 
@@ -230,28 +230,23 @@ struct Meeting {
     started: Arc<Mutex<Vec<u64>>>,
 }
 
-impl Service for Meeting {
-    const NAME: &'static str = "test.Meeting";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&MEET, &Arc::new(self), |meeting, ctx, request: Text| async move {
-            // A handler that gives its context away has released its turn.
-            let _ctx = ctx;
-            meeting.started.lock().unwrap().push(request.number);
-            meeting.barrier.wait().await;
-            Ok(request)
-        });
-    }
+fn meeting_service(meeting: Meeting) -> impl Service {
+    answering(&MEET, meeting, |meeting, ctx, request: Text| async move {
+        // A handler that gives its context away has released its turn.
+        let _ctx = ctx;
+        meeting.started.lock().unwrap().push(request.number);
+        meeting.barrier.wait().await;
+        Ok(request)
+    })
 }
 
 /// Handlers of a concurrent method start in order, and none waits until the one before it has returned.
 #[tokio::test]
 async fn concurrent_handlers_start_in_order_and_keep_nobody_waiting() {
     let meeting = Meeting { barrier: Arc::new(tokio::sync::Barrier::new(100)), started: Arc::default() };
-    let service = meeting.clone();
-    let mut cluster =
-        gorums_core::testing::Cluster::in_memory(1, move |_| Server::builder().add_service(service.clone()))
-            .await;
+    let shared = meeting.clone();
+    let server = move |_| Server::builder().add_service(meeting_service(shared.clone()));
+    let mut cluster = gorums_core::testing::Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
     let meet = |number| configuration.quorum_call(&MEET, Text { number, ..Text::default() }).send();
     let sent: Vec<_> = (0..100).map(meet).collect();

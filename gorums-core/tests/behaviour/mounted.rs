@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use gorums_core::{
-    BoxedIo, CallType, Configuration, ConfigurationBuilder, GrpcPeer, Health, MembersOnly, Method, Methods,
+    BoxedIo, CallType, Configuration, ConfigurationBuilder, GrpcPeer, Health, MembersOnly, Method,
     MountedServer, Server, ServerBuilder, Service, Status, System, wire,
 };
 use tokio::io::duplex;
@@ -21,7 +21,7 @@ use tonic::transport::server::{Router, TcpIncoming};
 use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 use tower::ServiceExt;
 
-use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, text, within};
+use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, answering, text, within};
 use crate::tls::pki::Ca;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -31,19 +31,13 @@ const WHO: Method<(), String> = Method::prost("test.Who.Who", CallType::QuorumCa
 struct User(&'static str);
 
 /// Tells its callers what it knows of them.
-struct Who;
-
-impl Service for Who {
-    const NAME: &'static str = "test.Who";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&WHO, &Arc::new(self), async |_, ctx, ()| {
-            let host = ctx.peer_addr().map(|address| address.ip());
-            let names = ctx.peer_certificates().map(ToString::to_string);
-            let user = ctx.connection_extensions().get::<User>().map(|user| user.0);
-            Ok(format!("{host:?} {names:?} {user:?}"))
-        });
-    }
+fn who() -> impl Service {
+    answering(&WHO, (), async |_, ctx, ()| {
+        let host = ctx.peer_addr().map(|address| address.ip());
+        let names = ctx.peer_certificates().map(ToString::to_string);
+        let user = ctx.connection_extensions().get::<User>().map(|user| user.0);
+        Ok(format!("{host:?} {names:?} {user:?}"))
+    })
 }
 
 /// Serves a host in memory, until the sender is used. Returns a builder for its clients.
@@ -87,7 +81,7 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
             .client_ca_root(Certificate::from_pem(&ca.pem));
         let mut host = transport::Server::builder().tls_config(tls).unwrap();
         tokio::spawn(host.add_service(mounted).serve_with_incoming(incoming));
-        systems.push(bound.add_service(MembersOnly(Who)).serve());
+        systems.push(bound.add_service(MembersOnly(who())).serve());
     }
     let second = systems[0].configuration().node(2).unwrap();
     for key in [0, 1] {
@@ -120,7 +114,7 @@ async fn layers_of_the_host_admit_clients_and_describe_them() {
             .insert(GrpcPeer::new(Some(([127, 0, 0, 7], 1).into())).with_certificates([&der]));
         Ok(request)
     };
-    let server = Server::builder().add_service(Who).on_connect(async |client| {
+    let server = Server::builder().add_service(who()).on_connect(async |client| {
         client.extensions().get::<User>().map(drop).ok_or_else(|| Status::permission_denied("no user"))
     });
     let service = InterceptedService::new(server.mount().unwrap(), layer);

@@ -189,29 +189,20 @@ impl World {
 }
 
 /// Calls its caller back, which calls here again before it answers: that can only start once this has released.
-struct PingPong {
-    release: bool,
-    depth: AtomicU64,
-}
-
-impl Service for PingPong {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &Arc::new(self), |this, ctx, request| async move {
-            if this.depth.fetch_add(1, SeqCst) > 0 {
-                return Ok(request);
-            }
-            if this.release {
-                ctx.release();
-            }
-            let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
-            match caller.rpc(&ECHO, request).await {
-                Ok(reply) => Ok(reply),
-                Err(error) => Ok(text(&format!("{error:#}"))),
-            }
-        });
-    }
+fn ping_pong(release: bool) -> impl Service {
+    answering(&ECHO, AtomicU64::new(0), move |depth, ctx, request| async move {
+        if depth.fetch_add(1, SeqCst) > 0 {
+            return Ok(request);
+        }
+        if release {
+            ctx.release();
+        }
+        let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
+        match caller.rpc(&ECHO, request).await {
+            Ok(reply) => Ok(reply),
+            Err(error) => Ok(text(&format!("{error:#}"))),
+        }
+    })
 }
 
 /// Asks whoever calls it.
@@ -225,8 +216,8 @@ fn asks_back() -> impl Service {
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
     for release in [true, false] {
-        let service = move || PingPong { release, depth: AtomicU64::new(0) };
-        let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(service())).await;
+        let mut cluster =
+            Cluster::in_memory(1, move |_| Server::builder().add_service(ping_pong(release))).await;
         let client = cluster.configure(|builder| builder.serve_callbacks(asks_back())).unwrap();
         let node = client.node(1).unwrap();
         let started = Instant::now();
@@ -252,31 +243,25 @@ struct CallsItself {
     error: Arc<Mutex<String>>,
 }
 
+fn calls_itself(state: Arc<CallsItself>) -> impl Service {
+    answering(&ECHO, state, |this, ctx, request| async move {
+        if this.depth.fetch_add(1, SeqCst) > 0 {
+            return Ok(request);
+        }
+        if this.release {
+            ctx.release();
+        }
+        let own = this.own.get().unwrap();
+        let result = own.quorum_call(&ECHO, request).all().await;
+        if let Err(error) = &result {
+            *this.error.lock().unwrap() = error.to_string();
+        }
+        Ok(result?)
+    })
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_local_handler_that_calls_itself_learns_how_to_release() {
-    struct Shared(Arc<CallsItself>);
-
-    impl Service for Shared {
-        const NAME: &'static str = "test.Test";
-
-        fn register(self, methods: &mut Methods) {
-            methods.two_way(&ECHO, &Arc::new(self), |this, ctx, request| async move {
-                if this.0.depth.fetch_add(1, SeqCst) > 0 {
-                    return Ok(request);
-                }
-                if this.0.release {
-                    ctx.release();
-                }
-                let own = this.0.own.get().unwrap();
-                let result = own.quorum_call(&ECHO, request).all().await;
-                if let Err(error) = &result {
-                    *this.0.error.lock().unwrap() = error.to_string();
-                }
-                Ok(result?)
-            });
-        }
-    }
-
     for release in [true, false] {
         let error = Arc::<Mutex<String>>::default();
         let service = CallsItself {
@@ -286,7 +271,7 @@ async fn a_local_handler_that_calls_itself_learns_how_to_release() {
             error: error.clone(),
         };
         let service = Arc::new(service);
-        let services = Shared(service.clone());
+        let services = calls_itself(service.clone());
         let configuration = Configuration::builder().local_node(1, services).connect_lazy().unwrap();
         service.own.set(configuration.clone()).ok().unwrap();
         let started = Instant::now();
@@ -330,16 +315,6 @@ impl Writer {
     }
 }
 
-impl Service for Writer {
-    const NAME: &'static str = "test.Outer";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&OUTER, &Arc::new(self), |writer, ctx, request| async move {
-            writer.write(&ctx, request).await
-        });
-    }
-}
-
 /// G5: what has succeeded goes to all nodes, also to those that are away, although nobody waits any more for the handler
 /// that has made the call.
 #[tokio::test(start_paused = true)]
@@ -351,11 +326,10 @@ async fn a_write_that_has_succeeded_outlives_the_caller() {
         inner.stop(3).await;
         let (results, mut ended) = mpsc::unbounded_channel();
         let service = move |_| {
-            Server::builder().add_service(Writer {
-                nodes: nodes.clone(),
-                with_grace,
-                results: results.clone(),
-            })
+            let writer = Writer { nodes: nodes.clone(), with_grace, results: results.clone() };
+            Server::builder().add_service(answering(&OUTER, writer, |writer, ctx, request| async move {
+                writer.write(&ctx, request).await
+            }))
         };
         let mut outer = Cluster::in_memory(1, service).await;
         let client = outer.configuration();

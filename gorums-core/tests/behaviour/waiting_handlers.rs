@@ -8,31 +8,24 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use gorums_core::testing::Network;
-use gorums_core::{Configuration, Methods, Server, ServerContext, ServerHandle, Service, Status};
+use gorums_core::{Configuration, Server, ServerContext, ServerHandle, Service};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, OnConfiguration, Text, number, spawn_at, within};
+use crate::common::{ECHO, OnConfiguration, Text, answering, number, spawn_at, within};
 
 /// More calls than those beside which a reply is written at once.
 const MANY: u64 = 40;
 
 /// Runs a function for each request, with its number.
-struct Handler<F>(F);
-
-impl<F, Fut> Service for Handler<F>
+fn handler<Fut>(function: impl Fn(ServerContext, u64) -> Fut + Send + Sync + 'static) -> impl Service
 where
-    F: Fn(ServerContext, u64) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &Arc::new(self), |handler, ctx, request: Text| async move {
-            (handler.0)(ctx, request.number).await;
-            Ok::<_, Status>(request)
-        });
-    }
+    answering(&ECHO, function, |function, ctx, request: Text| async move {
+        function(ctx, request.number).await;
+        Ok(request)
+    })
 }
 
 async fn serve(service: impl Service) -> (Configuration, ServerHandle) {
@@ -88,7 +81,7 @@ async fn suspend() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn handlers_of_one_client_compute_on_several_threads() {
     let latch = Arc::<Latch>::default();
-    let (node, _) = serve(Handler(move |ctx: ServerContext, round| {
+    let (node, _) = serve(handler(move |ctx: ServerContext, round| {
         let latch = latch.clone();
         async move {
             ctx.release();
@@ -109,7 +102,7 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
     for is_concurrent in [false, true] {
         let latch = Arc::<Latch>::default();
         let blocking = latch.clone();
-        let (node, _) = serve(Handler(move |ctx: ServerContext, value| {
+        let (node, _) = serve(handler(move |ctx: ServerContext, value| {
             let latch = blocking.clone();
             async move {
                 if is_concurrent {
@@ -139,7 +132,7 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
 #[tokio::test(start_paused = true)]
 async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
     let pause = Duration::from_millis(10);
-    let (node, _) = serve(Handler(move |ctx, _| async move {
+    let (node, _) = serve(handler(move |ctx, _| async move {
         sleep(pause).await;
         drop(ctx);
     }))
@@ -153,7 +146,7 @@ async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
 
 #[tokio::test(start_paused = true)]
 async fn the_tasks_of_handlers_end_when_their_stream_rests() {
-    let (node, _) = serve(Handler(|ctx: ServerContext, _| {
+    let (node, _) = serve(handler(|ctx: ServerContext, _| {
         ctx.release();
         sleep(Duration::from_millis(1))
     }))
@@ -179,7 +172,7 @@ async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
 
     let dropped = Arc::<AtomicU64>::default();
     let counter = dropped.clone();
-    let (node, server) = serve(Handler(move |ctx: ServerContext, seconds| {
+    let (node, server) = serve(handler(move |ctx: ServerContext, seconds| {
         let guard = Dropped(counter.clone());
         ctx.release();
         async move {
@@ -199,7 +192,7 @@ async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() {
     let (jobs, mut inbox) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
-    let (node, _) = serve(Handler(move |ctx: ServerContext, _| {
+    let (node, _) = serve(handler(move |ctx: ServerContext, _| {
         let (done, finished) = oneshot::channel();
         ctx.release();
         jobs.send(done).unwrap();
