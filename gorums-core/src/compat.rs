@@ -157,8 +157,6 @@ impl SystemBuilder {
 
     /// The earlier name of [`with_listener`](Self::with_listener).
     #[deprecated(note = "use `with_listener`")]
-    // Inlined, so that only programs which use it compile it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub fn on_listener(self, listener: TcpListener) -> Result<BoundSystem, SystemError> {
         self.with_listener(listener)
     }

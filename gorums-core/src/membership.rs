@@ -52,8 +52,6 @@
 //! except `View` in an [`Interceptor`](crate::Interceptor), or reject whole connections with
 //! [`on_connect`](crate::ServerBuilder::on_connect). The members themselves must be able to call all methods.
 
-// Most programs have no members, and this module would be a fifth of the crate's build. So its large functions are async, generic
-// or inlined, and only programs that use them compile them. With `testing` they are not inlined: all test programs share one copy.
 mod call;
 mod change;
 mod decree;

@@ -100,8 +100,6 @@ impl System {
     /// Replaces the members, with their addresses and keys. [`ServerHandle::set_committee`] has the details and the errors,
     /// and does the same for a service. Only this method also frees the older configurations that
     /// [`configuration`](Self::configuration) has returned.
-    // Inlined, so that only programs which use it compile it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub fn set_committee(&mut self, committee: &Committee) -> Result<(), ConfigError> {
         self.parts.configuration.release();
         self.parts.server.set_committee(committee)

@@ -151,8 +151,6 @@ fn time(duration: Option<Duration>) -> String {
 }
 
 impl fmt::Display for ConfigurationStats {
-    // Inlined, so that only programs which use it compile it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows: Vec<_> = std::iter::once(COLUMNS.map(str::to_owned))
             .chain(self.nodes.iter().map(NodeReport::row))

@@ -53,7 +53,6 @@ impl Change {
     /// # Errors
     ///
     /// `INVALID_ARGUMENT` if the change is not possible with these members.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub(super) fn apply(&self, members: &Nodes) -> Result<Nodes, Status> {
         let Self { leaves, joins, address } = self;
         let mut changed = members.clone();

@@ -33,7 +33,6 @@ pub(super) fn encode(acceptor: &Acceptor) -> Vec<u8> {
     [header(VERSION), acceptor.encode_to_vec()].concat()
 }
 
-#[cfg_attr(not(feature = "testing"), inline)]
 pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
     let refuse = |reason: &str| io::Error::other(format!("what the membership has stored {reason}"));
     // Protobuf leaves a version of 0 out.

@@ -30,7 +30,6 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub(super) fn of(call: &ServerCall) -> Self {
         let entry = |name| call.metadata().get(name).map(|value| value.to_str().unwrap_or_default());
         let has_view = [LEARN.name(), NAME.name()].contains(&call.method());

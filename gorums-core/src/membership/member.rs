@@ -1,6 +1,7 @@
 //! The service of a member: it stores the view, rejects requests with other epochs, and makes changes.
 
 use std::error::Error;
+use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex as BlockingMutex, OnceLock};
 use std::time::Duration;
@@ -26,7 +27,6 @@ use crate::server::handler::interceptor::{Next, ServerCall};
 use crate::server::handler::{Methods, Service};
 use crate::server::peers::registry::Registry;
 use crate::sync::Mutex;
-use crate::task::Task;
 
 /// The time limit of an attempt to agree on the cluster id. A graceful shutdown waits for it.
 const NAMING: Duration = Duration::from_secs(3);
@@ -220,7 +220,6 @@ impl Member {
     }
 
     /// Accepts or rejects a request, and starts to find out what the node lacks.
-    #[cfg_attr(not(feature = "testing"), inline)]
     fn admit(self: &Arc<Self>, call: &ServerCall) -> Result<Option<Running>, Status> {
         let caller = Caller::of(call);
         let mut gate = self.gate.lock();
@@ -228,13 +227,12 @@ impl Member {
         let (is_behind, is_lost) = (gate.is_behind(&caller), gate.has_founded_twice(&caller));
         let needs_id = caller.epoch.is_some() && !caller.is_internal && gate.try_begin_naming();
         drop(gate);
-        let detach = |limit, work: Task| drop(call.context().detach(limit, work));
         if is_behind {
             // Not every caller may teach it the view.
-            detach(Duration::MAX, Box::pin(self.clone().catch_up()));
+            drop(call.context().detach(Duration::MAX, self.clone().catch_up()));
         }
         if needs_id {
-            detach(NAMING, Box::pin(self.clone().name_cluster()));
+            drop(call.context().detach(NAMING, self.clone().name_cluster()));
         }
         if is_lost && let Some(notify) = &self.on_lost_storage {
             notify();
@@ -326,7 +324,6 @@ impl Member {
     }
 
     /// The peers of the server are the members of the view.
-    #[cfg_attr(not(feature = "testing"), inline)]
     fn follow(&self, view: &View) {
         if let Some(registry) = self.registry.get() {
             registry.follow(view.epoch, ids(&view.nodes()).into_iter());
@@ -369,7 +366,6 @@ impl Member {
 impl Service for Member {
     const NAME: &'static str = "gorums.Membership";
 
-    #[cfg_attr(not(feature = "testing"), inline)]
     fn register(self, methods: &mut Methods) {
         let member = Arc::new(self);
         let gate = member.clone();
@@ -417,4 +413,8 @@ impl Service for Member {
     }
 }
 
-impl_debug! { Member, |member| id = member.id, view = member.view() }
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member").field("id", &self.id).field("view", &self.view()).finish_non_exhaustive()
+    }
+}

@@ -119,7 +119,6 @@ impl Members {
     /// another id is refused. Then give each node its own id, with
     /// [`node_map`](crate::ConfigurationBuilder::node_map).
     #[expect(clippy::needless_pass_by_value, reason = "the members take its connections over")]
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub fn new(seeds: Configuration) -> Self {
         seeds.set_id_source(crate::link::dial::claims::IdSource::Seed);
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
@@ -211,7 +210,6 @@ impl Members {
     }
 
     /// Asks for the cluster id in the background, now and then: it comes without a new epoch, so no node reports it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub(super) fn look_for_id(&self) {
         if !self.shared.is_of_member.load(Relaxed)
             && self.shared.asks_for_id.lock().try_begin()

@@ -17,19 +17,19 @@ pub(super) const LINEAGE: &str = "gorums-lineage";
 pub(super) const TRANSFER: &str = "gorums-transfer";
 
 /// Tells the view of the node.
-pub(super) const VIEW: Method<(), View> =
+pub(super) static VIEW: Method<(), View> =
     Method::prost("gorums.Membership.View", CallType::QuorumCall).idempotent();
 /// Teaches a node a view, and gives the newest that it knows. By the time of the reply, the node has finished all requests of
 /// older epochs.
-pub(super) const LEARN: Method<View, Learned> =
+pub(super) static LEARN: Method<View, Learned> =
     Method::prost("gorums.Membership.Learn", CallType::QuorumCall).idempotent();
-pub(super) const VOTE: Method<Vote, Accepted> =
+pub(super) static VOTE: Method<Vote, Accepted> =
     Method::prost("gorums.Membership.Vote", CallType::QuorumCall).idempotent();
 /// Makes the node change the members, and returns the view after the change.
-pub(super) const CHANGE: Method<Change, View> =
+pub(super) static CHANGE: Method<Change, View> =
     Method::prost("gorums.Membership.Change", CallType::QuorumCall).idempotent();
 /// One step of the [agreement on the cluster id](super::naming).
-pub(super) const NAME: Method<Name, Named> =
+pub(super) static NAME: Method<Name, Named> =
     Method::prost("gorums.Membership.Name", CallType::QuorumCall).idempotent().concurrent();
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -89,7 +89,6 @@ pub(super) fn no_member(id: u32) -> String {
 }
 
 /// The view of a node that has rejected a request because of its epoch or cluster.
-#[cfg_attr(not(feature = "testing"), inline)]
 pub(super) fn refused_by(error: &NodeError) -> Option<View> {
     details(error.status()?, TYPE).next()
 }

@@ -43,7 +43,6 @@ impl Offers {
 
     /// The newest view of those that most seeds support. Fails if the seeds are, or may be, of different clusters, and the
     /// caller has not said which one it expects.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub(super) fn choose(mut self, seeds: &Configuration) -> Result<Option<View>, String> {
         let expected = seeds.cluster_id();
         sort_by_key(&mut self.views, |(node, _)| *node);

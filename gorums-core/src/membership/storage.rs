@@ -66,7 +66,6 @@ impl View {
     /// # Errors
     ///
     /// If the state is damaged, of a newer format, or of another program.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub fn from_saved(state: &[u8]) -> io::Result<Self> {
         Ok(format::decode(state)?.view)
     }

@@ -39,8 +39,6 @@ pub struct Spread {
 
 impl Spread {
     /// The sets of nodes that meet every quorum of this system, and so see every write.
-    // Inlined, so that only programs which use it compile it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub fn read_quorums(&self) -> Transversals<Self> {
         Transversals::new(self.clone(), self.placement.zones.concat())
     }

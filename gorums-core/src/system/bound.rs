@@ -128,8 +128,6 @@ impl BoundSystem {
     /// # Panics
     ///
     /// If it is called outside of a Tokio runtime.
-    // Inlined, so that only programs which use it compile it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub fn serve(self) -> System {
         let Self { parts, bound, methods } = self;
         bound.offer(methods);

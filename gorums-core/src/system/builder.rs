@@ -154,8 +154,6 @@ impl SystemBuilder {
         self.over_tcp(TcpIncoming::of(listener)?)
     }
 
-    // Inlined, so that only programs which use it compile it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     fn over_tcp(self, incoming: TcpIncoming) -> Result<BoundSystem, SystemError> {
         let local_addr = incoming.address();
         self.assemble(incoming, Some(local_addr))

@@ -23,8 +23,6 @@ impl ServerHandle {
     ///
     /// A [`ConfigError`] if an id or address is invalid, if only one of the committee and the server has keys, if the
     /// committee gives this server another id or key, or if the server is no member of a system. Nothing changes then.
-    // Inlined, so that only programs which use it compile it.
-    #[cfg_attr(not(feature = "testing"), inline)]
     pub fn set_committee(&self, committee: &Committee) -> Result<(), ConfigError> {
         let Shared { registry, security, pool, changing_committee, .. } = &*self.shared;
         let _changing = changing_committee.lock();
