@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
 use crate::error::ServerError;
@@ -157,12 +157,7 @@ where
         match incoming.next().await {
             Some(Ok(io)) => {
                 accepted += 1;
-                let (acceptor, incoming, id) = (acceptor.clone(), io.into(), ConnectionId::Own(accepted));
-                let serving = async move {
-                    connection::serve(&acceptor, incoming, id).await;
-                    drop(slot);
-                };
-                server.grpc_tasks().spawn(Counted::Connection, Box::pin(serving));
+                spawn_connection(acceptor, io.into(), ConnectionId::Own(accepted), slot);
             }
             Some(Err(error)) => {
                 tracing::warn!(%error, "could not accept a connection");
@@ -172,6 +167,21 @@ where
         }
     }
     server.wait_for_tasks().await;
+}
+
+/// Serves a connection in a task of its own. It is not generic, so that programs do not compile HTTP/2 again after each edit.
+fn spawn_connection(
+    acceptor: &Arc<Acceptor>,
+    incoming: Incoming,
+    id: ConnectionId,
+    slot: OwnedSemaphorePermit,
+) {
+    let shared = acceptor.clone();
+    let serving = async move {
+        connection::serve(&shared, incoming, id).await;
+        drop(slot);
+    };
+    acceptor.server.grpc_tasks().spawn(Counted::Connection, Box::pin(serving));
 }
 
 impl_debug! { BoundServer<S> }
