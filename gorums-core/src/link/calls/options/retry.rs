@@ -24,8 +24,8 @@ use crate::link::dial::redial::Backoff;
 /// method, and ten that can be saved up. Without budget, the failure stands.
 ///
 /// Only rpcs and quorum calls are retried. One-way and streaming calls are not, nor are
-/// [staged](crate::QuorumCall::staged) ones, which ask the next node instead. Unsent requests, and idempotent
-/// ones whose connection broke, are sent after a reconnect even without a `Retry`.
+/// [staged](crate::QuorumCall::staged) ones and failovers, which ask the next node instead. Unsent requests, and
+/// idempotent ones whose connection broke, are sent after a reconnect even without a `Retry`.
 ///
 /// - *Order*: a node that is asked again gets the request at that time, which may be after calls that were
 ///   started later.
