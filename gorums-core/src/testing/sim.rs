@@ -34,9 +34,9 @@
 //! Each host has a Tokio runtime of its own, so a crash ends all of its tasks. All hosts run on one thread, one at a time,
 //! and code takes no virtual time. Timers are exact to the millisecond. Clocks move in steps, so a host may notice a message
 //! late: by half the width of the range of [latencies](Simulation::latency), or by a sixteenth of the time for which it has
-//! heard nothing, and at most by 32 ms. A `Workload` saves steps while its clients rest: their timers may then be up to 32 ms
-//! late, and so may a message to a node, unless the nodes call one another. If they do, and its nemesis may cause jitter on all hosts, messages
-//! may be late by the whole width or by a quarter of that time, until the calm phase.
+//! heard nothing, and at most by 32 ms. A `Workload` saves steps while its clients rest: their timers may then be up to 128 ms
+//! late, and a message to a node up to 32 ms, unless the nodes call one another. If they do, and its nemesis may cause jitter on all hosts,
+//! messages may be late by the whole width or by a quarter of that time, until the calm phase.
 //!
 //! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that made it. To use one from the script,
 //! [spawn](Host::spawn) a task on its host.
