@@ -184,8 +184,12 @@ def build(profile: str, methods: int) -> dict[str, float]:
     for framework, template in PROGRAMS.items():
         (WORK / f"src/bin/with_{framework}.rs").write_text(expand(template, methods))
     environment = {**os.environ, TIMES: str(times), "RUSTC_WRAPPER": str(Path(__file__).resolve())}
-    command = ["cargo", "build", "--quiet", f"--profile={PROFILES[profile]}", f"--target-dir={WORK}/target"]
-    subprocess.run(command, cwd=WORK, env=environment, check=True)
+    options = ["--quiet", f"--profile={PROFILES[profile]}", f"--target-dir={WORK}/target"]
+    if methods == 1:
+        # Otherwise, an unchanged crate would keep its time from an earlier run, when the machine had another speed.
+        packages = [f"--package={crate.replace('_', '-')}" for own in OWN_CRATES.values() for crate in own.split()]
+        subprocess.run(["cargo", "clean", *options, *packages], cwd=WORK, env=environment, check=True)
+    subprocess.run(["cargo", "build", *options], cwd=WORK, env=environment, check=True)
     for framework in PROGRAMS:
         subprocess.run([program_of(framework, profile)], timeout=60, check=True)
     return {file.name: float(file.read_text()) for file in times.iterdir()}
