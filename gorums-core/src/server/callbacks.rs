@@ -129,18 +129,17 @@ impl Handling for Requests {
 
     fn end(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.tasks.tracker.close();
             // Requests for services that were never offered wait for ever: nobody waits for them.
             if self.offered.services.offered().is_cancelled() {
                 tokio::select! {
                     biased;
-                    () = self.tasks.tracker.wait() => {}
+                    () = self.tasks.wait() => {}
                     () = sleep_until(self.channel.drain_deadline().unwrap_or_else(Instant::now)) => {}
                     () = self.channel.pool().abort_token().cancelled() => {}
                 }
             }
             self.tasks.abort();
-            self.tasks.tracker.wait().await;
+            self.tasks.wait().await;
         })
     }
 }

@@ -13,7 +13,7 @@ use crate::cooperation::cooperate;
 use crate::peer::identity::ClusterId;
 use crate::server::peers::registry::Group;
 use crate::server::serving::Shared;
-use crate::server::tasks::{ServerStats, Tasks};
+use crate::server::tasks::{Counted, ServerStats};
 
 /// A handle to a server: shuts it down, and finds its peers and clients. Clones belong to the same server.
 ///
@@ -134,17 +134,18 @@ impl ServerHandle {
     /// Counts the connections, streams, running handlers and so on at this moment.
     pub fn stats(&self) -> ServerStats {
         let shared = &self.shared;
-        let (tasks, lasting) =
-            (shared.tasks.stats(), shared.lasting_tasks.as_ref().map(Tasks::stats).unwrap_or_default());
+        let count = |what| {
+            shared.tasks.count(what) + shared.lasting_tasks.as_ref().map_or(0, |tasks| tasks.count(what))
+        };
         ServerStats {
-            connections: tasks.connections + lasting.connections,
-            grpc_calls: tasks.grpc_calls + lasting.grpc_calls,
-            handlers: tasks.handlers + lasting.handlers,
-            detached: tasks.detached + lasting.detached,
+            connections: count(Counted::Connection),
+            streams: count(Counted::Stream),
+            grpc_calls: count(Counted::GrpcCall),
+            handlers: count(Counted::Handler),
+            detached: count(Counted::Detached),
             calls: shared.pool.pending().calls_in_flight(),
             named_clients: shared.fences.len(),
             peer_memory: shared.pool.options().access.total_memory_bytes(),
-            ..tasks
         }
     }
 

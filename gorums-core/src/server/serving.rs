@@ -115,10 +115,10 @@ impl Shared {
 
     pub(super) async fn wait_for_tasks(&self) {
         // Connections come first, because they start other tasks.
-        for tasks in self.lasting_tasks.iter().chain([&self.tasks]) {
-            tasks.tracker.close();
-            tasks.tracker.wait().await;
+        if let Some(tasks) = &self.lasting_tasks {
+            tasks.wait().await;
         }
+        self.tasks.wait().await;
     }
 
     /// Ends all tasks without waiting for them.

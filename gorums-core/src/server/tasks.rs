@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerWaitFuture;
 
 use crate::sync::CachePadded;
 use crate::task::{AbortSignal, Task};
@@ -47,7 +48,7 @@ pub(crate) enum Counted {
 /// The tasks of a server, and the order to stop them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tasks {
-    pub(crate) tracker: TaskTracker,
+    tracker: TaskTracker,
     shared: Arc<Shared>,
 }
 
@@ -67,17 +68,8 @@ impl Drop for CountGuard {
 }
 
 impl Tasks {
-    /// What the tasks are; the rest is for the server to tell.
-    pub(crate) fn stats(&self) -> ServerStats {
-        let count = |what: Counted| self.shared.counts[what as usize].load(SeqCst);
-        ServerStats {
-            connections: count(Counted::Connection),
-            streams: count(Counted::Stream),
-            grpc_calls: count(Counted::GrpcCall),
-            handlers: count(Counted::Handler),
-            detached: count(Counted::Detached),
-            ..ServerStats::default()
-        }
+    pub(crate) fn count(&self, what: Counted) -> usize {
+        self.shared.counts[what as usize].load(SeqCst)
     }
 
     pub(crate) fn count_up(&self, what: Counted) {
@@ -93,22 +85,19 @@ impl Tasks {
         self.shared.abort.raise();
     }
 
-    /// Runs a task until it ends or all tasks are dropped.
-    pub(crate) fn spawn(&self, what: Counted, task: Task) {
-        self.spawn_with_output(what, task);
+    /// Resolves when no task is left.
+    pub(crate) fn wait(&self) -> TaskTrackerWaitFuture<'_> {
+        self.tracker.close();
+        self.tracker.wait()
     }
 
-    /// The same for any future, for which Tokio's scheduler is compiled once more.
-    pub(crate) fn spawn_with_output<T: Send + 'static>(
-        &self,
-        what: Counted,
-        task: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<Option<T>> {
+    /// Runs a task until it ends or all tasks are dropped.
+    pub(crate) fn spawn(&self, what: Counted, task: Task) -> JoinHandle<()> {
         self.count_up(what);
         let guard = CountGuard(self.shared.clone(), what);
         self.tracker.spawn(async move {
             let guard = guard;
-            guard.0.abort.run_until_raised(pin!(task)).await
+            guard.0.abort.run_until_raised(pin!(task)).await;
         })
     }
 }

@@ -1,12 +1,14 @@
 //! What a handler knows about its request.
 
 use std::net::SocketAddr;
-use std::panic::resume_unwind;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::select;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataMap;
 
@@ -232,9 +234,7 @@ impl ServerContext {
         token.run_until_cancelled(select(expired, cut_short)).await;
         cooperate().await;
     }
-}
 
-impl ServerContext {
     /// Runs `work` in a separate task for at most `limit`, even if the caller goes away or the handler returns.
     ///
     /// Use it for clean-up that must happen, such as releasing a lock on other nodes, or completing a quorum
@@ -252,10 +252,15 @@ impl ServerContext {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let task = self.session().tasks().spawn_with_output(Counted::Detached, timeout(limit, work));
-        async {
+        // The task itself has no output, because Tokio compiles its scheduler anew for each type of task.
+        let (sender, receiver) = oneshot::channel();
+        let work = timeout(limit, work).map(|ended| drop(sender.send(ended.ok())));
+        let task = self.session().tasks().spawn(Counted::Detached, Box::pin(work));
+        // Programs may rely on the future being unwind safe.
+        let mut receiver = AssertUnwindSafe(receiver);
+        async move {
             match task.await {
-                Ok(ended) => ended.and_then(Result::ok),
+                Ok(()) => receiver.try_recv().ok().flatten(),
                 Err(error) => error.try_into_panic().map_or(None, |panic| resume_unwind(panic)),
             }
         }
