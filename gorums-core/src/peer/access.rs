@@ -25,7 +25,7 @@ pub(crate) use self::peer::Limits;
 pub use self::peer::{PeerId, PeerLimits};
 pub(crate) use self::throttle::Throttle;
 use crate::id::NodeId;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, MutexGuard};
 use crate::transport::Revocation;
 
 /// The estimated bytes of a request's task and context. They are charged when the request arrives, so that starting its
@@ -156,13 +156,17 @@ impl Access {
     fn update<T>(&self, change: impl FnOnce(&mut Accounts) -> T) -> T {
         let mut accounts = self.accounts.lock();
         let result = change(&mut accounts);
-        let revoked = accounts.take_revoked();
-        drop(accounts);
-        for (revocation, reason) in revoked {
-            tracing::debug!(reason = reason.message(), "cutting a stream off");
-            revocation.revoke(reason);
-        }
+        unlock_and_revoke(accounts);
         result
+    }
+}
+
+fn unlock_and_revoke(mut accounts: MutexGuard<'_, Accounts>) {
+    let revoked = std::mem::take(&mut accounts.pending_revocations);
+    drop(accounts);
+    for (revocation, reason) in revoked {
+        tracing::debug!(reason = reason.message(), "cutting a stream off");
+        revocation.revoke(reason);
     }
 }
 

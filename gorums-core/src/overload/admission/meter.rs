@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::ordered::sort_by_key;
+
 /// The moving averages span at least this many requests, so that a few unlucky ones do not start an overload.
 const MIN_SAMPLES: f64 = 12.0;
 /// The moving averages span at least this fraction of the latency.
@@ -259,7 +261,9 @@ impl Meter {
         } else {
             // A busy queue may never yield another sample of the service time. Cap the old samples at the current
             // latency, in case the handlers have become faster.
-            self.service_times = self.service_times.map(|time| time.min(self.latency));
+            for time in &mut self.service_times {
+                *time = time.min(self.latency);
+            }
         }
     }
 
@@ -285,7 +289,8 @@ impl Meter {
 
     fn service_time_seconds(&self) -> f64 {
         let mut sorted = self.service_times;
-        sorted.sort_unstable_by(f64::total_cmp);
+        // No time is negative, so the times sort as their bits do.
+        sort_by_key(&mut sorted, |seconds| seconds.to_bits());
         sorted[SERVICE_SAMPLES / 2].min(self.latency)
     }
 

@@ -1,6 +1,7 @@
 //! The streams, rates, memory and bans of each peer. Pure: the time is passed in, and the caller wakes revoked streams.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::mem;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub(super) struct Accounts {
     streams_opened: u64,
     /// Unused accounts are removed when there are more accounts than this.
     prune_threshold: usize,
-    pending_revocations: Vec<(Revocation, Status)>,
+    pub(super) pending_revocations: Vec<(Revocation, Status)>,
 }
 
 /// The resource usage of one peer. It is kept after a disconnect while a ban or rate limit is in effect, so that
@@ -72,10 +73,6 @@ impl Accounts {
     #[cfg(feature = "_metrics")]
     pub(super) fn banned_peers(&self, now: Instant) -> usize {
         self.peers.values().filter_map(|account| account.remaining_ban(now)).count()
-    }
-
-    pub(super) fn take_revoked(&mut self) -> Vec<(Revocation, Status)> {
-        mem::take(&mut self.pending_revocations)
     }
 
     /// Fails if the peer is banned, or has left the committee.
@@ -138,10 +135,11 @@ impl Accounts {
         if let Some(account) = self.peers.get_mut(&id.peer)
             && let Some(connection) =
                 account.streams.get_mut(&id.number).and_then(|stream| stream.connection.take())
-            && let Some(streams) = account.connections.remove(&connection)
-            && streams > 1
+            && let Entry::Occupied(streams) =
+                account.connections.entry(connection).and_modify(|count| *count -= 1)
+            && *streams.get() == 0
         {
-            account.connections.insert(connection, streams - 1);
+            streams.remove();
         }
     }
 
@@ -170,8 +168,9 @@ impl Accounts {
             account.memory_bytes -= account.streams.values().map(|stream| stream.memory_bytes).sum::<usize>();
             mem::take(&mut account.streams)
         });
-        self.pending_revocations
-            .extend(streams.values().map(|stream| (stream.revocation.clone(), reason.clone())));
+        for stream in streams.values() {
+            self.pending_revocations.push((stream.revocation.clone(), reason.clone()));
+        }
     }
 
     /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a ban.
@@ -299,11 +298,18 @@ impl Accounts {
 
     /// Removes the unused accounts. Returns the time after which the account of a departed peer may next become unused.
     pub(super) fn prune(&mut self, now: Instant) -> Option<Duration> {
-        self.peers.retain(|_, account| !account.is_unused(now));
+        let mut soonest = None;
+        self.peers.retain(|_, account| {
+            let is_kept = !account.is_unused(now);
+            if is_kept && account.is_departed() {
+                let ban = account.remaining_ban(now).unwrap_or_default();
+                soonest = Some(ban.min(soonest.unwrap_or(ban)));
+            }
+            is_kept
+        });
         self.prune_threshold = 2 * self.peers.len();
         self.peers.shrink_to(self.prune_threshold);
-        let departed = self.peers.values().filter(|account| account.is_departed());
-        departed.map(|account| account.remaining_ban(now).unwrap_or_default()).min()
+        soonest
     }
 
     /// Bounds the accounts of a flood of peers between two timed passes.
