@@ -16,6 +16,7 @@ use tonic::Status;
 use crate::error::ServerError;
 use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::link::pool::{Pool, PoolOptions};
+use crate::ordered::OrderedSet;
 use crate::peer::access::{Access, Limits, PeerLimits};
 use crate::peer::identity::ClusterId;
 use crate::server::accept::connection::Acceptor;
@@ -118,13 +119,13 @@ impl ServerBuilder {
         members: impl IntoIterator<Item = I>,
     ) -> Result<Self, ServerError> {
         let bad = |id| ServerError::BadId { id };
-        let known: Result<_, _> =
-            members.into_iter().map(|id| member(id.number()).ok_or(bad(id.number()))).collect();
-        self.membership = Membership { own: member(own.number()), known: known? };
-        match self.membership.own {
-            Some(id) if self.membership.known.contains(&id) => Ok(self),
-            _ => Err(bad(own.number())),
+        let mut known = OrderedSet::default();
+        for id in members {
+            known.insert(member(id.number()).ok_or(bad(id.number()))?, ());
         }
+        let own = member(own.number()).filter(|id| known.contains_key(id)).ok_or(bad(own.number()))?;
+        self.membership = Membership { own: Some(own), known };
+        Ok(self)
     }
 
     /// Sets the id of this node. The server refuses clients that expect another node at its address.

@@ -93,7 +93,7 @@ pub(crate) async fn admit(
     };
     checks.await.inspect_err(|status: &Status| {
         let reason = wire::shorten(status.message(), MAX_LOGGED_REASON);
-        server.refusals.log(origin.address, format_args!("{:?}: {reason}", status.code()));
+        server.refusals.log(origin.address, &format_args!("{:?}: {reason}", status.code()));
     })
 }
 

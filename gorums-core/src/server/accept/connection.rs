@@ -77,10 +77,10 @@ pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: Connectio
     let (server, Incoming { io, address, verified }) = (&acceptor.server, incoming);
     // Boxed, so that what it takes is free again when it is done.
     let accepting =
-        Box::pin(handshake::accept(server, io, acceptor.max_streams(), acceptor.has_grpc_services()));
+        handshake::accept(server, io, acceptor.max_streams(), acceptor.has_grpc_services()).boxed();
     // A client that is silent must not hold up a shutdown.
     let Some(accepted) = server.pool.closing().run_until_cancelled(accepting).await else { return };
-    match accepted {
+    let error = match accepted {
         Ok(Accepted { connection, certificates }) => {
             let origin = Origin {
                 address,
@@ -91,15 +91,13 @@ pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: Connectio
                 hop: connection.hop.clone(),
                 ..Origin::default()
             };
-            if let Err(error) = run(acceptor, connection, origin).await {
-                tracing::debug!(peer = ?address, %error, "connection ended");
-            }
+            let Err(error) = run(acceptor, connection, origin).await else { return };
+            error
         }
-        Err(Refused { error, only_looked: true }) => {
-            tracing::debug!(peer = ?address, %error, "connection ended");
-        }
-        Err(Refused { error, only_looked: false }) => server.refusals.log(address, error),
-    }
+        Err(Refused { error, only_looked: true }) => error,
+        Err(Refused { error, only_looked: false }) => return server.refusals.log(address, &error),
+    };
+    tracing::debug!(peer = ?address, %error, "connection ended");
 }
 
 async fn run(
@@ -198,14 +196,15 @@ fn accept_stream(
         return;
     }
     // Boxed, so that its memory is free again when it is done.
-    let opening = Box::pin(open(server.clone(), head.headers, (body, respond, lean), origin.clone()));
-    let shared = server.clone();
+    let opening = open(server.clone(), head.headers, (body, respond, lean), origin.clone()).boxed();
+    let (shared, in_use) = (server.clone(), streams.token());
     let stream = async move {
         if let Some(stream) = opening.await {
             stream.run(&shared).await;
         }
+        drop(in_use);
     };
-    server.tasks.spawn(Counted::Stream, Box::pin(streams.track_future(stream)));
+    server.tasks.spawn(Counted::Stream, Box::pin(stream));
 }
 
 /// Answers the request for a node stream. `None` if the stream was refused or is gone.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 
-use crate::link::channel::{Channel, KeepOpenGuard};
+use crate::link::channel::KeepOpenGuard;
 use crate::link::router::MessageRouter;
 use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
@@ -61,10 +61,9 @@ impl NodeStream {
             (registration, Some(passed))
         } else {
             let address = origin.address.map_or_else(|| "unknown".into(), |address| address.to_string());
-            let channel = |id| Channel::new(server.pool.clone(), id, address.into());
             // Only the main stream carries calls back.
             let claim = if main.is_some() { Claim::Plain } else { claim };
-            (server.registry.enter(claim, fence.has_name(), channel), None)
+            (server.registry.enter(claim, fence.has_name(), &address), None)
         };
         let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().keep_open());
         let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });

@@ -28,8 +28,8 @@ impl ServerHandle {
         let _changing = changing_committee.lock();
         self.shared.check_committee(committee)?;
         let members = registry.configuration().map(|old| old.of_committee(committee)).transpose()?;
-        let previous = registry.replace_members(None, committee.node_ids()).unwrap_or_default();
-        committee.enforce(previous.into_iter(), &pool.options().access, security.pins());
+        let previous = registry.replace_members(None, committee.node_ids().collect()).unwrap_or_default();
+        committee.enforce(previous.keys(), &pool.options().access, security.pins());
         if let Some(members) = members {
             committee.pin(members.pool().options().security.pins());
             for node in members.iter().filter(|node| !node.is_connected()) {

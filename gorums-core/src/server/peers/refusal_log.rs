@@ -29,7 +29,7 @@ struct Window {
 
 impl Refusals {
     /// Tells of a refusal, or counts it for the next line.
-    pub(crate) fn log(&self, peer: Option<SocketAddr>, reason: impl fmt::Display) {
+    pub(crate) fn log(&self, peer: Option<SocketAddr>, reason: &dyn fmt::Display) {
         let suppressed = self.0.lock().admit(Instant::now());
         if let Some(suppressed) = suppressed {
             let peer = peer.map_or_else(|| "unknown".to_owned(), |peer| peer.to_string());

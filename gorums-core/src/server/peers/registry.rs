@@ -2,7 +2,6 @@
 //!
 //! The builder, membership views and committees all write this one set of members. Only a committee also shuts out those that leave.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::{Stream, stream};
@@ -14,7 +13,7 @@ use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::pool::Pool;
-use crate::ordered::OrderedMap;
+use crate::ordered::{OrderedMap, OrderedSet};
 use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, Token};
 use crate::sync::{Mutex, watch};
 use crate::transport::WrongServer;
@@ -27,7 +26,7 @@ const FIRST_CLIENT: u32 = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Membership {
     pub(crate) own: Option<NodeId>,
-    pub(crate) known: BTreeSet<NodeId>,
+    pub(crate) known: OrderedSet<NodeId>,
 }
 
 /// The id of a member, if this number can be one.
@@ -87,7 +86,7 @@ pub(crate) struct Registry {
 #[derive(Default)]
 struct State {
     /// The members, and the [epoch](crate::membership::View::epoch) of their view; 0 if they were given to the server.
-    known: BTreeSet<NodeId>,
+    known: OrderedSet<NodeId>,
     epoch: u64,
     /// The streams of each client, and of each node that says it is a member: it may become one. The newest stream is the last
     /// one; others may have another process at their end.
@@ -155,7 +154,7 @@ impl Registry {
 
     /// Whether an id is that of a member of the system.
     pub(crate) fn is_member(&self, id: NodeId) -> bool {
-        self.state.lock().known.contains(&id)
+        self.state.lock().known.contains_key(&id)
     }
 
     /// Whether a node that can be called is a member, a client or this process. Others only say that they are members.
@@ -165,7 +164,7 @@ impl Registry {
 
     /// These are the members from now on, unless a newer view was followed before. Those that leave stay connected.
     pub(crate) fn follow(&self, epoch: u64, members: impl Iterator<Item = NodeId>) {
-        if self.replace_members(Some(epoch), members).is_some() {
+        if self.replace_members(Some(epoch), members.collect()).is_some() {
             // The others are to have this process among their peers, too.
             let dialled = self.dialled().map(|dialled| dialled.nodes()).unwrap_or_default();
             for node in dialled {
@@ -179,9 +178,9 @@ impl Registry {
     pub(crate) fn replace_members(
         &self,
         epoch: Option<u64>,
-        members: impl Iterator<Item = NodeId>,
-    ) -> Option<BTreeSet<NodeId>> {
-        let (members, mut state) = (members.collect(), self.state.lock());
+        members: OrderedSet<NodeId>,
+    ) -> Option<OrderedSet<NodeId>> {
+        let mut state = self.state.lock();
         if self.own.is_none() || epoch.is_some_and(|epoch| epoch <= state.epoch) {
             return None;
         }
@@ -228,14 +227,15 @@ impl Registry {
         if let Some(snapshot) = &state.snapshots[group as usize] {
             return snapshot.clone();
         }
-        let first_client = NodeId::new(FIRST_CLIENT).unwrap_or(NodeId::MAX);
-        let (first, end) = match group {
-            Group::Peers => (NodeId::new(1).unwrap_or(first_client), Some(first_client)),
-            Group::Clients => (first_client, None),
-        };
-        let streams = state.streams.iter_from(first).take_while(|(id, _)| end.is_none_or(|end| *id < end));
-        let known = streams.filter(|(id, _)| self.group_of(&state, *id).is_some());
-        let nodes = known.filter_map(|(_, streams)| streams.last().cloned()).collect();
+        let first = NodeId::new(if group == Group::Peers { 1 } else { FIRST_CLIENT }).unwrap_or(NodeId::MAX);
+        let mut nodes = Vec::new();
+        for (id, streams) in state.streams.iter_from(first) {
+            match (self.group_of(&state, *id), streams.last()) {
+                (Some(other), _) if other != group => break,
+                (Some(_), Some(newest)) => nodes.push(newest.clone()),
+                _ => {}
+            }
+        }
         state.snapshots[group as usize].insert(Configuration::from_nodes(self.pool.clone(), nodes)).clone()
     }
 
@@ -268,23 +268,22 @@ impl Registry {
         self.invalidate(&mut state, Group::Clients);
     }
 
-    /// Gives a new stream its place. `channel` makes the channel of a node with the id that it gets. If the client has a
-    /// name, its [fence](crate::server::peers::fence) ends its older stream. Otherwise, the older stream of the same member ends here.
-    pub(crate) fn enter(
-        self: &Arc<Self>,
-        claim: Claim,
-        has_name: bool,
-        channel: impl FnOnce(NodeId) -> Arc<Channel>,
-    ) -> Registration {
+    /// Gives a new stream its place, and a channel to `address`. If the client has a name, its
+    /// [fence](crate::server::peers::fence) ends its older stream. Otherwise, the older stream of the same member ends here.
+    pub(crate) fn enter(self: &Arc<Self>, claim: Claim, has_name: bool, address: &str) -> Registration {
         let peer = match claim {
             Claim::Peer(id) => member(id.get()).filter(|id| self.own.is_some_and(|own| own != *id)),
             Claim::Plain | Claim::Anonymous => None,
         };
         let member = peer.filter(|id| self.is_member(*id)).inspect(|id| self.redial(*id));
         let mut state = self.state.lock();
-        let older = member.filter(|_| !has_name).and_then(|id| state.streams.get(&id));
-        older.into_iter().flatten().for_each(|older| older.channel().close());
-        let channel = channel(peer.unwrap_or_else(|| state.next_client()));
+        if let Some(older) = member.filter(|_| !has_name).and_then(|id| state.streams.get(&id)) {
+            for node in older {
+                node.channel().close();
+            }
+        }
+        let channel =
+            Channel::new(self.pool.clone(), peer.unwrap_or_else(|| state.next_client()), address.into());
         let node =
             (peer.is_some() || claim == Claim::Anonymous).then(|| Node::borrowing_channel(channel.clone()));
         if let Some(node) = &node {
@@ -319,7 +318,7 @@ impl Registry {
         if id.get() >= FIRST_CLIENT {
             return Some(Group::Clients);
         }
-        (self.own == Some(id) || state.known.contains(&id)).then_some(Group::Peers)
+        (self.own == Some(id) || state.known.contains_key(&id)).then_some(Group::Peers)
     }
 
     fn invalidate(&self, state: &mut State, group: Group) {
@@ -364,17 +363,14 @@ impl Drop for Registration {
 mod tests {
     use super::*;
 
+    const ADDRESS: &str = "test:1";
+
     fn registry() -> Arc<Registry> {
         let known = [1, 2, 3].into_iter().filter_map(NodeId::new).collect();
         let membership = Membership { own: NodeId::new(1), known };
         let registry = Registry::new(Pool::for_tests(), membership);
-        registry.add_local(channel(&registry)(NodeId::new(1).unwrap()));
+        registry.add_local(Channel::new(registry.pool.clone(), NodeId::new(1).unwrap(), ADDRESS.into()));
         registry
-    }
-
-    fn channel(registry: &Arc<Registry>) -> impl FnOnce(NodeId) -> Arc<Channel> + use<> {
-        let pool = registry.pool.clone();
-        move |id| Channel::new(pool, id, "test:1".into())
     }
 
     fn peer(id: u32) -> Claim {
@@ -407,11 +403,11 @@ mod tests {
     fn only_known_peers_are_believed() {
         let registry = registry();
         assert_eq!(ids(&registry, Group::Peers), [1]);
-        let three = registry.enter(peer(3), false, channel(&registry));
-        let two = registry.enter(peer(2), false, channel(&registry));
+        let three = registry.enter(peer(3), false, ADDRESS);
+        let two = registry.enter(peer(2), false, ADDRESS);
         assert_eq!(ids(&registry, Group::Peers), [1, 2, 3]);
-        let unknown = registry.enter(peer(4), false, channel(&registry));
-        let ourselves = registry.enter(peer(1), false, channel(&registry));
+        let unknown = registry.enter(peer(4), false, ADDRESS);
+        let ourselves = registry.enter(peer(1), false, ADDRESS);
         assert!(!registry.knows(NodeId::new(4).unwrap()) && ourselves.node().is_none());
         assert_eq!(ids(&registry, Group::Peers), [1, 2, 3]);
         assert!(ids(&registry, Group::Clients).is_empty());
@@ -422,7 +418,7 @@ mod tests {
     #[test]
     fn peers_come_and_go_with_the_members() {
         let registry = registry();
-        let _streams = [2, 3, 4].map(|id| registry.enter(peer(id), false, channel(&registry)));
+        let _streams = [2, 3, 4].map(|id| registry.enter(peer(id), false, ADDRESS));
         for (epoch, members, expected) in [
             (2, vec![1, 2, 4], vec![1, 2, 4]),
             (1, vec![1, 3], vec![1, 2, 4]),
@@ -437,8 +433,8 @@ mod tests {
     #[test]
     fn the_end_of_an_old_stream_does_not_remove_its_successor() {
         let registry = registry();
-        let old = registry.enter(peer(2), false, channel(&registry));
-        let new = registry.enter(peer(2), false, channel(&registry));
+        let old = registry.enter(peer(2), false, ADDRESS);
+        let new = registry.enter(peer(2), false, ADDRESS);
         assert!(old.channel().is_closed() && !new.channel().is_closed());
         drop(old);
         assert_eq!(ids(&registry, Group::Peers), [1, 2]);
@@ -446,7 +442,7 @@ mod tests {
         assert!(Arc::ptr_eq(published.channel(), new.channel()));
         drop(new);
         assert_eq!(ids(&registry, Group::Peers), [1]);
-        let [first, second] = [(); 2].map(|()| registry.enter(peer(2), true, channel(&registry)));
+        let [first, second] = [(); 2].map(|()| registry.enter(peer(2), true, ADDRESS));
         assert!(!first.channel().is_closed(), "two processes with the same id would end each other for ever");
         drop(second);
         assert_eq!(ids(&registry, Group::Peers), [1, 2], "the first one is still there");
@@ -455,14 +451,14 @@ mod tests {
     #[test]
     fn clients_get_ids_of_their_own() {
         let registry = registry();
-        let plain = registry.enter(Claim::Plain, false, channel(&registry));
-        let first = registry.enter(Claim::Anonymous, false, channel(&registry));
-        let second = registry.enter(Claim::Anonymous, false, channel(&registry));
+        let plain = registry.enter(Claim::Plain, false, ADDRESS);
+        let first = registry.enter(Claim::Anonymous, false, ADDRESS);
+        let second = registry.enter(Claim::Anonymous, false, ADDRESS);
         assert!(plain.node().is_none());
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 1, FIRST_CLIENT + 2]);
         drop(first);
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2]);
-        let third = registry.enter(Claim::Anonymous, false, channel(&registry));
+        let third = registry.enter(Claim::Anonymous, false, ADDRESS);
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2, FIRST_CLIENT + 3]);
         drop((second, third));
     }

@@ -55,27 +55,22 @@ pub(super) type RefusedIds = VecDeque<(MessageId, u64)>;
 
 /// The refusals of the clients that are between two streams, or have left.
 #[derive(Default)]
-pub(super) struct DepartedRefusals(VecDeque<(String, RefusedIds)>);
+pub(super) struct DepartedRefusals(Vec<(String, RefusedIds)>);
 
 impl DepartedRefusals {
     pub(super) fn keep(&mut self, client: &str, ids: RefusedIds) {
         if !ids.is_empty() {
-            push_within(&mut self.0, (client.to_owned(), ids), MAX_DEPARTED_CLIENTS);
+            if self.0.len() == MAX_DEPARTED_CLIENTS {
+                self.0.remove(0);
+            }
+            self.0.push((client.to_owned(), ids));
         }
     }
 
     pub(super) fn take(&mut self, client: &str) -> RefusedIds {
         let index = self.0.iter().position(|(name, _)| name == client);
-        index.and_then(|index| self.0.remove(index)).map(|(_, ids)| ids).unwrap_or_default()
+        index.map(|index| self.0.remove(index).1).unwrap_or_default()
     }
-}
-
-/// Appends an item, in place of the oldest one if there are `limit` already.
-pub(super) fn push_within<T>(items: &mut VecDeque<T>, item: T, limit: usize) {
-    if items.len() == limit {
-        items.pop_front();
-    }
-    items.push_back(item);
 }
 
 #[cfg(test)]

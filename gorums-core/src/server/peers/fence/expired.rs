@@ -4,14 +4,14 @@
 //! request, and it reads the new stream only after the old one. So the second copy can outlive the first. If it ran, it would
 //! run after the one-way messages that followed the first copy, which would break their order (G1).
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::id::MessageId;
+use crate::ordered::OrderedSet;
 use crate::sync::Mutex;
 
 /// The ids of the requests that expired after their stream had ended. They are at most as many as were waiting then.
-pub(super) type ExpiredIds = Arc<Mutex<HashSet<MessageId>>>;
+pub(super) type ExpiredIds = Arc<Mutex<OrderedSet<MessageId>>>;
 
 /// The expired requests of a stream, and those of the client's previous stream.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(crate) struct ExpiredRequests {
 impl ExpiredRequests {
     /// Tells the client's next stream that this request has expired.
     pub(crate) fn record(&self, id: MessageId) {
-        self.own.lock().insert(id);
+        self.own.lock().insert(id, ());
     }
 
     /// Whether this request has expired on the previous stream. It is true only once, because a retry has the same id.
@@ -37,6 +37,6 @@ impl ExpiredRequests {
     #[cold]
     fn remove_previous(&mut self, id: MessageId) -> bool {
         self.previous.take_if(|ids| ids.lock().is_empty());
-        self.previous.as_ref().is_some_and(|ids| ids.lock().remove(&id))
+        self.previous.as_ref().is_some_and(|ids| ids.lock().remove(&id).is_some())
     }
 }

@@ -5,8 +5,7 @@
 
 use std::sync::Arc;
 
-use super::departed::{RefusedIds, push_within};
-use super::{Fence, Fences};
+use super::{Fence, Fences, Streams};
 use crate::id::MessageId;
 
 /// How many of a client's latest refusals are kept: as many as the default of `max_concurrent_requests`.
@@ -29,19 +28,21 @@ impl Fence {
 
 impl RefusedRequests {
     pub(crate) fn record(&self, id: MessageId) {
-        self.change(|refused| push_within(refused, (id, self.dial), MAX_REFUSALS));
+        if let Some(Streams { refused, .. }) = self.fences.0.lock().connected.get_mut(&self.client) {
+            if refused.len() == MAX_REFUSALS {
+                refused.pop_front();
+            }
+            refused.push_back((id, self.dial));
+        }
     }
 
     /// Forgets the refusal of a request that has arrived again. Returns true if an earlier stream has refused it, so that the
     /// client may not know. Otherwise, the request is new, or a retry.
     pub(crate) fn take_earlier(&self, id: MessageId) -> bool {
-        let take =
-            |refused: &mut RefusedIds| refused.remove(refused.iter().rposition(|(other, _)| *other == id)?);
-        self.change(take).flatten().is_some_and(|(_, dial)| dial < self.dial)
-    }
-
-    fn change<T>(&self, change: impl FnOnce(&mut RefusedIds) -> T) -> Option<T> {
-        self.fences.0.lock().connected.get_mut(&self.client).map(|streams| change(&mut streams.refused))
+        let mut clients = self.fences.0.lock();
+        let Some(Streams { refused, .. }) = clients.connected.get_mut(&self.client) else { return false };
+        let index = refused.iter().rposition(|(other, _)| *other == id);
+        index.and_then(|index| refused.remove(index)).is_some_and(|(_, dial)| dial < self.dial)
     }
 }
 
