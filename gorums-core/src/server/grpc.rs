@@ -100,14 +100,9 @@ impl GrpcServices {
         let call = move |request| -> BoxFuture<'static, Response<Body>> {
             let mut service = service.clone();
             Box::pin(async move {
-                let answered = async {
-                    poll_fn(|cx| service.poll_ready(cx)).await?;
-                    service.call(request).await
-                };
-                match answered.await {
-                    Ok(response) => response.map(Body::new),
-                    Err(never) => match never {},
-                }
+                let Ok(()) = poll_fn(|cx| service.poll_ready(cx)).await;
+                let Ok(response) = service.call(request).await;
+                response.map(Body::new)
             })
         };
         self.table.insert(S::NAME, Arc::new(call));

@@ -4,11 +4,11 @@ pub(crate) mod cancellations;
 pub(crate) mod delay;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
     Ordering::{AcqRel, Acquire, Relaxed, SeqCst},
 };
-use std::sync::{Arc, Weak};
 use std::task::Waker;
 
 use bytes::BytesMut;
@@ -197,12 +197,8 @@ impl Session {
         &self.channel
     }
 
-    pub(crate) fn outbox(&self) -> &Outbox {
+    pub(crate) fn outbox(&self) -> &Arc<Outbox> {
         &self.outbox
-    }
-
-    pub(crate) fn weak_outbox(&self) -> Weak<Outbox> {
-        Arc::downgrade(&self.outbox)
     }
 
     /// Whether the caller is in this process.
@@ -383,12 +379,6 @@ impl Session {
     /// Bytes of replies that wait to be written.
     pub(crate) fn reply_bytes(&self) -> usize {
         self.outbox.len()
-    }
-
-    /// Waits until there is room for another reply of a streaming call. False if the caller has gone.
-    pub(crate) async fn room_for_reply(&self, limit: usize) -> bool {
-        self.outbox.wait_until_len_below(limit).await;
-        !self.is_closed()
     }
 
     /// Sends a reply to a caller elsewhere. `encode` writes `len` bytes. False if the caller has gone.

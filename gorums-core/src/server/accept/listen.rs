@@ -60,11 +60,14 @@ impl<S> BoundServer<S> {
     }
 
     /// Lets the requests start that wait for the services.
-    pub(crate) fn offer(&self, methods: Methods) {
+    pub(crate) fn offer(&self, mut methods: Methods) {
         let server = &self.acceptor.server;
         #[cfg(feature = "reflection")]
         self.acceptor.grpc.warn_of_undescribed(&methods);
-        server.services.offer(methods.offered_by(&server.registry));
+        for start in std::mem::take(&mut methods.on_offer) {
+            start(&server.registry);
+        }
+        server.services.offer(methods);
     }
 
     /// Returns a handle that can shut the server down, and find its peers and clients.

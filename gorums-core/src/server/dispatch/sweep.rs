@@ -12,7 +12,7 @@ use crate::alarm::Alarm;
 use crate::error::never_started;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::method::CallType;
-use crate::server::dispatch::turn_queue::TurnQueue;
+use crate::server::dispatch::turn_queue::{TurnQueue, earlier};
 use crate::server::dispatch::watches::Watches;
 use crate::server::handler::Handler;
 use crate::server::handler::active::Active;
@@ -96,9 +96,8 @@ impl Sweeper {
         }
         let eviction = self.watches.next_eviction(session.handler_limit());
         let eviction = eviction.filter(|_| !session.has_room_for_handler());
-        let due =
-            [waiting.earliest_deadline(), waiting.earliest_half_time(), self.overdue_at(session), eviction];
-        let earliest = due.into_iter().flatten().min()?;
+        let of_requests = earlier(waiting.earliest_deadline(), waiting.earliest_half_time());
+        let earliest = earlier(of_requests, earlier(self.overdue_at(session), eviction))?;
         self.last_sweep.map_or(earliest, |last| last.max(earliest)).checked_add(SWEEP_INTERVAL)
     }
 

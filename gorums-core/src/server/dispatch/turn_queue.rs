@@ -71,10 +71,12 @@ impl TurnQueue {
 
     /// Whether a request has waited for half of its timeout. If so, the others need not be watched for that.
     pub(crate) fn find_long_wait(&mut self, now: Instant) -> bool {
-        let half_times = self.requests.iter().filter_map(half_time);
-        let has_long_wait = half_times.clone().any(|half_time| now >= half_time);
-        self.earliest_half_time = if has_long_wait { None } else { half_times.min() };
-        has_long_wait
+        let mut earliest = None;
+        for request in &self.requests {
+            earliest = earlier(earliest, half_time(request));
+        }
+        self.earliest_half_time = earliest.filter(|earliest| now < *earliest);
+        earliest.is_some_and(|earliest| now >= earliest)
     }
 
     /// Whether further requests should wait elsewhere, if they can.
@@ -86,12 +88,8 @@ impl TurnQueue {
         if let Some(index) = &mut self.index {
             index.insert(request.id, self.left + self.requests.len() as u64);
         }
-        if let Some(deadline) = request.deadline
-            && self.earliest_deadline.is_none_or(|earliest| deadline < earliest)
-        {
-            self.earliest_deadline = Some(deadline);
-        }
-        self.earliest_half_time = self.earliest_half_time.into_iter().chain(half_time(&request)).min();
+        self.earliest_deadline = earlier(self.earliest_deadline, request.deadline);
+        self.earliest_half_time = earlier(self.earliest_half_time, half_time(&request));
         self.bytes += request.size;
         self.requests.push_back(request);
     }
@@ -140,14 +138,13 @@ impl TurnQueue {
 
     /// Removes the requests whose deadlines have passed by `now`, except those for which `answer` returns false.
     pub(crate) fn expire(&mut self, now: Instant, mut answer: impl FnMut(&Request) -> bool) {
-        let (mut freed, mut earliest) = (0, None::<Instant>);
+        let (mut freed, mut earliest) = (0, None);
         for request in &mut self.requests {
-            let Some(deadline) = request.deadline else { continue };
-            if deadline <= now && answer(request) {
+            if request.deadline.is_some_and(|deadline| deadline <= now) && answer(request) {
                 freed += vacate(request);
                 self.cancelled += 1;
-            } else if earliest.is_none_or(|earliest| deadline < earliest) {
-                earliest = Some(deadline);
+            } else {
+                earliest = earlier(earliest, request.deadline);
             }
         }
         self.bytes -= freed;
@@ -186,7 +183,9 @@ impl TurnQueue {
             !matches!(request.content, Content::Cancelled) && of_kind(request.content.method())
         };
         let kept = self.requests.iter().rposition(is_of_kind).map_or(0, |last| last + 1);
-        self.bytes -= self.requests.drain(kept..).map(|request| request.size).sum::<usize>();
+        for request in self.requests.iter_mut().skip(kept) {
+            self.bytes -= vacate(request);
+        }
         self.tidy_up();
     }
 
@@ -196,9 +195,22 @@ impl TurnQueue {
             return self.requests.iter().rposition(|request| request.id == id);
         }
         let (left, requests) = (self.left, &self.requests);
-        let index =
-            self.index.get_or_insert_with(|| requests.iter().map(|request| request.id).zip(left..).collect());
+        let index = self.index.get_or_insert_with(|| {
+            let mut index = HashMap::with_capacity(requests.len());
+            for (request, before) in requests.iter().zip(left..) {
+                index.insert(request.id, before);
+            }
+            index
+        });
         index.get(&id).map(|before| (before - left) as usize)
+    }
+}
+
+/// The earlier of two times, where `None` means never.
+pub(super) fn earlier(first: Option<Instant>, second: Option<Instant>) -> Option<Instant> {
+    match (first, second) {
+        (Some(first), Some(second)) => Some(first.min(second)),
+        _ => first.or(second),
     }
 }
 

@@ -137,10 +137,10 @@ impl Workers {
     /// Ends the idle workers now, and the busy ones after their handlers.
     pub(super) fn dismiss(&mut self) {
         let returned = self.returned.take().and_then(|returned| returned.lock().take());
-        for Idle { worker, .. } in
-            mem::take(&mut self.ready).into_iter().chain(returned.into_iter().flatten())
-        {
-            worker.deliver(Inbox::Closed);
+        for idle in [mem::take(&mut self.ready), returned.unwrap_or_default()] {
+            for Idle { worker, .. } in idle {
+                worker.deliver(Inbox::Closed);
+            }
         }
     }
 }
@@ -188,7 +188,7 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
         }
         let request = registration.request.clone();
         drop(registration);
-        let mut memory = Memory { request: RequestSlot::default(), handler: handler.into() };
+        let mut memory = Memory { request: RequestSlot::default(), handler: HandlerMemory(Some(handler)) };
         memory.request.end(request);
         match returned.lock().as_mut().filter(|idle| idle.len() < max_idle) {
             Some(idle) => idle.push(Idle { worker: inbox.0.clone(), memory }),

@@ -20,10 +20,7 @@ impl GrpcServices {
         &mut self,
         file_descriptor_sets: &[&[u8]],
     ) -> Result<(), ServerError> {
-        let shown = file_descriptor_sets
-            .iter()
-            .fold(Builder::configure(), |builder, set| builder.register_encoded_file_descriptor_set(set));
-        shown.build_v1().map_err(|error| bad(&error))?;
+        builder(file_descriptor_sets).build_v1().map_err(|error| bad(&error))?;
         let sets = file_descriptor_sets.iter().map(|set| set.to_vec());
         self.descriptors.get_or_insert_default().extend(sets);
         Ok(())
@@ -39,12 +36,10 @@ impl GrpcServices {
         }
         let files = sets.iter().flat_map(|set| FileDescriptorSet::decode(&**set)).flat_map(|set| set.file);
         self.described = Some(files.flat_map(|file| service_names(&file)).collect());
-        let builder = || {
-            sets.iter()
-                .fold(Builder::configure(), |builder, set| builder.register_encoded_file_descriptor_set(set))
-        };
         // `add_descriptors` has checked each set.
-        let (Ok(v1), Ok(v1alpha)) = (builder().build_v1(), builder().build_v1alpha()) else { return };
+        let (Ok(v1), Ok(v1alpha)) = (builder(&sets).build_v1(), builder(&sets).build_v1alpha()) else {
+            return;
+        };
         self.add(v1);
         self.add(v1alpha);
     }
@@ -64,6 +59,10 @@ impl GrpcServices {
             );
         }
     }
+}
+
+fn builder(sets: &[impl AsRef<[u8]>]) -> Builder<'_> {
+    sets.iter().map(AsRef::as_ref).fold(Builder::configure(), Builder::register_encoded_file_descriptor_set)
 }
 
 fn service_names(file: &FileDescriptorProto) -> Vec<String> {

@@ -74,12 +74,17 @@ impl Limited {
             || context.request().session().is_revoked()
             || context.deadline().is_some_and(|deadline| Instant::now() >= deadline)
         {
-            let reason = format!("the request was given up: {}", self.limit.delay);
-            tracing::debug!(reason, "dropped a request that waited for `max_concurrent_handlers`");
-            return replier.refuse_always(&never_started(reason));
+            return self.give_up(&replier);
         }
         let request = context.request().clone();
         run_inner(&self.start, &request, (context, payload, replier)).await;
+    }
+
+    #[cold]
+    fn give_up(&self, replier: &Replier) {
+        let reason = format!("the request was given up: {}", self.limit.delay);
+        tracing::debug!(reason, "dropped a request that waited for `max_concurrent_handlers`");
+        replier.refuse_always(&never_started(reason));
     }
 }
 

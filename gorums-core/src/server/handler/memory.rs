@@ -36,14 +36,7 @@ impl Future for Running {
 
 /// The memory of the last handler, unless that has taken it along.
 #[derive(Default)]
-pub(crate) struct HandlerMemory(pub(super) Option<Running>);
-
-impl From<Running> for HandlerMemory {
-    /// Takes the memory of a handler that has finished.
-    fn from(finished: Running) -> Self {
-        Self(Some(finished))
-    }
-}
+pub(crate) struct HandlerMemory(pub(crate) Option<Running>);
 
 impl HandlerMemory {
     /// Polls a handler once. One that has not finished takes the memory along.

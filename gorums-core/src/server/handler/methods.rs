@@ -113,12 +113,6 @@ impl Methods {
         self.on_offer.push(Box::new(start));
     }
 
-    /// The methods are offered by the server with this registry.
-    pub(crate) fn offered_by(mut self, registry: &Arc<Registry>) -> Self {
-        self.on_offer.drain(..).for_each(|start| start(registry));
-        self
-    }
-
     pub(crate) fn add_interceptor(&mut self, interceptor: impl Interceptor) {
         self.interceptors.push(Arc::new(interceptor));
     }

@@ -50,11 +50,6 @@ impl Replier {
         self.is_intercepted
     }
 
-    /// A replier that bypasses the interceptors.
-    pub(crate) fn to_caller(&self) -> Self {
-        Self { is_intercepted: false, ..self.clone() }
-    }
-
     pub(crate) fn request(&self) -> &Arc<Active> {
         &self.request
     }
@@ -154,9 +149,7 @@ impl Replier {
             return;
         }
         if self.session().is_local() {
-            if self.fits(payload.len()) {
-                self.session().reply_local(self.id(), Payload::Encoded(payload));
-            }
+            self.reply_local(Payload::Encoded(payload));
         } else {
             self.send(payload.len(), |buf| buf.extend_from_slice(&payload));
         }
@@ -244,11 +237,9 @@ impl Replier {
     /// Answers a request that could not be decoded.
     pub(crate) fn refuse_undecodable(&self, error: &MessageError) {
         let reason = format!("could not decode the request of {}: {error}", self.method());
-        if self.session().is_plain_grpc() {
-            // gRPC specifies this code.
-            return self.refuse_always(&Status::internal(reason));
-        }
-        self.refuse_always(&Status::invalid_argument(reason));
+        // gRPC specifies its code.
+        let code = if self.session().is_plain_grpc() { Code::Internal } else { Code::InvalidArgument };
+        self.refuse_always(&Status::new(code, reason));
     }
 
     pub(crate) fn panicked(&self, panic: &(dyn Any + Send)) {
@@ -328,7 +319,7 @@ impl<Resp> Updates<Resp> {
             codec,
             #[cfg(feature = "grpc")]
             _open_stream: replier.session().peer().grpc.as_ref().and_then(|grpc| grpc.start_stream()),
-            replier: replier.to_caller(),
+            replier: Replier::new(replier.request.clone()),
             flow: FlowHandle::of_replies(&replier.request),
         }
     }
@@ -356,7 +347,8 @@ impl<Resp> Updates<Resp> {
         if let Some(flow) = &self.flow {
             flow.credit().await.inspect_err(|_| request.cancellation().cancel())?;
         }
-        if session.room_for_reply(MAX_REPLY_BYTES).await
+        session.outbox().wait_until_len_below(MAX_REPLY_BYTES).await;
+        if !session.is_closed()
             && !session.cancellations().is_cancelled(facts.id, facts.turn)
             && let Some(len) = self.replier.update(self.codec, response)
         {

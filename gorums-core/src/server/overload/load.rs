@@ -71,7 +71,7 @@ impl Overloads {
                 .method_waits
                 .insert(load.method.to_owned(), LoadReport::micros(estimate.wait_for_admission));
             report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.queue_delay));
-            timeout = timeout.into_iter().chain([estimate.effective_timeout]).min();
+            timeout = Some(estimate.effective_timeout.min(timeout.unwrap_or(Duration::MAX)));
             true
         });
         self.is_any.store(!methods.is_empty(), Relaxed);

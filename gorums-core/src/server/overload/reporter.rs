@@ -51,7 +51,7 @@ struct Schedule {
 impl Reporter {
     pub(crate) fn new(overloads: Arc<Overloads>, session: &Session) -> Self {
         Self {
-            subscription: overloads.subscribe(session.weak_outbox()),
+            subscription: overloads.subscribe(Arc::downgrade(session.outbox())),
             overloads,
             turns: Meter::default(),
             last_start: None,
@@ -141,7 +141,7 @@ impl Reporter {
             report.turn_wait = LoadReport::micros(estimate.wait_for_admission);
             report.longest_wait =
                 report.longest_wait.saturating_add(LoadReport::micros(estimate.queue_delay));
-            timeout = timeout.into_iter().chain([estimate.effective_timeout]).min();
+            timeout = Some(estimate.effective_timeout.min(timeout.unwrap_or(Duration::MAX)));
         }
         // Reports to a caller that does not read must not pile up. The last one is kept until there is room.
         if session.reply_bytes() >= MAX_REPLY_BYTES {

@@ -72,16 +72,20 @@ impl Cancellations {
     /// Whether the caller is known to have given up a request that runs.
     pub(crate) fn is_cancelled(&self, id: MessageId, turn: u64) -> bool {
         let all = self.attempts.lock();
-        all.get(&id).into_iter().flatten().any(|attempt| attempt.turn == turn && attempt.is_cancelled())
+        let Some(attempts) = all.get(&id) else { return false };
+        attempts.iter().any(|attempt| attempt.turn == turn && attempt.is_cancelled())
     }
 
     /// Cancels all running attempts of a call.
     pub(crate) fn cancel(&self, id: MessageId) {
-        let tokens: SmallVec<[_; 1]> = {
-            let mut all = self.attempts.lock();
-            all.get_mut(&id).into_iter().flatten().map(|attempt| attempt.token(&self.stream_ended)).collect()
-        };
-        tokens.iter().for_each(CancellationToken::cancel);
+        let mut all = self.attempts.lock();
+        let Some([first, others @ ..]) = all.get_mut(&id).map(SmallVec::as_mut_slice) else { return };
+        // Most calls have one attempt, and then this allocates no list.
+        let first = first.token(&self.stream_ended);
+        let others: Vec<_> = others.iter_mut().map(|attempt| attempt.token(&self.stream_ended)).collect();
+        drop(all);
+        first.cancel();
+        others.iter().for_each(CancellationToken::cancel);
     }
 
     /// Frees spare memory.
