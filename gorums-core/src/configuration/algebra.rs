@@ -135,13 +135,15 @@ impl Configuration {
     }
 
     /// New nodes at these addresses, which accept a server with any id. Their connections close when they are dropped.
-    pub(crate) fn with_seeds<'a>(&self, addresses: impl IntoIterator<Item = &'a str>) -> Self {
+    pub(crate) fn with_seeds(&self, addresses: &[&str]) -> Self {
         let Some(directory) = self.members().directory() else { return self.with_nodes(Vec::new()) };
         // From the top, so that no member has the same id, and takes such a node for its own.
         let ids = (1..=u32::MAX).rev().filter_map(NodeId::new);
-        let settings = directory.lock_for_adding().clone();
-        let open = |(id, address): (_, &str)| directory.add_remote(&settings, id, address, IdSource::Seed);
-        self.with_nodes(ids.zip(addresses).map(open).collect())
+        let (settings, mut nodes) = (directory.lock_for_adding().clone(), Vec::new());
+        for (id, address) in ids.zip(addresses) {
+            nodes.push(directory.add_remote(&settings, id, address, IdSource::Seed));
+        }
+        self.with_nodes(nodes)
     }
 
     /// Changes what the ids of these nodes say about their servers.

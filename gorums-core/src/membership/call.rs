@@ -1,8 +1,8 @@
 //! Calls that continue when the members change.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
+use std::{fmt, mem};
 
 use futures_util::stream::{self, BoxStream, StreamExt, select_all};
 use tokio::time::{Instant, sleep_until};
@@ -13,7 +13,7 @@ use crate::error::{NodeError, QuorumError, QuorumErrorKind, Reason};
 use crate::id::NodeId;
 use crate::membership::members::{Current, Members};
 use crate::membership::messages::{LEARN, Learned, refused_by};
-use crate::membership::request::{MemberRequest, Sent};
+use crate::membership::request::{MemberRequest, ReplySource};
 use crate::membership::seeds::Offers;
 use crate::membership::view::View;
 use crate::quorum::function::NodeReply;
@@ -70,20 +70,16 @@ use crate::sync::watch;
 /// Dropping the future of a terminal method cancels the call on all nodes.
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
 pub struct MembersCall<'a, F> {
-    members: &'a Members,
-    make: F,
+    pub(super) members: &'a Members,
+    pub(super) make: F,
 }
 
-impl<'a, F> MembersCall<'a, F> {
-    pub(super) fn new(members: &'a Members, make: F) -> Self {
-        Self { members, make }
-    }
-}
-
-impl<Resp, C, F> MembersCall<'_, F>
+// `S` is a parameter, and not written as `C::Source`: the compiler often cannot prove that a future with such a type is `Send`.
+impl<Resp, C, F, S> MembersCall<'_, F>
 where
     Resp: Clone + 'static,
-    C: MemberRequest<Reply = Resp>,
+    C: MemberRequest<Reply = Resp, Source = S>,
+    S: ReplySource<Resp>,
     F: FnMut(&Configuration) -> C,
 {
     /// Waits for successful replies from a majority of the members and, during a change, from a majority of the next
@@ -112,7 +108,7 @@ where
     ) -> Result<R::Output, QuorumError> {
         let (output, asked) = self.reach(rule).await?;
         for (_, mut sent) in asked.sent {
-            sent.succeed(false).await;
+            poll_fn(|cx| sent.poll_succeed(false, cx)).await;
         }
         Ok(output)
     }
@@ -129,16 +125,15 @@ where
     where
         Resp: Send,
         C: 'static,
+        S: Send + 'static,
     {
         let (output, mut asked) = self.reach(rule).await?;
         for (_, sent) in &mut asked.sent {
-            sent.succeed(true).await;
+            poll_fn(|cx| sent.poll_succeed(true, cx)).await;
         }
         let failures =
             asked.failures.into_iter().map(|error| NodeReply { node: error.node(), result: Err(error) });
-        let results = |(_, mut sent): (_, Sent<'static, Resp>)| {
-            stream::poll_fn(move |cx| sent.poll_next(&|_, _| None, cx))
-        };
+        let results = |(_, mut sent): (_, S)| stream::poll_fn(move |cx| sent.poll_result(&|_, _| None, cx));
         let others = select_all(asked.sent.into_iter().map(results));
         let stragglers = stream::iter(failures).chain(others);
         #[cfg(feature = "testing")]
@@ -146,13 +141,10 @@ where
         Ok((output, Box::pin(stragglers)))
     }
 
-    async fn reach<'c, R: QuorumRule<Resp>>(
+    async fn reach<R: QuorumRule<Resp>>(
         mut self,
         mut rule: impl FnMut(&View) -> R,
-    ) -> Result<(R::Output, Asked<'c, Resp>), QuorumError>
-    where
-        C: 'c,
-    {
+    ) -> Result<(R::Output, Asked<Resp, S>), QuorumError> {
         let mut views = self.members.subscribe();
         let mut asked = Asked::new();
         loop {
@@ -196,7 +188,7 @@ where
                     }
                     None if views.has_changed().unwrap_or(false) => break,
                     None if asked.unconfirmed().any(|view| self.members.adopt_unchecked(&view)) => break,
-                    None if Box::pin(self.members.rediscover(&asked.failures, asked.deadline)).await => break,
+                    None if self.members.rediscover(&asked.failures, asked.deadline).await => break,
                     None => return Err(asked.failed(current.nodes.len(), verdict)),
                 }
             }
@@ -214,16 +206,13 @@ where
 
     /// Sends the request to a node again in this view, if the node has not handled it and may accept it now. Otherwise the
     /// failure counts, until there is a newer view.
-    fn asks_again<'c>(
+    fn asks_again(
         &mut self,
-        asked: &mut Asked<'c, Resp>,
+        asked: &mut Asked<Resp, S>,
         current: &Current,
         epoch: u64,
         reply: &NodeReply<Resp>,
-    ) -> bool
-    where
-        C: 'c,
-    {
+    ) -> bool {
         let Err(error) = &reply.result else { return false };
         let known = refused_by(error).filter(|known| self.members.adopt(known).unwrap_or(false));
         let is_behind = known.is_some_and(|known| known.epoch < current.view.epoch);
@@ -238,7 +227,7 @@ where
             let lesson = QuorumTarget::quorum_call(&node, &LEARN, (*current.view).clone());
             asked.lessons.push((reply.node, lesson.order_key(asked.order_key).send()));
         }
-        asked.nodes.retain(|node| *node != reply.node);
+        asked.forget(reply.node);
         asked.ask(&node, &mut self.make);
         true
     }
@@ -251,12 +240,12 @@ impl<F> fmt::Debug for MembersCall<'_, F> {
 }
 
 /// The requests and replies of a call.
-struct Asked<'c, Resp: 'static> {
+struct Asked<Resp, S> {
     epoch: u64,
     /// The nodes that have been asked, and must not be asked again.
     nodes: Vec<NodeId>,
     /// The calls, with the epochs in which they were made.
-    sent: Vec<(u64, Sent<'c, Resp>)>,
+    sent: Vec<(u64, S)>,
     /// Replies that also count in the next view; empty for idempotent methods.
     successes: Vec<NodeReply<Resp>>,
     failures: Vec<NodeError>,
@@ -270,7 +259,7 @@ struct Asked<'c, Resp: 'static> {
     deadline: Option<Instant>,
 }
 
-impl<'c, Resp: Clone + 'static> Asked<'c, Resp> {
+impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
     fn new() -> Self {
         Self {
             epoch: 0,
@@ -346,29 +335,37 @@ impl<'c, Resp: Clone + 'static> Asked<'c, Resp> {
         }
         self.epoch = view.epoch;
         self.lessons.clear();
-        let (left, again): (Vec<_>, _) = self.failures.drain(..).partition(NodeError::is_ambiguous);
-        self.nodes.retain(|node| !again.iter().any(|error: &NodeError| error.node() == *node));
-        self.failures = left;
-        let failures =
-            self.failures.iter().map(|error| NodeReply { node: error.node(), result: Err(error.clone()) });
-        self.successes.iter().cloned().chain(failures).collect()
+        let mut replies = self.successes.clone();
+        for error in mem::take(&mut self.failures) {
+            if error.is_ambiguous() {
+                replies.push(NodeReply { node: error.node(), result: Err(error.clone()) });
+                self.failures.push(error);
+            } else {
+                self.forget(error.node());
+            }
+        }
+        replies
+    }
+
+    /// Makes the next [`ask`](Self::ask) include this node.
+    fn forget(&mut self, node: NodeId) {
+        self.nodes.retain(|asked| *asked != node);
     }
 
     /// Sends the request to the nodes that have not been asked.
-    fn ask<C: MemberRequest<Reply = Resp> + 'c>(
+    fn ask<C: MemberRequest<Source = S>>(
         &mut self,
         nodes: &Configuration,
         make: &mut impl FnMut(&Configuration) -> C,
     ) {
         let rest = if self.nodes.is_empty() { nodes.clone() } else { nodes.without(&self.nodes) };
         let sent = make(&rest).send_within(self.deadline.map(|deadline| deadline - Instant::now()));
-        (self.is_idempotent, self.order_key, self.method) =
-            (sent.is_repeatable, sent.order_key, sent.method());
-        self.deadline = self.deadline.or(sent.deadline());
+        (self.is_idempotent, self.order_key, self.method) = (sent.is_repeatable, sent.order_key, sent.method);
+        self.deadline = self.deadline.or(sent.deadline);
         self.nodes.extend(rest.node_ids());
         // There is seldom a second one. Room for four is over 1 KiB, for which glibc first sorts all its free memory.
         self.sent.reserve_exact(1);
-        self.sent.push((self.epoch, sent));
+        self.sent.push((self.epoch, sent.source));
     }
 
     /// The next reply, and the epoch of its request; `None` when every node that was asked has answered or failed.
@@ -381,7 +378,7 @@ impl<'c, Resp: Clone + 'static> Asked<'c, Resp> {
         // Nodes that have replied to an earlier part of the call count towards the quorum of an upload, too.
         let has_replied = |node| self.successes.iter().any(|reply| reply.node == node);
         for (epoch, sent) in &mut self.sent {
-            match sent.poll_next(&|nodes, has| rule(nodes, &|node| has(node) || has_replied(node)), cx) {
+            match sent.poll_result(&|nodes, has| rule(nodes, &|node| has(node) || has_replied(node)), cx) {
                 Poll::Ready(None) => {}
                 Poll::Pending => polled = Poll::Pending,
                 Poll::Ready(Some(reply)) => return Poll::Ready(Some((*epoch, reply))),

@@ -55,8 +55,11 @@ impl Change {
     /// `INVALID_ARGUMENT` if the change is not possible with these members.
     pub(super) fn apply(&self, members: &Nodes) -> Result<Nodes, Status> {
         let Self { leaves, joins, address } = self;
-        let mut changed = members.clone();
-        let has_left = changed.remove(leaves).is_none();
+        let mut changed = Nodes::new();
+        for (id, address) in members.iter().filter(|(id, _)| *id != leaves) {
+            changed.insert(*id, address.clone());
+        }
+        let has_left = !members.contains_key(leaves);
         let has_joined = members.get(joins) == Some(address);
         let refuse = |reason: String| Err(Status::invalid_argument(reason));
         if *joins == 0 && (*leaves == 0 || !address.is_empty()) {

@@ -54,9 +54,9 @@ pub(super) struct Acceptor {
     #[prost(message, required, tag = "1")]
     pub(super) view: View,
     #[prost(message, required, tag = "2")]
-    promised: Ballot,
+    pub(super) promised: Ballot,
     #[prost(message, required, tag = "3")]
-    accepted: Accepted,
+    pub(super) accepted: Accepted,
     /// The votes on the cluster id outlast the epochs.
     #[prost(message, optional, tag = "4")]
     pub(super) id_promised: Option<Ballot>,
@@ -127,9 +127,9 @@ impl Acceptor {
 
     /// Keeps an id that an earlier member has accepted, unless it has accepted one in a later ballot.
     pub(super) fn inherit_id(&mut self, claim: Option<Claim>) {
-        if self.view.cluster_id().is_none() {
-            self.id_accepted =
-                self.id_accepted.take().into_iter().chain(claim).max_by_key(|claim| claim.ballot);
+        let ballot = |claim: &Option<Claim>| claim.as_ref().map(|claim| claim.ballot);
+        if self.view.cluster_id().is_none() && ballot(&claim) >= ballot(&self.id_accepted) {
+            self.id_accepted = claim;
         }
     }
 }

@@ -11,14 +11,14 @@ use crate::error::{ErrorClass, NodeError, NodeErrorKind, QuorumError, of_nested_
 use crate::link::calls::options::Retry;
 use crate::link::node::Node;
 use crate::membership::change::Change;
-use crate::membership::decree::{Vote, proposal};
+use crate::membership::decree::{Acceptor, Vote, proposal};
 use crate::membership::lineage::Relation;
 use crate::membership::member::{Member, Shared};
 use crate::membership::members::Current;
-use crate::membership::messages::{LEARN, VOTE, foreign};
+use crate::membership::messages::{LEARN, Learned, VOTE, foreign};
 use crate::membership::view::{Nodes, View, ids};
 use crate::quorum::tally::Quorum;
-use crate::quorum::{disjoint_quorums, gather};
+use crate::quorum::{Gather, QuorumSystem, disjoint_quorums, gather};
 
 impl Member {
     /// Makes a change. First finishes or undoes a change that is under way. If the `caller` has gone, no change begins: others
@@ -63,11 +63,9 @@ impl Member {
                     if self.view().epoch > view.epoch {
                         continue;
                     }
-                    let mut views = self.members.subscribe();
-                    let undone = async { views.wait_for(|now| now.view.epoch > view.epoch).await.is_ok() };
                     tokio::select! {
                         biased;
-                        _ = undone => continue,
+                        () = self.members.wait_for_epoch_after(view.epoch) => continue,
                         copied = self.copy_to_next() => copied?,
                     }
                     view.settled(view.next.clone())
@@ -119,7 +117,7 @@ impl Member {
                 reply => reply,
             });
             let known =
-                call.decide(gather(view.deciders())).await.map_err(|error| no_majority(view, error))?;
+                call.decide(gather_from(view.deciders())).await.map_err(|error| no_majority(view, error))?;
             match known.into_iter().map(|(_, known)| known.view).max_by_key(View::epoch) {
                 Some(newer) if newer.epoch > view.epoch => self.learn(newer).await?,
                 _ if view.epoch == 0 => {
@@ -177,10 +175,22 @@ impl Member {
         // A member with a new address counts as a new node.
         let is_new = |node: &&Node| !current.nodes.nodes().contains(node);
         let joining = nodes.only(nodes.iter().filter(is_new).map(Node::id));
+        // If a node that answers joins, it makes up for the one that may leave.
+        if joining.is_empty() {
+            let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
+            call.decide(gather_from(Quorum::Majority)).await.map_err(|error| {
+                Status::failed_precondition(format!(
+                    "all calls would fail, because no majority of nodes {:?} answers: first start, remove or replace those that are down{}",
+                    wanted.keys(),
+                    failures(&error)
+                ))
+            })?;
+            return Ok(joining);
+        }
         // The first view teaches nothing: a node that may not join stays as it is.
-        for view in [View::default(), (*current.view).clone()].into_iter().filter(|_| !joining.is_empty()) {
-            let call = QuorumTarget::quorum_call(&joining, &LEARN, view);
-            for (id, known) in call.decide(gather(Quorum::All)).await? {
+        for view in [&View::default(), &current.view] {
+            let call = QuorumTarget::quorum_call(&joining, &LEARN, view.clone());
+            for (id, known) in call.decide(gather_from(Quorum::All)).await? {
                 if id != known.id {
                     return Err(invalid(format!("node {} answers at the address of node {id}", known.id)));
                 }
@@ -195,17 +205,6 @@ impl Member {
                 }
             }
         }
-        // If a node that answers joins, it makes up for the one that may leave.
-        if joining.is_empty() {
-            let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
-            call.majority().await.map_err(|error| {
-                Status::failed_precondition(format!(
-                    "all calls would fail, because no majority of nodes {:?} answers: first start, remove or replace those that are down{}",
-                    wanted.keys(),
-                    failures(&error)
-                ))
-            })?;
-        }
         Ok(joining)
     }
 
@@ -213,7 +212,8 @@ impl Member {
     /// the members have already agreed.
     async fn agree(&self, current: &Current, own: View) -> Result<Option<View>, Status> {
         let (epoch, id) = (current.view.epoch, self.id);
-        let Some(ballot) = self.update(move |acceptor| acceptor.ballot(epoch, id)).await? else {
+        let begin = move |acceptor: &mut Acceptor| acceptor.ballot(epoch, id).is_some();
+        let (Acceptor { promised: ballot, .. }, true) = self.update(Box::new(begin)).await? else {
             return Ok(None);
         };
         let vote = |view| {
@@ -234,6 +234,11 @@ impl Member {
             Err(error) => Err(no_majority(&current.view, error)),
         }
     }
+}
+
+/// The rule for the replies to [`LEARN`]. It has one type for all quorums, so that these calls are compiled once.
+fn gather_from(quorums: impl QuorumSystem + Send + Sync + 'static) -> Gather<Shared, Learned> {
+    gather(Arc::new(quorums))
 }
 
 /// The error of a step that needs a majority of the members.

@@ -71,11 +71,15 @@ impl fmt::Display for Lineage {
 impl View {
     pub(super) fn lineage(&self) -> Lineage {
         // FNV-1a, which is the same in every release.
-        let members = self.members.iter();
-        let bytes = members.flat_map(|(id, at)| id.to_be_bytes().into_iter().chain(at.bytes()).chain([0xff]));
-        let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        let fingerprint = bytes.fold(0xcbf2_9ce4_8422_2325, add).max(1);
-        Lineage { fingerprint, origin: self.origin, cluster: self.cluster_id() }
+        let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+        for (id, address) in &self.members {
+            for bytes in [&id.to_be_bytes(), address.as_bytes(), &[0xff]] {
+                for byte in bytes {
+                    hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+                }
+            }
+        }
+        Lineage { fingerprint: hash.max(1), origin: self.origin, cluster: self.cluster_id() }
     }
 
     /// Like [`strict_relation`](Self::strict_relation), but clusters that have not migrated work as they did.

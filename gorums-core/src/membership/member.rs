@@ -14,6 +14,7 @@ use tonic::Status;
 
 use crate::id::{AsNodeId, NodeId};
 use crate::link::calls::handling::CurrentRequest;
+use crate::membership::change::Change;
 use crate::membership::decree::{Accepted, Acceptor, Vote};
 use crate::membership::format;
 use crate::membership::gate::{Caller, Gate, Running};
@@ -23,16 +24,20 @@ use crate::membership::messages::{CHANGE, LEARN, Learned, NAME, TRANSFER, VIEW, 
 use crate::membership::storage::Storage;
 use crate::membership::view::{View, ids};
 use crate::quorum::QuorumSystem;
+use crate::server::handler::context::ServerContext;
 use crate::server::handler::interceptor::{Next, ServerCall};
 use crate::server::handler::{Methods, Service};
 use crate::server::peers::registry::Registry;
 use crate::sync::Mutex;
+use crate::task::Task;
 
 /// The time limit of an attempt to agree on the cluster id. A graceful shutdown waits for it.
 const NAMING: Duration = Duration::from_secs(3);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 pub(super) type Shared = Arc<dyn QuorumSystem + Send + Sync>;
+/// The future of a handler. It is boxed so that the server's generic code does not compile its body again.
+pub(super) type HandlerFuture<T> = BoxFuture<'static, Result<T, Status>>;
 type Transfer = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
 
 /// A service that makes a node a member of a system whose members can change. Add it to the server of the node.
@@ -229,10 +234,10 @@ impl Member {
         drop(gate);
         if is_behind {
             // Not every caller may teach it the view.
-            drop(call.context().detach(Duration::MAX, self.clone().catch_up()));
+            drop(call.context().detach::<_, Task>(Duration::MAX, Box::pin(self.clone().catch_up())));
         }
         if needs_id {
-            drop(call.context().detach(NAMING, self.clone().name_cluster()));
+            drop(call.context().detach::<_, Task>(NAMING, Box::pin(self.clone().name_cluster())));
         }
         if is_lost && let Some(notify) = &self.on_lost_storage {
             notify();
@@ -243,7 +248,7 @@ impl Member {
     /// Asks the other members for the newest view, unless it is asking already.
     async fn catch_up(self: Arc<Self>) {
         let Ok(_asks) = self.asks.try_acquire() else { return };
-        let asked = self.members.refresh().await;
+        let asked = self.members.ask_for_view().await;
         // Also a call that fails may have met a newer view.
         let learned = self.learn(self.members.view()).await;
         if let (Err(error), _) | (_, Err(error)) = (asked.map_err(Status::from), learned) {
@@ -257,31 +262,23 @@ impl Member {
         self.gate.lock().view.clone()
     }
 
-    /// Changes and saves the persistent state.
-    pub(super) async fn update<T: Send + 'static>(
+    /// Changes and saves the persistent state. Returns the new state, and what `change` has returned: whether the acceptor has
+    /// done as it was asked.
+    pub(super) async fn update(
         &self,
-        change: impl FnOnce(&mut Acceptor) -> T + Send + 'static,
-    ) -> Result<T, Status> {
-        let output = Arc::new(crate::sync::Mutex::new(None));
-        let written = output.clone();
-        self.save_change(Box::new(move |acceptor| *written.lock() = Some(change(acceptor)))).await?;
-        let output = output.lock().take();
-        output.ok_or_else(|| Status::internal("a change of the membership's state was not applied"))
-    }
-
-    /// The part of [`update`](Self::update) that is compiled only once.
-    async fn save_change(&self, change: Box<dyn FnOnce(&mut Acceptor) + Send>) -> Result<(), Status> {
+        change: Box<dyn FnOnce(&mut Acceptor) -> bool + Send>,
+    ) -> Result<(Acceptor, bool), Status> {
         let disk = self.disk.clone();
-        let update = move || -> io::Result<()> {
+        let update = move || {
             let mut disk = disk.lock().map_err(|_| io::Error::other("it has panicked before"))?;
             let mut acceptor = disk.acceptor.clone();
-            change(&mut acceptor);
+            let is_granted = change(&mut acceptor);
             let state = format::encode(&acceptor);
             if state != format::encode(&disk.acceptor) {
                 disk.storage.save(&state)?;
-                disk.acceptor = acceptor;
+                disk.acceptor = acceptor.clone();
             }
-            Ok(())
+            Ok((acceptor, is_granted))
         };
         let updated = if self.may_block {
             spawn_blocking(update).await.unwrap_or_else(|error| Err(io::Error::other(error)))
@@ -314,9 +311,9 @@ impl Member {
         }
         let learn = move |acceptor: &mut Acceptor| {
             acceptor.learn(&view);
-            acceptor.view.clone()
+            true
         };
-        let view = self.update(learn).await?;
+        let (Acceptor { view, .. }, _) = self.update(Box::new(learn)).await?;
         // Before the new members may call this node.
         self.follow(&view);
         self.gate.lock().enter(&view);
@@ -342,24 +339,53 @@ impl Member {
         self.gate.lock().older.retain(|running| !running.is_empty());
     }
 
-    async fn vote(&self, vote: Vote) -> Result<Accepted, Status> {
-        let id = self.id;
-        let overtaken = || Status::failed_precondition("another node changes the members at the same time");
-        if let Some(next) = &vote.view {
-            let own = self.update(|acceptor| acceptor.clone()).await?;
-            if own.view.epoch != vote.epoch {
-                return Err(overtaken());
+    /// Handles [`LEARN`].
+    fn handle_learn(self: Arc<Self>, ctx: ServerContext, view: View) -> HandlerFuture<Learned> {
+        Box::pin(async move {
+            self.learn(view).await?;
+            ctx.release();
+            let older = self.gate.lock().older.clone();
+            self.finish(&older).await;
+            Ok(Learned { id: self.id, view: self.view() })
+        })
+    }
+
+    /// Handles [`VOTE`].
+    fn handle_vote(self: Arc<Self>, ctx: ServerContext, vote: Vote) -> HandlerFuture<Accepted> {
+        Box::pin(async move {
+            // The node may call itself meanwhile. Ballots order the votes.
+            ctx.release();
+            let (id, epoch) = (self.id, vote.epoch);
+            let overtaken =
+                || Status::failed_precondition("another node changes the members at the same time");
+            if let Some(next) = &vote.view {
+                let (own, _) = self.update(Box::new(|_| true)).await?;
+                if own.view.epoch != epoch {
+                    return Err(overtaken());
+                }
+                if own.view.members.contains_key(&id) {
+                    self.hand_over_id(own, &next.members).await?;
+                }
             }
-            if own.view.members.contains_key(&id) {
-                self.hand_over_id(own, &next.members).await?;
+            let may_vote = move |view: &View| view.epoch != epoch || view.contains(id);
+            let vote =
+                move |acceptor: &mut Acceptor| may_vote(&acceptor.view) && acceptor.vote(vote).is_some();
+            match self.update(Box::new(vote)).await? {
+                (acceptor, true) => Ok(acceptor.accepted),
+                (acceptor, false) if may_vote(&acceptor.view) => Err(overtaken()),
+                (_, false) => Err(Status::unavailable(no_member(id))),
             }
-        }
-        let vote = move |acceptor: &mut Acceptor| {
-            let may_vote = acceptor.view.epoch != vote.epoch || acceptor.view.contains(id);
-            may_vote.then(|| acceptor.vote(vote))
-        };
-        let voted = self.update(vote).await?;
-        voted.ok_or_else(|| Status::unavailable(no_member(id)))?.ok_or_else(overtaken)
+        })
+    }
+
+    /// Handles [`CHANGE`].
+    fn handle_change(self: Arc<Self>, ctx: ServerContext, change: Change) -> HandlerFuture<View> {
+        Box::pin(async move {
+            ctx.release();
+            let change: HandlerFuture<View> = Box::pin(self.change(change, ctx.request().cancellation()));
+            let changed = ctx.detach(Duration::MAX, change).await;
+            changed.unwrap_or_else(|| Err(Status::unavailable("the node was shut down during the change")))
+        })
     }
 }
 
@@ -391,25 +417,10 @@ impl Service for Member {
             follower.follow(&follower.view());
         });
         methods.two_way(&VIEW, &member, |member, _, ()| async move { Ok(member.view()) });
-        methods.two_way(&LEARN, &member, |member, ctx, view| async move {
-            member.learn(view).await?;
-            ctx.release();
-            let older = member.gate.lock().older.clone();
-            member.finish(&older).await;
-            Ok(Learned { id: member.id, view: member.view() })
-        });
-        methods.two_way(&VOTE, &member, |member, ctx, vote| async move {
-            // The node may call itself meanwhile. Ballots order the votes.
-            ctx.release();
-            member.vote(vote).await
-        });
-        methods.two_way(&NAME, &member, |member, _, name| async move { member.answer_about_id(name).await });
-        methods.two_way(&CHANGE, &member, |member, ctx, change| async move {
-            ctx.release();
-            let change = member.change(change, ctx.request().cancellation());
-            let changed = ctx.detach(Duration::MAX, change).await;
-            changed.unwrap_or_else(|| Err(Status::unavailable("the node was shut down during the change")))
-        });
+        methods.two_way(&LEARN, &member, Self::handle_learn);
+        methods.two_way(&VOTE, &member, Self::handle_vote);
+        methods.two_way(&NAME, &member, |member, _, name| member.answer_about_id(name));
+        methods.two_way(&CHANGE, &member, Self::handle_change);
     }
 }
 

@@ -1,11 +1,11 @@
 //! The handle with which callers reach the members.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt, stream};
 use tokio::time::{Instant, sleep};
@@ -21,8 +21,8 @@ use crate::membership::lineage::Relation;
 use crate::membership::messages::{CHANGE, EPOCH, LINEAGE, TRANSFER, VIEW};
 use crate::membership::pace::Pace;
 use crate::membership::request::MakeCall;
-use crate::membership::seeds::{is_wrong_server, probe};
-use crate::membership::view::View;
+use crate::membership::seeds::{addresses_to_probe, probe};
+use crate::membership::view::{Nodes, View};
 use crate::peer::identity::differ;
 use crate::sync::{Mutex, watch};
 
@@ -64,7 +64,7 @@ struct Shared {
     is_of_member: AtomicBool,
     asks_for_id: Mutex<Pace>,
     /// The ids and addresses with which the handle was created.
-    seeds: BTreeMap<u32, String>,
+    seeds: Nodes,
     probes_seeds: Mutex<Pace>,
 }
 
@@ -167,20 +167,32 @@ impl Members {
     ///
     /// Those of [`MembersCall::majority`].
     pub async fn refresh(&self) -> Result<View, QuorumError> {
-        let call = self.call(|nodes| QuorumTarget::quorum_call(nodes, &VIEW, ()));
-        let view = call.newest(View::cluster_id).await?.value;
-        // Only the id can be new.
-        let _ = self.adopt(&view);
-        Ok(view)
+        self.ask_for_view().await
+    }
+
+    /// The body of [`refresh`](Self::refresh). It is boxed so that it is compiled once, and not for each caller.
+    pub(super) fn ask_for_view(&self) -> BoxFuture<'_, Result<View, QuorumError>> {
+        Box::pin(async move {
+            let call = self.call(|nodes| QuorumTarget::quorum_call(nodes, &VIEW, ()));
+            let view = call.newest(View::cluster_id).await?.value;
+            // Only the id can be new.
+            let _ = self.adopt(&view);
+            Ok(view)
+        })
+    }
+
+    /// Waits until this handle knows a view that is newer than `epoch`.
+    pub(super) async fn wait_for_epoch_after(&self, epoch: u64) {
+        // Never an error, because this handle has the sender.
+        let _ = self.subscribe().wait_for(|current| current.view.epoch > epoch).await;
     }
 
     /// Learns a first view from the seeds, if they have one. Fails only if they are of different clusters.
     pub(super) async fn discover(&self) -> Result<(), QuorumError> {
-        let mut views = self.subscribe();
         tokio::select! {
             biased;
-            _ = async { views.wait_for(|current| current.view.epoch > 0).await.is_ok() } => Ok(()),
-            asked = self.refresh() => match asked {
+            () = self.wait_for_epoch_after(0) => Ok(()),
+            asked = self.ask_for_view() => match asked {
                 Err(error) if matches!(error.reason(), Some(Reason::Other(_))) => Err(error),
                 _ => Ok(()),
             },
@@ -189,24 +201,22 @@ impl Members {
 
     /// Looks for a newer view at the seeds, as a new handle would, because too few members were reached. Returns whether there
     /// is one now. It asks only seeds that may be other nodes than the members, and only now and then.
-    pub(super) async fn rediscover(&self, failures: &[NodeError], deadline: Option<Instant>) -> bool {
-        let Current { view, nodes } = self.current();
-        let members = view.nodes();
-        let strangers =
-            self.shared.seeds.values().filter(|seed| members.values().all(|member| member != *seed));
-        let replaced = failures.iter().filter(|error| is_wrong_server(error)).map(NodeError::address);
-        let mut addresses: Vec<&str> = strangers.map(String::as_str).chain(replaced).collect();
-        addresses.sort_unstable();
-        addresses.dedup();
-        let is_due = view.epoch > 0 && !addresses.is_empty() && self.shared.probes_seeds.lock().try_begin();
-        if is_due {
-            // Each failed call gets here, and few probe. The box keeps the future of the others small.
-            for found in Box::pin(probe(&nodes, addresses, deadline)).await {
-                // A view of another cluster changes nothing.
-                let _ = self.adopt(&found);
+    pub(super) fn rediscover<'a>(
+        &'a self,
+        failures: &'a [NodeError],
+        deadline: Option<Instant>,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Current { view, nodes } = self.current();
+            let addresses = addresses_to_probe(&self.shared.seeds, &view, failures);
+            if view.epoch > 0 && !addresses.is_empty() && self.shared.probes_seeds.lock().try_begin() {
+                for (_, found) in probe(&nodes, &addresses, deadline).await {
+                    // A view of another cluster changes nothing.
+                    let _ = self.adopt(&found);
+                }
             }
-        }
-        self.current().view.epoch > view.epoch
+            self.current().view.epoch > view.epoch
+        })
     }
 
     /// Asks for the cluster id in the background, now and then: it comes without a new epoch, so no node reports it.
@@ -216,7 +226,7 @@ impl Members {
             && let Some(runtime) = self.configuration().pool().home_runtime()
         {
             let members = self.clone();
-            crate::task::spawn_on(runtime, Box::pin(async move { _ = members.refresh().await }));
+            crate::task::spawn_on(runtime, Box::pin(async move { _ = members.ask_for_view().await }));
         }
     }
 
@@ -317,7 +327,7 @@ impl Members {
     /// If the members change during the call, `make` runs again, with the nodes that still have to be asked. So it has to
     /// create the stream of an upload anew each time, and **the function of `each` must be safe to repeat**.
     pub fn call<Req: 'static, Resp: 'static, F: MakeCall<Req, Resp>>(&self, make: F) -> MembersCall<'_, F> {
-        MembersCall::new(self, make)
+        MembersCall { members: self, make }
     }
 
     /// The same members for a transfer. What a node handles in older views may still count there, and so the node finishes

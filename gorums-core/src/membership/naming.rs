@@ -13,7 +13,7 @@ use tonic::Status;
 use crate::configuration::QuorumTarget;
 use crate::membership::decree::{Acceptor, Claim};
 use crate::membership::lineage::Relation;
-use crate::membership::member::Member;
+use crate::membership::member::{HandlerFuture, Member};
 use crate::membership::messages::{NAME, Name, Named, foreign};
 use crate::membership::view::{Nodes, View, ids};
 
@@ -49,7 +49,8 @@ impl Member {
         // This writes nothing, however long most members stay old.
         let seen = ask(query.clone()).await?.iter().map(|named| named.promised).max().unwrap_or_default();
         let epoch = view.epoch;
-        let Some(ballot) = self.update(move |acceptor| acceptor.id_ballot(epoch, id, seen)).await? else {
+        let begin = move |acceptor: &mut Acceptor| acceptor.id_ballot(epoch, id, seen).is_some();
+        let (Acceptor { id_promised: Some(ballot), .. }, true) = self.update(Box::new(begin)).await? else {
             return Ok(());
         };
         let promises =
@@ -87,25 +88,33 @@ impl Member {
             }
         }
         // The other nodes still get the request.
-        replies.first_n(0).await;
+        replies.detach().await;
         Ok(answers)
     }
 
     /// Handles [`NAME`].
-    pub(super) async fn answer_about_id(&self, name: Name) -> Result<Named, Status> {
-        let (Name { view, vote, inherited }, own, id) = (name, self.view(), self.id);
-        if own.epoch == 0 || own.strict_relation(&view) != Relation::Same {
-            return Err(foreign(id, &own, view.lineage()));
-        }
-        let epoch = view.epoch;
-        self.learn(view).await?;
-        self.update(move |acceptor| {
-            acceptor.inherit_id(inherited);
-            let has_voted = vote.is_some_and(|vote| acceptor.vote_on_id(epoch, id, vote));
-            let Acceptor { view, id_promised, id_accepted: accepted, .. } = acceptor.clone();
-            Named { id, view, has_voted, promised: id_promised.unwrap_or_default(), accepted }
+    pub(super) fn answer_about_id(self: Arc<Self>, name: Name) -> HandlerFuture<Named> {
+        Box::pin(async move {
+            let (Name { view, vote, inherited }, own, id) = (name, self.view(), self.id);
+            if own.epoch == 0 || own.strict_relation(&view) != Relation::Same {
+                return Err(foreign(id, &own, view.lineage()));
+            }
+            let epoch = view.epoch;
+            self.learn(view).await?;
+            let vote = move |acceptor: &mut Acceptor| {
+                acceptor.inherit_id(inherited);
+                vote.is_some_and(|vote| acceptor.vote_on_id(epoch, id, vote))
+            };
+            let (Acceptor { view, id_promised, id_accepted, .. }, has_voted) =
+                self.update(Box::new(vote)).await?;
+            Ok(Named {
+                id,
+                view,
+                has_voted,
+                promised: id_promised.unwrap_or_default(),
+                accepted: id_accepted,
+            })
         })
-        .await
     }
 
     /// Makes sure that every majority of the `next` members has what this node knows about the id.

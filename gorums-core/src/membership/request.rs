@@ -1,7 +1,6 @@
 //! The kinds of calls that [`Members::call`](super::Members::call) takes, and what it needs from each.
 
 use std::error::Error;
-use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -27,114 +26,109 @@ impl<F: FnMut(&Configuration) -> C, C: MemberRequest> MakeCall<C::Request, C::Re
 pub trait MemberRequest {
     type Request;
     type Reply: 'static;
+    /// The call after it was sent. Each kind has its own type, so that a program compiles only the kinds that it uses.
+    type Source;
 
     /// Sends the call. `timeout` replaces its own, if it is given.
-    fn send_within<'a>(self, timeout: Option<Duration>) -> Sent<'a, Self::Reply>
-    where
-        Self: 'a;
+    fn send_within(self, timeout: Option<Duration>) -> Sent<Self::Source>;
 }
 
 /// A call that was sent to some of the members.
-pub struct Sent<'a, Resp: 'static> {
-    source: Source<'a, Resp>,
+pub struct Sent<S> {
+    pub(super) source: S,
+    pub(super) method: &'static str,
+    pub(super) deadline: Option<Instant>,
     /// Whether the call may start again in a new view.
     pub(super) is_repeatable: bool,
     pub(super) order_key: u8,
 }
 
-#[expect(clippy::large_enum_variant, reason = "most calls have replies, and save an allocation")]
-enum Source<'a, Resp: 'static> {
-    Replies(Replies<Resp>),
-    Functions(Box<Run<'a, Resp>>),
+/// Yields the results of a call that was sent. Users cannot name this trait.
+pub trait ReplySource<Resp> {
+    /// The result of the next node; `None` after the last. `rule` tells an upload which nodes it can do without.
+    fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>>;
+
+    /// Marks the call as a success, so that the other nodes still get it. With `keeps_stragglers`, their results can still be read.
+    fn poll_succeed(&mut self, keeps_stragglers: bool, cx: &mut Context<'_>) -> Poll<()>;
 }
 
 impl<Req, Resp> MemberRequest for QuorumCall<Req, Resp> {
     type Request = Req;
     type Reply = Resp;
+    type Source = Replies<Resp>;
 
-    fn send_within<'a>(self, timeout: Option<Duration>) -> Sent<'a, Resp> {
+    fn send_within(self, timeout: Option<Duration>) -> Sent<Replies<Resp>> {
         let (is_repeatable, order_key) =
             (self.description().setup.method.idempotent, self.description().setup.order_key());
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
         };
-        Sent { source: Source::Replies(call.send()), is_repeatable, order_key }
+        Sent::new(call.send(), is_repeatable, order_key)
     }
 }
 
 impl<Resp> MemberRequest for QuorumUpload<Resp> {
     type Request = ();
     type Reply = Resp;
+    type Source = Replies<Resp>;
 
-    fn send_within<'a>(self, timeout: Option<Duration>) -> Sent<'a, Resp> {
+    fn send_within(self, timeout: Option<Duration>) -> Sent<Replies<Resp>> {
         let order_key = self.description().setup.order_key();
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
         };
-        Sent { source: Source::Replies(call.replies()), is_repeatable: false, order_key }
+        Sent::new(call.replies(), false, order_key)
     }
 }
 
-impl<T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> MemberRequest for Each<'_, T, E> {
+impl<Resp> Sent<Replies<Resp>> {
+    fn new(source: Replies<Resp>, is_repeatable: bool, order_key: u8) -> Self {
+        let (method, deadline) = (source.flight().method, source.flight().deadline());
+        Self { source, method, deadline, is_repeatable, order_key }
+    }
+}
+
+impl<Resp> ReplySource<Resp> for Replies<Resp> {
+    fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
+        self.poll_next_with_rule(rule, cx)
+    }
+
+    fn poll_succeed(&mut self, keeps_stragglers: bool, cx: &mut Context<'_>) -> Poll<()> {
+        let flight = self.flight_mut();
+        if keeps_stragglers { flight.poll_succeed_with_stragglers(cx) } else { flight.poll_succeed(cx) }
+    }
+}
+
+/// The running functions of an [`Each`].
+pub struct Functions<'a, T: 'static>(Run<'a, T>);
+
+impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> MemberRequest for Each<'a, T, E> {
     type Request = ();
     type Reply = T;
+    type Source = Functions<'a, T>;
 
-    fn send_within<'a>(self, timeout: Option<Duration>) -> Sent<'a, T>
-    where
-        Self: 'a,
-    {
+    fn send_within(self, timeout: Option<Duration>) -> Sent<Functions<'a, T>> {
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
         };
-        let mut run = Box::new(call.into_run());
+        let mut run = call.into_run();
         run.start(None, &|_, _| None);
+        let (deadline, order_key) = (run.deadline(), run.order_key());
         // Any step of a function may be the one that a node refuses, so the function can only start again.
-        Sent { order_key: run.order_key(), source: Source::Functions(run), is_repeatable: true }
+        Sent { source: Functions(run), method: "each", deadline, is_repeatable: true, order_key }
     }
 }
 
-impl<Resp> Sent<'_, Resp> {
-    pub(super) fn method(&self) -> &'static str {
-        match &self.source {
-            Source::Replies(replies) => replies.flight().method,
-            Source::Functions(_) => "each",
-        }
+impl<T> ReplySource<T> for Functions<'_, T> {
+    fn poll_result(&mut self, _: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<T>>> {
+        self.0.poll_next(cx)
     }
 
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        match &self.source {
-            Source::Replies(replies) => replies.flight().deadline(),
-            Source::Functions(run) => run.deadline(),
-        }
-    }
-
-    /// The result of the next node; `None` after the last. `rule` tells an upload which nodes it can do without.
-    pub(super) fn poll_next(
-        &mut self,
-        rule: WouldDecide<'_>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<NodeReply<Resp>>> {
-        match &mut self.source {
-            Source::Replies(replies) => replies.poll_next_with_rule(rule, cx),
-            Source::Functions(run) => run.poll_next(cx),
-        }
-    }
-
-    /// Marks the call as a success, so that the other nodes still get it. With `keeps_stragglers`, their results can still be read.
-    pub(super) async fn succeed(&mut self, keeps_stragglers: bool) {
-        poll_fn(|cx| match &mut self.source {
-            Source::Replies(replies) if keeps_stragglers => {
-                replies.flight_mut().poll_succeed_with_stragglers(cx)
-            }
-            Source::Replies(replies) => replies.flight_mut().poll_succeed(cx),
-            Source::Functions(run) => {
-                run.record_success();
-                if keeps_stragglers { Poll::Ready(()) } else { run.poll_room_for_stragglers(cx) }
-            }
-        })
-        .await;
+    fn poll_succeed(&mut self, keeps_stragglers: bool, cx: &mut Context<'_>) -> Poll<()> {
+        self.0.record_success();
+        if keeps_stragglers { Poll::Ready(()) } else { self.0.poll_room_for_stragglers(cx) }
     }
 }

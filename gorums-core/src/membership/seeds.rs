@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -13,8 +13,10 @@ use crate::id::NodeId;
 use crate::link::node::Node;
 use crate::membership::lineage::Relation;
 use crate::membership::messages::{VIEW, refused_by};
-use crate::membership::view::View;
+use crate::membership::view::{Nodes, View};
 use crate::ordered::sort_by_key;
+use crate::quorum::Successes;
+use crate::quorum::function::NodeReply;
 use crate::transport::TransportError;
 
 /// How long a caller waits for silent seeds once most seeds agree, and while they do not.
@@ -34,7 +36,7 @@ impl Offers {
     pub(super) fn add(&mut self, node: NodeId, view: View, seeds: usize, deadline: Option<Instant>) {
         self.views.push((node, view));
         let now = Instant::now();
-        let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now));
+        let left = time_left(deadline, now);
         let has_majority = 2 * self.views.len() > seeds;
         let until =
             now + if has_majority { WITH_MAJORITY.min(left / 8) } else { WITHOUT_MAJORITY.min(left / 2) };
@@ -45,7 +47,7 @@ impl Offers {
     /// caller has not said which one it expects.
     pub(super) fn choose(mut self, seeds: &Configuration) -> Result<Option<View>, String> {
         let expected = seeds.cluster_id();
-        sort_by_key(&mut self.views, |(node, _)| *node);
+        sort_by_node(&mut self.views);
         if expected.is_some() && self.views.iter().any(|(_, view)| view.cluster_id() == expected) {
             self.views.retain(|(_, view)| view.cluster_id() == expected);
         }
@@ -88,26 +90,61 @@ impl Offers {
     }
 }
 
+/// The addresses that may lead to other nodes than the members, in ascending order: seeds that are not in the view, and members
+/// at whose address another server has answered.
+pub(super) fn addresses_to_probe<'a>(
+    seeds: &'a Nodes,
+    view: &View,
+    failures: &'a [NodeError],
+) -> Vec<&'a str> {
+    let (members, mut addresses) = (view.nodes(), Vec::new());
+    let mut add = |address: &'a str| {
+        if let Err(place) = addresses.binary_search(&address) {
+            addresses.insert(place, address);
+        }
+    };
+    for seed in seeds.values().filter(|seed| members.values().all(|member| member != *seed)) {
+        add(seed);
+    }
+    for error in failures.iter().filter(|error| is_wrong_server(error)) {
+        add(error.address());
+    }
+    addresses
+}
+
 /// Whether the address of a member leads to another server, which may have replaced it.
-pub(super) fn is_wrong_server(error: &NodeError) -> bool {
+fn is_wrong_server(error: &NodeError) -> bool {
     error.stream_status().is_some_and(|status| status.code() == Code::FailedPrecondition)
         || matches!(error.find_source(), Some(TransportError::WrongServer(_)))
         || error.find_source::<NodeError>().is_some_and(is_wrong_server)
 }
 
 /// The views of the servers at these addresses, whatever their ids are. The calls have the options of `members`.
-pub(super) async fn probe<'a>(
-    members: &Configuration,
-    addresses: impl IntoIterator<Item = &'a str>,
+///
+/// Each failed call may get here, and few do. The box keeps the future of the others small.
+pub(super) fn probe<'a>(
+    members: &'a Configuration,
+    addresses: &'a [&str],
     deadline: Option<Instant>,
-) -> Vec<View> {
-    let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
-    let call = QuorumTarget::quorum_call(&members.with_seeds(addresses), &VIEW, ());
-    let call = call.timeout(WITHOUT_MAJORITY.min(left / 2)).wait_for_ready(false);
-    let mut replies: Vec<_> = call.send().collect().await;
-    sort_by_key(&mut replies, |reply| reply.node);
-    replies
-        .into_iter()
-        .filter_map(|reply| reply.result.map_or_else(|error| refused_by(&error), Some))
-        .collect()
+) -> BoxFuture<'a, Successes<View>> {
+    Box::pin(async move {
+        let call = QuorumTarget::quorum_call(&members.with_seeds(addresses), &VIEW, ());
+        let call = call.timeout(WITHOUT_MAJORITY.min(time_left(deadline, Instant::now()) / 2));
+        let (mut replies, mut views) = (call.wait_for_ready(false).send(), Vec::new());
+        while let Some(NodeReply { node, result }) = replies.next().await {
+            if let Some(view) = result.map_or_else(|error| refused_by(&error), Some) {
+                views.push((node, view));
+            }
+        }
+        sort_by_node(&mut views);
+        views
+    })
+}
+
+fn sort_by_node(views: &mut [(NodeId, View)]) {
+    sort_by_key(views, |(node, _)| *node);
+}
+
+fn time_left(deadline: Option<Instant>, now: Instant) -> Duration {
+    deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now))
 }
