@@ -15,8 +15,10 @@ impl Configuration {
         Self::from_members(self.members().with_nodes(nodes, self.members().call_options().cloned()))
     }
 
-    fn retain(&self, keep: impl Fn(&Node) -> bool) -> Self {
-        self.with_nodes(self.iter().filter(|node| keep(node)).cloned().collect())
+    /// The nodes whose ids are among `ids` if `keeps_them`, and otherwise the others.
+    fn filter_by_id(&self, ids: &OrderedSet<u32>, keeps_them: bool) -> Self {
+        let nodes = self.iter().filter(|node| ids.contains_key(&node.id().get()) == keeps_them);
+        self.with_nodes(nodes.cloned().collect())
     }
 
     /// The nodes of this configuration, followed by those of `other` that it does not have.
@@ -60,8 +62,7 @@ impl Configuration {
     /// ```
     #[must_use]
     pub fn without<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
-        let left_out: OrderedSet<u32> = ids.into_iter().map(|id| id.number()).collect();
-        self.retain(|node| !left_out.contains_key(&node.id().get()))
+        self.filter_by_id(&ids.into_iter().map(|id| id.number()).collect(), false)
     }
 
     /// Only the nodes with these ids. Ids that no node has are ignored.
@@ -69,8 +70,7 @@ impl Configuration {
     /// For a replica set, use [`select`](ConfigurationExt::select), which fails on unknown ids.
     #[must_use]
     pub fn only<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
-        let kept: OrderedSet<u32> = ids.into_iter().map(|id| id.number()).collect();
-        self.retain(|node| kept.contains_key(&node.id().get()))
+        self.filter_by_id(&ids.into_iter().map(|id| id.number()).collect(), true)
     }
 
     /// All nodes except those that failed in the call that returned `error`. A node stays if the call no

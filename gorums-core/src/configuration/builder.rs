@@ -1,6 +1,6 @@
 //! Configurations from addresses.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,7 @@ use crate::link::node::{ChannelTaskFactory, Node};
 use crate::link::pool::{Pool, PoolOptions};
 use crate::link::stream::serving::Callbacks;
 use crate::observe::Propagator;
+use crate::ordered::OrderedMap;
 use crate::peer::identity::ClusterId;
 use crate::transport::Connector;
 
@@ -33,7 +34,7 @@ pub(crate) struct NodeSpec {
     address: String,
     /// Absent if the id means as much as those of the first nodes.
     naming: Option<IdSource>,
-    /// Whether the address may be malformed, or that of another node. Only nodes with pinned keys may have this set.
+    /// Whether the address may be malformed, or that of another node. Of new nodes, only those with pinned keys may have this set.
     is_lenient: bool,
     /// For a node in this process.
     pub(crate) handles: Option<ChannelTaskFactory>,
@@ -172,11 +173,6 @@ impl ConfigurationBuilder {
     pub(crate) fn offers(mut self, callbacks: impl Callbacks + 'static) -> Self {
         self.settings.callbacks = Some(Arc::new(callbacks));
         self
-    }
-
-    /// Whether nodes were given.
-    pub(crate) fn has_nodes(&self) -> bool {
-        !self.nodes.is_empty()
     }
 
     /// Uses only servers of this cluster, and those that have no cluster id. Any other handles nothing, and calls on its node
@@ -414,25 +410,13 @@ impl ConfigurationBuilder {
 impl_debug! { ConfigurationBuilder, |builder| nodes = builder.nodes }
 
 /// A node of a configuration that is being made.
-enum Member {
-    Known(Node),
-    New(NodeId, NodeSpec),
-}
-
-impl Member {
-    fn id(&self) -> NodeId {
-        match self {
-            Self::Known(node) => node.id(),
-            Self::New(id, _) => *id,
-        }
-    }
-
-    fn address(&self) -> &str {
-        match self {
-            Self::Known(node) => node.address(),
-            Self::New(_, spec) => spec.address(),
-        }
-    }
+struct Member {
+    id: NodeId,
+    spec: NodeSpec,
+    /// `None` if the pool does not have the node yet.
+    known: Option<Node>,
+    /// Whether the node is one of those to add.
+    is_given: bool,
 }
 
 /// Adds nodes to `nodes`. One that has the id of a present node takes its place. Connections that the pool has
@@ -444,51 +428,50 @@ pub(crate) fn add_nodes(
 ) -> Result<Vec<Node>, ConfigError> {
     let directory = directory.ok_or(ConfigError::Inbound)?;
     let settings = directory.lock_for_adding();
-    let places: HashMap<_, _> = nodes.iter().map(Node::id).zip(0_usize..).collect();
-    let mut members: Vec<_> = nodes.iter().cloned().map(Member::Known).collect();
-    let mut given = HashMap::with_capacity(specs.len());
-    let mut unchecked = HashSet::new();
+    let (mut members, mut places) = (Vec::new(), OrderedMap::default());
+    for node in nodes {
+        let (id, address) = (node.id(), node.address());
+        // The local node keeps its first address, which another node may have taken over since.
+        let is_taken_over = node.channel().is_local()
+            && nodes.iter().any(|other| other.id() != id && other.address() == address);
+        let spec = NodeSpec::new(id.get(), address.to_owned()).lenient(is_taken_over);
+        places.insert(id, members.len());
+        members.push(Member { id, spec, known: Some(node.clone()), is_given: false });
+    }
     for spec in specs {
-        let address = spec.address().to_owned();
-        let id = NodeId::new(spec.id).ok_or_else(|| ConfigError::ZeroId { address: address.clone() })?;
-        if spec.is_lenient {
-            unchecked.insert(id);
-        } else if spec.handles.is_none() && directory.uses_tcp {
-            check_address(&address)?;
+        let Some(id) = NodeId::new(spec.id) else {
+            return Err(ConfigError::ZeroId { address: spec.address });
+        };
+        if !spec.is_lenient && spec.handles.is_none() && directory.uses_tcp {
+            check_address(&spec.address)?;
         }
         // The node in this process is called here, at whatever address others reach it.
-        let is_it = |node: &Node| node.channel().is_local() || node.address() == address;
-        let member = match directory.nodes_with_id(id).into_iter().find(is_it) {
-            Some(node) => Member::Known(node),
-            None => Member::New(id, spec),
-        };
-        if let Some(first) = given.insert(id, address.clone()) {
-            return Err(ConfigError::DuplicateId { id, first, second: address });
-        }
-        match places.get(&id) {
-            Some(&place) => members[place] = member,
+        let is_it = |node: &Node| node.channel().is_local() || node.address() == spec.address;
+        let known = directory.nodes_with_id(id).into_iter().find(is_it);
+        let member = Member { id, spec, known, is_given: true };
+        let place = *places.get_or_insert_with(id, || members.len());
+        match members.get_mut(place) {
+            Some(first) if first.is_given => {
+                let (first, second) = (first.spec.address.clone(), member.spec.address);
+                return Err(ConfigError::DuplicateId { id, first, second });
+            }
+            Some(present) => *present = member,
             None => members.push(member),
         }
     }
-    // The local node keeps its first address, which another node may have taken over since.
-    let is_taken_over =
-        |local: &Node| nodes.iter().any(|node| node.id() != local.id() && node.address() == local.address());
-    check_distinct(members.iter().filter_map(|member| match (given.get(&member.id()), member) {
-        _ if unchecked.contains(&member.id()) => None,
-        (Some(address), _) => Some((member.id(), address.as_str())),
-        (None, Member::Known(node)) if node.channel().is_local() && is_taken_over(node) => None,
-        (None, _) => Some((member.id(), member.address())),
-    }))?;
-    let open = |member| match member {
-        Member::Known(node) => node,
-        Member::New(id, NodeSpec { address, handles: Some(handles), .. }) => {
-            directory.add(Channel::local(directory.pool.clone(), id, address.into()), Some(handles), None)
-        }
-        Member::New(id, spec) => {
-            directory.add_remote(&settings, id, &spec.address, spec.naming.unwrap_or(directory.naming))
-        }
-    };
-    Ok(members.into_iter().map(open).collect())
+    let checked = members.iter().filter(|member| !member.spec.is_lenient);
+    check_distinct(checked.map(|member| (member.id, member.spec.address())))?;
+    let mut nodes = Vec::with_capacity(members.len());
+    for Member { id, spec: NodeSpec { address, naming, handles, .. }, known, .. } in members {
+        nodes.push(match known {
+            Some(node) => node,
+            None if handles.is_some() => {
+                directory.add(Channel::local(directory.pool.clone(), id, address.into()), handles, None)
+            }
+            None => directory.add_remote(&settings, id, &address, naming.unwrap_or(directory.naming)),
+        });
+    }
+    Ok(nodes)
 }
 
 /// Refuses two nodes with one address.
