@@ -13,9 +13,9 @@ pub use self::bound::BoundSystem;
 use self::bound::Parts;
 pub use self::builder::SystemBuilder;
 use crate::configuration::{Committee, Configuration};
-use crate::error::{ConfigError, ServerError, SystemError};
+use crate::error::{ConfigError, SystemError};
 use crate::id::NodeId;
-use crate::server::ServerHandle;
+use crate::server::{ServerHandle, TcpIncoming};
 
 /// One member of a system of nodes that call each other: a server, its listener, and a configuration of all
 /// members.
@@ -47,7 +47,7 @@ use crate::server::ServerHandle;
 #[must_use = "dropping it ends the system"]
 pub struct System {
     parts: Parts,
-    serving: AbortOnDropHandle<Result<(), ServerError>>,
+    serving: AbortOnDropHandle<()>,
 }
 
 impl System {
@@ -69,9 +69,21 @@ impl System {
     /// Does the same as [`local_cluster`](Self::local_cluster), with options for each member.
     pub async fn local_cluster_with(
         size: u32,
-        options: impl FnMut(SystemBuilder) -> SystemBuilder,
+        mut options: impl FnMut(SystemBuilder) -> SystemBuilder,
     ) -> Result<Vec<BoundSystem>, SystemError> {
-        builder::local_cluster(size, options).await
+        const ANY: &str = "127.0.0.1:0";
+        // All listeners are bound before the first member is made, so that all members know each other.
+        let (mut listeners, mut members) = (Vec::new(), Vec::new());
+        for id in 1..=size {
+            let incoming = TcpIncoming::bind(ANY, ANY).await?;
+            members.push((id, incoming.address()));
+            listeners.push((id, incoming));
+        }
+        let system = |(id, incoming)| {
+            let builder = Self::builder().own(id).node_map(members.iter().copied());
+            options(builder).over_tcp(incoming)
+        };
+        listeners.into_iter().map(system).collect()
     }
 
     /// The id of this member.
@@ -178,10 +190,7 @@ impl System {
     pub async fn stop(self) -> Result<(), SystemError> {
         let Self { parts, serving } = self;
         parts.server.shutdown().await;
-        let served = match serving.await {
-            Ok(served) => served.map_err(SystemError::Server),
-            Err(error) => Err(SystemError::Stop(Box::new(error))),
-        };
+        let served = serving.await.map_err(|error| SystemError::Stop(Box::new(error)));
         served.and(parts.stop().await)
     }
 }

@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -17,7 +17,7 @@ use crate::system::System;
 use crate::system::current::Current;
 
 type BoxError = Box<dyn Error + Send + Sync>;
-type OnStop = Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
+type OnStop = BoxFuture<'static, Result<(), BoxError>>;
 
 /// The parts of a member, serving or not. Dropping them closes the configuration and drops the services.
 pub(crate) struct Parts {
@@ -131,7 +131,9 @@ impl BoundSystem {
     pub fn serve(self) -> System {
         let Self { parts, bound, methods } = self;
         bound.offer(methods);
-        let serving = tokio::spawn(bound.serve());
+        let serving = crate::task::spawn(Box::pin(async move {
+            bound.serve().await.unwrap_or_else(|error| unreachable!("only binding can fail: {error}"));
+        }));
         for node in &parts.server.members() {
             node.channel().request_connection();
         }

@@ -1,8 +1,8 @@
 //! The builder of a member of a system.
 
 use std::io;
-use std::net::SocketAddr;
 
+use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 
 use crate::configuration::{Committee, Configuration, ConfigurationBuilder, NodeSpec};
@@ -11,7 +11,6 @@ use crate::id::AsNodeId;
 use crate::link::dial::claims::IdSource;
 use crate::server::peers::registry::member;
 use crate::server::{BoundServer, Incoming, Server, ServerBuilder, TcpIncoming};
-use crate::system::System;
 use crate::system::bound::{BoundSystem, Parts};
 use crate::system::current::Current;
 #[cfg(feature = "testing")]
@@ -19,7 +18,7 @@ use crate::transport::Connector;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 
-/// Describes one member of a [`System`]: the list of all members, which of them this one is, and the options of
+/// Describes one member of a [`System`](crate::System): the list of all members, which of them this one is, and the options of
 /// its server and configuration.
 ///
 /// ```no_run
@@ -154,9 +153,11 @@ impl SystemBuilder {
         self.over_tcp(TcpIncoming::of(listener)?)
     }
 
-    fn over_tcp(self, incoming: TcpIncoming) -> Result<BoundSystem, SystemError> {
+    pub(super) fn over_tcp(self, incoming: TcpIncoming) -> Result<BoundSystem, SystemError> {
         let local_addr = incoming.address();
-        self.assemble(incoming, Some(local_addr))
+        let mut bound = self.with_incoming(incoming)?;
+        bound.parts.local_addr = Some(local_addr);
+        Ok(bound)
     }
 
     /// Accepts connections from a stream, for example of another transport or of a simulated network.
@@ -170,11 +171,12 @@ impl SystemBuilder {
         S: Stream<Item = io::Result<I>> + Send + 'static,
         I: Into<Incoming>,
     {
-        self.assemble(incoming, None)
+        self.assemble(incoming.map(|io| io.map(Into::into)).boxed())
     }
 
     /// Lets another HTTP server accept the streams of this member, as [`ServerBuilder::mount`] does. Add the second value to
-    /// that server. Calls wait until the first one [serves](BoundSystem::serve), and the [`System`] decides when it stops.
+    /// that server. Calls wait until the first one [serves](BoundSystem::serve), and the [`System`](crate::System)
+    /// decides when it stops.
     ///
     /// # Errors
     ///
@@ -226,17 +228,16 @@ impl SystemBuilder {
         })
     }
 
-    fn assemble<S, I>(self, incoming: S, local_addr: Option<SocketAddr>) -> Result<BoundSystem, SystemError>
-    where
-        S: Stream<Item = io::Result<I>> + Send + 'static,
-        I: Into<Incoming>,
-    {
+    fn assemble(
+        self,
+        incoming: BoxStream<'static, io::Result<Incoming>>,
+    ) -> Result<BoundSystem, SystemError> {
         let address = self.own_address()?.to_owned();
         let (own, builder) = (self.own_id()?, self);
         #[cfg(feature = "_tls")]
         let builder = builder.with_pinned_tls()?;
         let Self { members, committee, server, mut configuration, .. } = builder;
-        if configuration.has_nodes() {
+        if !configuration.nodes.is_empty() {
             return Err(SystemError::NodesTwice);
         }
         let id = member(own).ok_or(ServerError::BadId { id: own })?;
@@ -259,33 +260,11 @@ impl SystemBuilder {
         let configuration = builder.connect_lazy()?;
         let configuration = Current::new(configuration, id);
         shared.registry.manage(&configuration.newest);
-        let bound = BoundServer::new(acceptor, incoming.map(|io| io.map(Into::into)).boxed());
+        let bound = BoundServer::new(acceptor, incoming);
         let server = bound.handle();
-        let on_stop = Vec::new();
-        let parts = Parts { id, address, local_addr, configuration, server, on_stop };
+        let parts = Parts { id, address, local_addr: None, configuration, server, on_stop: Vec::new() };
         Ok(BoundSystem { parts, bound, methods })
     }
 }
 
 impl_debug! { SystemBuilder, |builder| own = builder.own, members = builder.members, listen = builder.listen }
-
-/// Members on free ports. All listeners are bound before the first member is made, so that all members know
-/// each other.
-pub(super) async fn local_cluster(
-    size: u32,
-    mut options: impl FnMut(SystemBuilder) -> SystemBuilder,
-) -> Result<Vec<BoundSystem>, SystemError> {
-    const ANY: &str = "127.0.0.1:0";
-    let mut listeners = Vec::new();
-    let mut members = Vec::new();
-    for id in 1..=size {
-        let incoming = TcpIncoming::bind(ANY, ANY).await?;
-        members.push((id, incoming.address()));
-        listeners.push((id, incoming));
-    }
-    let system = |(id, incoming)| {
-        let builder = System::builder().own(id).node_map(members.iter().copied());
-        options(builder).over_tcp(incoming)
-    };
-    listeners.into_iter().map(system).collect()
-}
