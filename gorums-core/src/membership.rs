@@ -8,13 +8,10 @@
 //! # use gorums_core as gorums;
 //! # #[derive(Clone)] pub struct Value { pub text: String, pub version: u64 }
 //! # trait Register {
-//! #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>;
-//! #     fn write(&self, _: Value) -> gorums::QuorumCall<Value, ()>;
-//! # }
-//! # impl Register for gorums::Configuration {
 //! #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value> { panic!() }
 //! #     fn write(&self, _: Value) -> gorums::QuorumCall<Value, ()> { panic!() }
 //! # }
+//! # impl Register for gorums::Configuration {}
 //! # async fn run(seeds: gorums::Configuration, value: Value) -> Result<(), gorums::QuorumError> {
 //! use std::time::Duration;
 //!

@@ -27,13 +27,10 @@ use crate::sync::watch;
 /// # use gorums_core as gorums;
 /// # #[derive(Clone)] pub struct Value { pub text: String, pub version: u64 }
 /// # trait Register {
-/// #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>;
-/// #     fn write(&self, _: Value) -> gorums::QuorumCall<Value, ()>;
-/// # }
-/// # impl Register for gorums::Configuration {
 /// #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value> { panic!() }
 /// #     fn write(&self, _: Value) -> gorums::QuorumCall<Value, ()> { panic!() }
 /// # }
+/// # impl Register for gorums::Configuration {}
 /// # async fn run(members: gorums::membership::Members, value: Value) -> Result<(), gorums::QuorumError> {
 /// use gorums::membership::View;
 /// use gorums::quorum::{Byzantine, gather};

@@ -33,10 +33,8 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 ///
 /// ```
 /// # use gorums_core as gorums;
-/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
-/// # impl Register for gorums::Configuration {
-/// #     fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()> { panic!() }
-/// # }
+/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()> { panic!() } }
+/// # impl Register for gorums::Configuration {}
 /// # async fn run(value: u64) -> Result<(), Box<dyn std::error::Error>> {
 /// use gorums::Configuration;
 /// use gorums::membership::Members;
