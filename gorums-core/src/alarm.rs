@@ -5,8 +5,10 @@ use std::task::{Context, Poll};
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::outlined::Outlined;
+
 #[derive(Debug, Default)]
-pub(crate) struct Alarm(Option<Pin<Box<Sleep>>>);
+pub(crate) struct Alarm(Outlined<Pin<Box<Sleep>>>);
 
 impl Alarm {
     #[inline]
@@ -17,7 +19,7 @@ impl Alarm {
     /// Ready from the time `due` on, and never if it is `None`.
     pub(crate) fn poll_at(&mut self, due: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(due) = due else {
-            self.0 = None;
+            self.0.clear();
             return Poll::Pending;
         };
         let timer = self.0.get_or_insert_with(|| Box::pin(sleep_until(due)));

@@ -31,6 +31,7 @@ mod models;
 mod observe;
 mod one_line;
 mod ordered;
+mod outlined;
 mod overload;
 mod parts;
 mod peer;

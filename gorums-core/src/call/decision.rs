@@ -9,6 +9,7 @@ use tokio::time::{Sleep, sleep};
 use crate::call::stage::WouldDecide;
 use crate::error::NodeError;
 use crate::id::NodeId;
+use crate::outlined::Outlined;
 use crate::quorum::{QuorumRule, Verdict};
 
 /// The reply or error of one node.
@@ -38,13 +39,13 @@ pub(super) struct Decision {
     pub(super) errors: Vec<NodeError>,
     /// How long the call keeps collecting results after the rule has decided.
     pub(super) grace_period: Duration,
-    grace_timer: Option<Pin<Box<Sleep>>>,
+    grace_timer: Outlined<Pin<Box<Sleep>>>,
 }
 
 impl Decision {
     #[inline]
     pub(super) fn with_errors(errors: Vec<NodeError>) -> Self {
-        Self { verdict: None, errors, grace_period: Duration::ZERO, grace_timer: None }
+        Self { verdict: None, errors, grace_period: Duration::ZERO, grace_timer: Outlined::NONE }
     }
 
     /// Ready when the verdict is final and the grace period is over, or when there are no more results.

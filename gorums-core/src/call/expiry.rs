@@ -11,6 +11,7 @@ use crate::alarm::Alarm;
 use crate::error::QuorumErrorKind;
 use crate::link::calls::handling::{self, NestedCallGuard};
 use crate::link::pool::Pool;
+use crate::outlined::Outlined;
 
 #[derive(Default)]
 pub(super) struct Expiry {
@@ -18,7 +19,7 @@ pub(super) struct Expiry {
     /// The timer for the deadline. It is set only when the pool's shared clock cannot wake the call in time.
     pub(super) alarm: Alarm,
     /// The handler that made the call; `None` if there is none, or it no longer waits for the call.
-    calling_handler: Option<Box<CallingHandler>>,
+    calling_handler: Outlined<Box<CallingHandler>>,
 }
 
 /// The handler that made a call. Cancelling that handler cancels the call. While it waits for the call, it does not
@@ -45,8 +46,8 @@ impl Expiry {
         let Some(inherited) = handling::inherit_from_handler(awaits_replies) else { return };
         let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
         self.deadline = self.deadline.into_iter().chain(inherited.deadline).min();
-        self.calling_handler =
-            Some(Box::new(CallingHandler { caller_gone, nested_call_guard: inherited.nested_call_guard }));
+        let handler = CallingHandler { caller_gone, nested_call_guard: inherited.nested_call_guard };
+        self.calling_handler = Outlined::new(Some(Box::new(handler)));
     }
 
     /// Whether a handler made the call and still waits for it. False after `unlink_from_handler`.
@@ -62,7 +63,7 @@ impl Expiry {
 
     /// Lets a successful call go on even if the caller of its handler goes away.
     pub(super) fn ignore_upstream_cancellation(&mut self) {
-        if let Some(handler) = &mut self.calling_handler {
+        if let Some(handler) = &mut *self.calling_handler {
             handler.caller_gone = None;
         }
     }
@@ -70,7 +71,7 @@ impl Expiry {
     /// Notes that the handler no longer waits for the call.
     #[inline]
     pub(super) fn unlink_from_handler(&mut self) {
-        self.calling_handler = None;
+        self.calling_handler.clear();
     }
 
     /// Ready, with the reason, when the call has to end. With a `pool`, its shared clock wakes the call, so a distant deadline needs no timer.

@@ -27,6 +27,7 @@ use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::link::queue::Awaits;
 use crate::observe::CallOutcome;
+use crate::outlined::Outlined;
 use crate::overload::admission::Ticket;
 
 /// How much earlier than this process a node may report that the deadline has passed. The node measures the time from
@@ -54,11 +55,11 @@ pub(crate) struct Flight {
     /// Nodes that were not asked, because they lag or the call was refused. Each is removed when its error is reported.
     pub(super) unasked_targets: SmallVec<[Target; 2]>,
     /// The unsent requests and uploads of a successful call that do not fit in their nodes' backlogs yet.
-    pub(super) pending_detach: Option<Box<PendingDetach>>,
+    pub(super) pending_detach: Outlined<Box<PendingDetach>>,
     /// The ticket from admission control. It is taken when the end of the call is reported there.
     pub(super) admission_ticket: Option<Ticket>,
     /// The span and metrics of the call, if it is observed.
-    pub(super) telemetry: Option<Box<CallTelemetry>>,
+    pub(super) telemetry: Outlined<Box<CallTelemetry>>,
 }
 
 /// The phases of a call. It has an entry in the table of calls while it is `Running` or `Succeeded`.
@@ -83,7 +84,7 @@ pub(super) struct Refusal {
     /// The kind of error that the refused call reports for each of its nodes.
     pub(super) error_kind: NodeErrorKind,
     /// Delays the error, so that callers which retry at once do not spin.
-    pub(super) error_delay: Option<Pin<Box<Sleep>>>,
+    pub(super) error_delay: Outlined<Pin<Box<Sleep>>>,
     /// The nodes that have missed the call if it is ended as a success all the same, as by `detach`.
     pub(super) missed_on_success: SmallVec<[Target; INLINE_RECIPIENTS]>,
 }
@@ -161,9 +162,9 @@ impl Flight {
             result_counts: Counts::default(),
             queue_places: Places::new(),
             unasked_targets: SmallVec::new(),
-            pending_detach: None,
+            pending_detach: Outlined::NONE,
             admission_ticket: None,
-            telemetry,
+            telemetry: Outlined::new(telemetry),
         }
     }
 
@@ -352,8 +353,9 @@ impl Flight {
     /// Records how the call has ended, for its span and metrics. Only the first outcome counts.
     #[inline]
     pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
-        if let Some(mut telemetry) = self.telemetry.take() {
-            telemetry.record_outcome(outcome);
+        if let Some(telemetry) = &mut *self.telemetry {
+            telemetry.outcome = outcome;
+            self.telemetry.clear();
         }
     }
 

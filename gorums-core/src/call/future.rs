@@ -58,19 +58,9 @@ pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
 }
 
 impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
+    /// `errors` are those that the caller has already read, if the call was sent before.
     #[inline]
-    pub(crate) fn new(description: Description<Req, Resp>, rule: R) -> Self {
-        Self::from_parts(Lazy::Described(description), rule, Vec::new())
-    }
-
-    /// Waits for a call that was already sent. `failures` are those that are known so far.
-    #[inline]
-    pub(crate) fn from_replies(replies: Replies<Resp>, rule: R, failures: Vec<NodeError>) -> Self {
-        Self::from_parts(Lazy::Started(replies), rule, failures)
-    }
-
-    #[inline]
-    fn from_parts(
+    pub(super) fn new(
         call: Lazy<Description<Req, Resp>, Replies<Resp>>,
         rule: R,
         errors: Vec<NodeError>,

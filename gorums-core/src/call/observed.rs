@@ -16,14 +16,15 @@ use crate::observe::{CallOutcome, type_label};
 /// The `tracing` target under which the spans and events of calls are logged.
 const TRACING_TARGET: &str = "gorums::call";
 
-/// The span and the metrics of one call.
+/// The span and the metrics of one call. Dropping it records the end of the call.
 pub(crate) struct CallTelemetry {
     span: Span,
     /// Set if the call is traced.
     started: Option<Instant>,
     replies: u64,
     failures: u64,
-    has_ended: bool,
+    /// `Dropped`, until the call has another outcome.
+    pub(super) outcome: CallOutcome,
     #[cfg(feature = "_metrics")]
     /// With the start of the call, if its duration is recorded.
     metrics: Option<(std::sync::Arc<crate::link::node::metrics::MethodMetrics>, Option<Instant>)>,
@@ -46,7 +47,7 @@ impl CallTelemetry {
             started: is_traced.then(Instant::now),
             replies: 0,
             failures: 0,
-            has_ended: false,
+            outcome: CallOutcome::Dropped,
             #[cfg(feature = "_metrics")]
             metrics: targets.pool().and_then(|pool| {
                 let metrics = pool.metrics()?.for_method(method, call_type);
@@ -78,10 +79,6 @@ impl CallTelemetry {
         )
     }
 
-    pub(crate) fn span(&self) -> &Span {
-        &self.span
-    }
-
     /// Counts and logs a node's reply or error.
     pub(crate) fn record_result(&mut self, node: &Node, error: Option<&NodeError>) {
         let Some(started) = self.started else { return };
@@ -111,12 +108,14 @@ impl CallTelemetry {
         for error in errors {
             tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = error.node().get(), %error, "not queued");
         }
-        self.record_outcome(if has_quorum { CallOutcome::Ok } else { CallOutcome::SendFailure });
+        self.outcome = if has_quorum { CallOutcome::Ok } else { CallOutcome::SendFailure };
     }
+}
 
+impl Drop for CallTelemetry {
     /// Records the outcome of the call in its span and metrics.
-    pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
-        self.has_ended = true;
+    fn drop(&mut self) {
+        let outcome = self.outcome;
         if !self.span.is_disabled() {
             let is_ok = matches!(outcome, CallOutcome::Ok | CallOutcome::Ended);
             self.span.record("replies", self.replies);
@@ -131,15 +130,6 @@ impl CallTelemetry {
         #[cfg(feature = "_metrics")]
         if let Some((metrics, started)) = &self.metrics {
             metrics.record_call_end(outcome, *started);
-        }
-    }
-}
-
-impl Drop for CallTelemetry {
-    /// Records the outcome `Dropped` if the call has no outcome yet.
-    fn drop(&mut self) {
-        if !self.has_ended {
-            self.record_outcome(CallOutcome::Dropped);
         }
     }
 }
@@ -166,7 +156,7 @@ pub(crate) fn inject_trace_context(
     });
     if let Some(propagator) = targets.pool().and_then(|pool| pool.options().propagator.as_ref()) {
         let metadata = metadata.get_or_insert_default();
-        match telemetry.map(CallTelemetry::span).filter(|span| !span.is_disabled()) {
+        match telemetry.map(|telemetry| &telemetry.span).filter(|span| !span.is_disabled()) {
             Some(span) => propagator.inject(span, metadata),
             None => propagator.inject(&Span::current(), metadata),
         }

@@ -82,7 +82,7 @@ impl<Req> Description<Req, ()> {
                 result
             }
             Handover::Waiting { reader, needed } => {
-                let mut replies = Replies::new(reader, self.take_decoder());
+                let mut replies = Replies { reader, decoder: self.take_decoder() };
                 drop(self);
                 wait_for_handover(&mut replies, needed).await
             }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use crate::call::choice::{Decided, Undecided};
 use crate::call::correctable::Correctable;
 use crate::call::description::Description;
-use crate::call::future::QuorumFuture;
+use crate::call::future::{Lazy, QuorumFuture};
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::call::stage::Stage;
@@ -135,7 +135,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// ```
     #[inline]
     pub fn decide<R: QuorumRule<Resp>>(self, rule: R) -> QuorumFuture<Req, Resp, R> {
-        QuorumFuture::new(self.description, rule)
+        QuorumFuture::new(Lazy::Described(self.description), rule, Vec::new())
     }
 
     /// Asks the fastest nodes first, and the others only if the first ones are slow or fail.

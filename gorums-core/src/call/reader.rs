@@ -27,6 +27,7 @@ use crate::link::calls::entry::{Entry, RawReply, ReplyPoll};
 use crate::link::ids::Target;
 use crate::link::node::Node;
 use crate::observe::CallOutcome;
+use crate::outlined::Outlined;
 
 /// Does for a [`Reader`] whatever needs the type of the replies.
 pub(super) trait AnyDecoder {
@@ -63,7 +64,7 @@ pub(super) fn with_reply<Resp>(
 pub(super) struct Reader {
     pub(super) flight: Flight,
     /// Set if the call sends more after its start: later stages, retries, or the chunks of an upload.
-    pub(super) schedule: Option<Box<Schedule>>,
+    pub(super) schedule: Outlined<Box<Schedule>>,
     pub(super) is_intercepted: bool,
     /// Results to yield first: those that were unread when the call ended, or failures that a terminal such as
     /// `majority()` has put back. A success has the number under which its reply is set aside.
@@ -88,7 +89,7 @@ impl Reader {
     pub(super) fn new(flight: Flight, is_intercepted: bool) -> Self {
         Self {
             flight,
-            schedule: None,
+            schedule: Outlined::NONE,
             is_intercepted,
             buffered_results: VecDeque::new(),
             succeeded_nodes: Vec::new(),
@@ -98,6 +99,10 @@ impl Reader {
             has_call_ended: false,
             cooperation: Cooperation::default(),
         }
+    }
+
+    pub(super) fn set_schedule(&mut self, schedule: Schedule) {
+        self.schedule = Outlined::new(Some(Box::new(schedule)));
     }
 
     /// Whether all results were read.
@@ -217,7 +222,7 @@ impl Reader {
                 self.expire(decoder, QuorumErrorKind::DeadlineExceeded);
                 continue;
             }
-            let polled = match &mut self.schedule {
+            let polled = match &mut *self.schedule {
                 Some(schedule) => schedule.poll_reply_or_send_due(&mut self.flight, rule, cx),
                 None => self.flight.poll_reply(cx.waker()),
             };
@@ -268,7 +273,7 @@ impl Reader {
             Ok(payload) => decoder.decode(payload).map_err(|error| self.record_decode_failure(target, error)),
             Err(fault) => Err(self.flight.node_error(target, fault)),
         };
-        if let Some(telemetry) = &mut self.flight.telemetry {
+        if let Some(telemetry) = &mut *self.flight.telemetry {
             telemetry.record_result(self.flight.targets.get(target.index()), result.as_ref().err());
         }
         self.intercept_and_count(decoder, target, result)
@@ -294,8 +299,9 @@ impl Reader {
     ) -> Option<Result<(), NodeError>> {
         if self.is_intercepted {
             result = decoder.intercept(self.flight.node(target), result, !self.flight.is_streaming())?;
-            if let (Err(error), Some(schedule)) = (&result, &mut self.schedule)
-                && schedule.try_retry(&self.flight, target, error)
+            if let (Err(error), Some(Schedule::Attempts(attempts))) = (&result, self.schedule.as_deref_mut())
+                && !error.was_left_out()
+                && attempts.try_retry(&self.flight, target, error)
             {
                 return None;
             }

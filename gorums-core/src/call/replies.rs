@@ -14,7 +14,7 @@ use crate::call::correctable::Correctable;
 use crate::call::decision::NodeResult;
 use crate::call::decoder::{Decoder, Decoding};
 use crate::call::flight::Flight;
-use crate::call::future::QuorumFuture;
+use crate::call::future::{Lazy, QuorumFuture};
 use crate::call::reader::{AnyDecoder, Reader, with_reply};
 use crate::call::stage::{NO_RULE, WouldDecide};
 use crate::call::terminal::terminals;
@@ -64,11 +64,6 @@ pub struct Replies<Resp> {
 }
 
 impl<Resp> Replies<Resp> {
-    #[inline]
-    pub(super) fn new(reader: Reader, decoder: Decoder<Resp>) -> Self {
-        Self { reader, decoder }
-    }
-
     /// How many nodes were called.
     pub fn size(&self) -> usize {
         self.reader.flight.node_count()
@@ -201,7 +196,7 @@ impl<Resp> Replies<Resp> {
     #[inline]
     pub fn decide<R: QuorumRule<Resp>>(mut self, rule: R) -> QuorumFuture<(), Resp, R> {
         let failures = mem::take(&mut self.reader.failures);
-        QuorumFuture::from_replies(self, rule, failures)
+        QuorumFuture::new(Lazy::Started(self), rule, failures)
     }
 
     /// Returns a result that improves with each reply, up to `level` replies.

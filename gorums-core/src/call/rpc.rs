@@ -16,6 +16,7 @@ use crate::call::future::Lazy;
 use crate::call::intercept::call_interceptors;
 use crate::call::reader::{AnyDecoder, Reader, with_reply};
 use crate::call::replies::Replies;
+use crate::call::schedule::Schedule;
 use crate::call::stage::{NO_RULE, Stage, failover_order};
 use crate::call::start::{Setup, Start};
 use crate::error::{Fault, NodeError, NodeErrorKind, never_sent};
@@ -214,8 +215,10 @@ fn poll_answer_with(
             Some((_, Err(error))) => {
                 let hinted = if reader.has_call_ended || error.is_left_out() { None } else { hint(&error) };
                 let error = error.after(last_failover_error.take());
-                let Some(schedule) = &mut reader.schedule else { break Err(error) };
-                if !schedule.try_fail_over(&reader.flight, &error, hinted) {
+                let Some(Schedule::Attempts(attempts)) = reader.schedule.as_deref_mut() else {
+                    break Err(error);
+                };
+                if !attempts.try_fail_over(&reader.flight, &error, hinted) {
                     break Err(end_with_doubt_of_others(reader, decoder, error));
                 }
                 *last_failover_error = Some(error);

@@ -9,10 +9,7 @@ pub(super) use self::attempts::Attempts;
 use crate::call::feed::Feed;
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
-use crate::error::{Fault, NodeError};
-use crate::id::NodeId;
 use crate::link::calls::entry::ReplyPoll;
-use crate::link::ids::Target;
 
 #[allow(clippy::large_enum_variant, reason = "a call keeps its schedule in a box")]
 pub(super) enum Schedule {
@@ -51,42 +48,6 @@ impl Schedule {
             }
             return look;
         }
-    }
-
-    /// Schedules a retry for an error that the interceptors have returned, if the policy allows it. Returns whether it did.
-    #[cold]
-    pub(super) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
-        let Self::Attempts(attempts) = self else { return false };
-        !error.was_left_out() && attempts.try_retry(flight, target, error)
-    }
-
-    /// Lets a staged call ask other nodes instead of the `failed` ones.
-    #[cold]
-    pub(super) fn replace_failed(&mut self, flight: &Flight, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Self::Attempts(attempts) = self {
-            flight.targets.with_ids(|ids| attempts.scheduler.replace_failed(ids, failed, rule));
-        }
-    }
-
-    /// Returns whether the call goes on after this error. If so, it asks the `hinted` node next, unless it has asked it already.
-    #[cold]
-    pub(super) fn try_fail_over(
-        &mut self,
-        flight: &Flight,
-        error: &NodeError,
-        hinted: Option<NodeId>,
-    ) -> bool {
-        let Self::Attempts(attempts) = self else { return false };
-        if let Some(node) = flight.targets.iter().position(|node| Some(node.id()) == hinted) {
-            attempts.scheduler.ask_next(node);
-        }
-        attempts.should_fail_over(error, hinted.is_some())
-    }
-
-    /// The last failure of a node that is waiting for a retry.
-    pub(super) fn last_fault(&self, target: Target) -> Option<&Fault> {
-        let Self::Attempts(attempts) = self else { return None };
-        attempts.scheduler.last_error(target.index()).map(NodeError::fault)
     }
 }
 

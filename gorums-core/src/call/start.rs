@@ -24,6 +24,7 @@ use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::link::queue::{Awaits, Outgoing};
 use crate::method::MethodFacts;
+use crate::outlined::Outlined;
 use crate::quorum::QuorumRule;
 use crate::quorum::tally::{Quorum, Tally};
 
@@ -34,7 +35,7 @@ pub(crate) struct Setup {
     pub(crate) method: &'static MethodFacts,
     pub(crate) options: CallOptions,
     /// The span and metrics of the call, once it was prepared; `None` if neither is enabled.
-    pub(super) telemetry: Option<Box<CallTelemetry>>,
+    pub(super) telemetry: Outlined<Box<CallTelemetry>>,
     /// The user's settings for a staged call, which asks only some nodes at first; `None` to ask all at once.
     pub(super) stage: Option<Box<Stage>>,
     pub(super) is_sent_eagerly: bool,
@@ -57,7 +58,7 @@ impl Setup {
         if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
             options.order_key = None;
         }
-        Self { targets, method, options, telemetry: None, stage: None, is_sent_eagerly: false }
+        Self { targets, method, options, telemetry: Outlined::NONE, stage: None, is_sent_eagerly: false }
     }
 
     pub(crate) fn order_key(&self) -> u8 {
@@ -73,7 +74,7 @@ impl Setup {
         if let Some(key) = self.options.order_key {
             self.targets = self.targets.with_order_key(key);
         }
-        self.telemetry = CallTelemetry::start_if_enabled(&self.targets, self.method);
+        self.telemetry = Outlined::new(CallTelemetry::start_if_enabled(&self.targets, self.method));
         inject_trace_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
     }
 
@@ -132,7 +133,7 @@ impl Setup {
             });
             let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
             let attempts = Attempts::staged(scheduler, prepared, &mut call.flight);
-            call.schedule = Some(Box::new(Schedule::Attempts(attempts)));
+            call.set_schedule(Schedule::Attempts(attempts));
             return Some(call);
         }
         let retry = *self
@@ -143,8 +144,7 @@ impl Setup {
         let scheduler = Scheduler::retried(retry, self.targets.get(0).channel().pool().options().jitter_seed);
         let mut call = self.start(Kind::Unary, Mode::Each, requests);
         let requests = self.prepare_requests(call.flight.targets.has_local_node(), requests);
-        call.schedule =
-            Some(Box::new(Schedule::Attempts(Attempts::retried(scheduler, requests, &call.flight))));
+        call.set_schedule(Schedule::Attempts(Attempts::retried(scheduler, requests, &call.flight)));
         Some(call)
     }
 

@@ -213,7 +213,7 @@ impl<Resp> UnstartedUpload<Resp> {
     fn start(&mut self, patience: Option<Duration>) -> Replies<Resp> {
         let (setup, opening) = self.description.prepare();
         let reader = start_upload(setup, &opening, self.chunks.take(), patience);
-        Replies::new(reader, self.description.take_decoder())
+        Replies { reader, decoder: self.description.take_decoder() }
     }
 }
 
@@ -238,7 +238,7 @@ fn start_upload(
             );
             requests.offer(&mut call.flight, target, now);
         }
-        call.schedule = Some(Box::new(Schedule::Upload(Feed::new(chunks, patience, now))));
+        call.set_schedule(Schedule::Upload(Feed::new(chunks, patience, now)));
     } else {
         call.flight.set_recipients_of_refused(&|target| requests.has_request_for(target));
     }

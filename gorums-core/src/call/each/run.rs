@@ -26,6 +26,7 @@ use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind
 use crate::id::NodeId;
 use crate::link::calls::options::Retry;
 use crate::link::channel::Channel;
+use crate::outlined::Outlined;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
 
@@ -46,7 +47,7 @@ pub(crate) struct Run<'a, T: 'static> {
     nodes: Vec<NodeRun>,
     running_attempts: FuturesUnordered<Attempt<T>>,
     /// Set if the call has stages or retries.
-    scheduler: Option<Box<Scheduler>>,
+    scheduler: Outlined<Box<Scheduler>>,
     started: Instant,
     expiry: Expiry,
     /// Set once the successful call has had to wait for room for its stragglers.
@@ -111,7 +112,7 @@ impl<'a, T> Run<'a, T> {
             node_ids: peers.iter().map(Peer::id).collect(),
             nodes: peers.into_iter().map(target).collect(),
             running_attempts: FuturesUnordered::new(),
-            scheduler: None,
+            scheduler: Outlined::NONE,
             started: Instant::now(),
             expiry: Expiry::default(),
             room_wait: None,
@@ -141,10 +142,12 @@ impl<'a, T> Run<'a, T> {
             let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
             let (selection, hedge) =
                 stage.select_first_stage(&self.node_ids, &ranks, &|_| true, (quorum, rule), now);
-            self.scheduler = Some(Box::new(Scheduler::staged(selection, hedge, now, deadline)));
+            self.scheduler =
+                Outlined::new(Some(Box::new(Scheduler::staged(selection, hedge, now, deadline))));
         } else {
             let seed = || self.first_channel()?.pool().options().jitter_seed;
-            self.scheduler = self.options.retry.map(|retry| Box::new(Scheduler::retried(retry, seed())));
+            self.scheduler =
+                Outlined::new(self.options.retry.map(|retry| Box::new(Scheduler::retried(retry, seed()))));
             (0..self.nodes.len()).for_each(|target| self.start_attempt(target, now));
         }
     }
@@ -179,7 +182,7 @@ impl<'a, T> Run<'a, T> {
     fn start_due_attempts(&mut self, cx: &mut Context<'_>) {
         let call =
             CallState { successes_and_failures: (self.successes, self.failures), deadline: self.deadline() };
-        while let Some(scheduler) = &mut self.scheduler {
+        while let Some(scheduler) = &mut *self.scheduler {
             let now = Instant::now();
             if call.deadline.is_some_and(|deadline| now >= deadline) {
                 return;
@@ -233,7 +236,7 @@ impl<'a, T> Run<'a, T> {
         node.straggler_permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
         let has_token =
             || self.admission.as_ref().is_none_or(|admission| admission.try_take_retry_token(target));
-        if let (Err(error), Some(scheduler)) = (&result, &mut self.scheduler)
+        if let (Err(error), Some(scheduler)) = (&result, &mut *self.scheduler)
             && scheduler.try_retry(target, error, has_token).is_some()
         {
             node.state = State::Waiting;
@@ -251,7 +254,7 @@ impl<'a, T> Run<'a, T> {
     fn fail_unfinished_nodes(&mut self, kind: &NodeErrorKind) {
         self.running_attempts.clear();
         self.expiry.unlink_from_handler();
-        let scheduler = self.scheduler.take();
+        let scheduler = mem::take(&mut self.scheduler);
         for (target, node) in self.nodes.iter_mut().enumerate() {
             node.straggler_permit = None;
             let fault = match node.state {
@@ -313,7 +316,7 @@ impl<T> Results<T> for Run<'_, T> {
     }
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Some(scheduler) = &mut self.scheduler {
+        if let Some(scheduler) = &mut *self.scheduler {
             scheduler.replace_failed(&self.node_ids, failed, rule);
         }
     }

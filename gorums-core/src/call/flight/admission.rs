@@ -11,6 +11,7 @@ use crate::link::calls::entry::{Entry, Mode};
 use crate::link::channel::quorum_queue_delay;
 use crate::link::ids::Target;
 use crate::link::pool::Pool;
+use crate::outlined::Outlined;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
 
 impl Flight {
@@ -76,7 +77,7 @@ impl Flight {
         self.unasked_targets = Target::all(self.node_count()).collect();
         self.phase = Phase::Refused(Box::new(Refusal {
             error_kind: kind,
-            error_delay: error_delay.map(sleep).map(Box::pin),
+            error_delay: Outlined::new(error_delay.map(sleep).map(Box::pin)),
             missed_on_success: SmallVec::new(),
         }));
     }

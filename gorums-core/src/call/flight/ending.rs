@@ -27,7 +27,6 @@ use crate::observe::CallOutcome;
 impl Flight {
     /// Ends the call as a success. Ready once each unsent request was either accepted into its node's backlog or
     /// dropped.
-    #[inline]
     pub(crate) fn poll_succeed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.record_success();
         self.expiry.unlink_from_handler();
@@ -80,9 +79,9 @@ impl Flight {
 
     #[inline]
     fn poll_room_for_unsent_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(detaching) = &mut self.pending_detach else { return Poll::Ready(()) };
+        let Some(detaching) = &mut *self.pending_detach else { return Poll::Ready(()) };
         ready!(detaching.poll(cx));
-        self.pending_detach = None;
+        self.pending_detach.clear();
         Poll::Ready(())
     }
 
@@ -93,6 +92,18 @@ impl Flight {
         if let Some(id) = self.id() {
             self.remove_entry(id, None);
         }
+    }
+
+    /// Ends a call that is dropped before its end, and reports that. Not inlined, because each program would compile it many times.
+    #[inline(never)]
+    fn end_on_drop(&mut self) {
+        if self.telemetry.is_some() {
+            let outcome =
+                if self.has_unfinished_requests() { CallOutcome::Dropped } else { CallOutcome::Ended };
+            self.record_outcome(outcome);
+        }
+        self.end();
+        self.report_end_to_admission(None, false);
     }
 
     /// Ends a call whose errors will be reported. Returns the replies that the caller has not taken, and how many more were
@@ -302,13 +313,9 @@ impl Flight {
 impl Drop for Flight {
     #[inline]
     fn drop(&mut self) {
-        if self.telemetry.is_some() {
-            let outcome =
-                if self.has_unfinished_requests() { CallOutcome::Dropped } else { CallOutcome::Ended };
-            self.record_outcome(outcome);
+        if self.id().is_some() || self.telemetry.is_some() || self.admission_ticket.is_some() {
+            self.end_on_drop();
         }
-        self.end();
-        self.report_end_to_admission(None, false);
     }
 }
 

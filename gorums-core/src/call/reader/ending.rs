@@ -2,6 +2,7 @@
 
 use super::{AnyDecoder, Reader};
 use crate::call::flight::Kind;
+use crate::call::schedule::Schedule;
 use crate::error::{NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::link::ids::Target;
 
@@ -70,7 +71,9 @@ impl Reader {
 
     /// Takes an error for each node that had not answered when the call was closed for the reason `kind`.
     fn take_unanswered_errors(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
-        self.flight
-            .take_unanswered_errors(kind, &|target| self.schedule.as_ref()?.last_fault(target).cloned())
+        self.flight.take_unanswered_errors(kind, &|target| {
+            let Schedule::Attempts(attempts) = self.schedule.as_deref()? else { return None };
+            Some(attempts.scheduler.last_error(target.index())?.fault().clone())
+        })
     }
 }

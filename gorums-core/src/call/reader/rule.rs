@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use super::{AnyDecoder, Reader};
 use crate::call::decision::{Decision, NodeResult, Results, RuleFailure};
 use crate::call::flight::Flight;
+use crate::call::schedule::Schedule;
 use crate::call::stage::WouldDecide;
 use crate::error::{NodeError, QuorumError};
 use crate::quorum::QuorumRule;
@@ -59,8 +60,8 @@ impl Results<()> for Reading<'_> {
     }
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Some(schedule) = &mut self.reader.schedule {
-            schedule.replace_failed(&self.reader.flight, failed, rule);
+        if let Some(Schedule::Attempts(attempts)) = self.reader.schedule.as_deref_mut() {
+            self.reader.flight.targets.with_ids(|ids| attempts.scheduler.replace_failed(ids, failed, rule));
         }
     }
 

@@ -11,11 +11,12 @@ use crate::call::flight::Flight;
 use crate::call::prepared::PreparedRequests;
 use crate::call::scheduler::{CallState, Scheduler, Step};
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
+use crate::id::NodeId;
 use crate::link::calls::entry::{Progress, RawReply};
 use crate::link::ids::Target;
 
 pub(in crate::call) struct Attempts {
-    pub(super) scheduler: Scheduler,
+    pub(in crate::call) scheduler: Scheduler,
     requests: PreparedRequests,
     /// For each target, whether it may have executed the last attempt: it has replied, or its error was ambiguous.
     may_have_run: SmallVec<[bool; 8]>,
@@ -63,7 +64,7 @@ impl Attempts {
     }
 
     /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did.
-    pub(super) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
+    pub(in crate::call) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
         let may_have_run = self.may_have_run[target.index()];
         let delay = self.scheduler.try_retry(target.index(), error, || {
             (self.requests.template.idempotent || !may_have_run)
@@ -72,19 +73,28 @@ impl Attempts {
                 && flight.try_take_retry_token(target)
                 && flight.with_entry(|entry| entry.reopen_for_retry(target, may_have_run)).is_some()
         });
-        if let (Some(delay), Some(telemetry)) = (delay, &flight.telemetry) {
+        if let (Some(delay), Some(telemetry)) = (delay, &*flight.telemetry) {
             telemetry.record_retry(error, delay);
         }
         delay.is_some()
     }
 
-    /// Whether the call is a failover that tries another node after this error.
-    pub(super) fn should_fail_over(&self, error: &NodeError, has_hint: bool) -> bool {
+    /// Returns whether the call is a failover that goes on after this error. If so, it asks the `hinted` node next, unless it has
+    /// asked it already.
+    pub(in crate::call) fn try_fail_over(
+        &mut self,
+        flight: &Flight,
+        error: &NodeError,
+        hinted: Option<NodeId>,
+    ) -> bool {
+        if let Some(node) = flight.targets.iter().position(|node| Some(node.id()) == hinted) {
+            self.scheduler.ask_next(node);
+        }
         // A permanent error would be the same at other nodes, unless this node lacks the method, as in a rolling upgrade.
         let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
             && !error.fault().is_unhandled();
         self.scheduler.is_failover()
-            && (has_hint || !is_answer)
+            && (hinted.is_some() || !is_answer)
             && (self.requests.template.idempotent || !error.is_ambiguous())
     }
 
