@@ -96,7 +96,7 @@ impl UnsentWork {
 pub(super) struct PendingDetach {
     blocked_work: SmallVec<[(Node, UnsentWork); 2]>,
     /// The nodes whose work was dropped while the call waited.
-    pub(super) nodes_with_dropped_work: SmallVec<[Node; 2]>,
+    pub(super) nodes_with_dropped_work: Vec<Node>,
     wait: RoomWait,
 }
 
@@ -120,7 +120,7 @@ impl PendingDetach {
                     let wait = RoomWait::new(deadline, needs_node);
                     Box::new(Self {
                         blocked_work: SmallVec::new(),
-                        nodes_with_dropped_work: SmallVec::new(),
+                        nodes_with_dropped_work: Vec::new(),
                         wait,
                     })
                 };
@@ -132,15 +132,15 @@ impl PendingDetach {
 
     /// Ready when each blocked request or upload was accepted into its node's backlog, or dropped.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.retain_blocked(|node, work| work.detach(node, cx.waker()));
+        self.retain_blocked(&|node, work| work.detach(node, cx.waker()));
         if !self.blocked_work.is_empty() {
             ready!(self.wait.poll_over(cx));
-            self.retain_blocked(|node, work| work.give_up(node));
+            self.retain_blocked(&|node, work| work.give_up(node));
         }
         Poll::Ready(())
     }
 
-    fn retain_blocked(&mut self, decide: impl Fn(&Node, UnsentWork) -> Detach) {
+    fn retain_blocked(&mut self, decide: &dyn Fn(&Node, UnsentWork) -> Detach) {
         self.blocked_work.retain(|(node, work)| {
             let outcome = decide(node, *work);
             if outcome == Detach::Dropped {

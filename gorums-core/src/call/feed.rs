@@ -109,12 +109,16 @@ impl Feed {
     pub(super) fn poll(&mut self, flight: &Flight, rule: WouldDecide<'_>, cx: &mut Context<'_>) {
         let Some(id) = flight.id().filter(|_| self.chunk_source.is_some()) else { return };
         let limit = backlog_limit(self.largest_chunk_cost);
-        let with_backlog =
-            |node| Some((node, Node::channel(node).uploads().watch_backlog_bytes(id, cx.waker())?));
-        let backlogs: SmallVec<[(&Node, usize); 8]> =
-            flight.targets.iter().filter_map(with_backlog).collect();
-        let sizes = || backlogs.iter().map(|(_, backlog)| *backlog);
-        let Some((least, most)) = sizes().min().zip(sizes().max()) else { return };
+        let (mut backlogs, mut least, mut most) = (SmallVec::<[(&Node, usize); 8]>::new(), usize::MAX, 0);
+        for node in flight.targets.nodes() {
+            if let Some(backlog) = node.channel().uploads().watch_backlog_bytes(id, cx.waker()) {
+                (least, most) = (least.min(backlog), most.max(backlog));
+                backlogs.push((node, backlog));
+            }
+        }
+        if backlogs.is_empty() {
+            return;
+        }
         if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
             let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
             self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);

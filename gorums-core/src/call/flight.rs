@@ -17,6 +17,7 @@ use tonic::Code;
 use crate::call::detach::{PendingDetach, left_behind};
 use crate::call::expiry::Expiry;
 use crate::call::observed::CallTelemetry;
+use crate::call::stage::Order;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Progress, Records, ReplyPoll};
@@ -77,16 +78,14 @@ pub(super) enum Phase {
     Finished,
 }
 
-/// Refusals are frequent under overload. Those of calls to up to this many nodes need no allocation for their recipients.
-const INLINE_RECIPIENTS: usize = 8;
-
 pub(super) struct Refusal {
     /// The kind of error that the refused call reports for each of its nodes.
     pub(super) error_kind: NodeErrorKind,
     /// Delays the error, so that callers which retry at once do not spin.
     pub(super) error_delay: Outlined<Pin<Box<Sleep>>>,
-    /// The nodes that have missed the call if it is ended as a success all the same, as by `detach`.
-    pub(super) missed_on_success: SmallVec<[Target; INLINE_RECIPIENTS]>,
+    /// The indices of the nodes that have missed the call if it is ended as a success all the same, as by `detach`. Refusals are
+    /// frequent under overload, and this type needs no allocation for up to eight nodes.
+    pub(super) missed_on_success: Order,
 }
 
 /// The final state of each request of a call that has ended.
@@ -334,12 +333,16 @@ impl Flight {
 
     /// Takes an error for each node that was not asked because it lags, or because the call was refused.
     pub(crate) fn take_errors_of_unasked_nodes(&mut self) -> Vec<(Target, NodeError)> {
-        let omitted = std::mem::take(&mut self.unasked_targets).into_iter();
-        let fault = || match &self.phase {
-            Phase::Refused(refusal) => Fault::unsent(refusal.error_kind.clone(), None),
-            _ => left_behind(Duration::ZERO),
-        };
-        omitted.map(|target| (target, fault().into_node_error(self.node(target)))).collect()
+        let mut errors = Vec::with_capacity(self.unasked_targets.len());
+        for &target in &self.unasked_targets {
+            let fault = match &self.phase {
+                Phase::Refused(refusal) => Fault::unsent(refusal.error_kind.clone(), None),
+                _ => left_behind(Duration::ZERO),
+            };
+            errors.push((target, fault.into_node_error(self.node(target))));
+        }
+        self.unasked_targets.clear();
+        errors
     }
 
     /// The kind of the error if the call fails before its deadline.

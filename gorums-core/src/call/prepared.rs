@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-use crate::call::flight::Flight;
+use crate::call::flight::{Flight, Places};
 use crate::call::request::{Override, Requests, Template, Timing, offer};
 use crate::codec::MessageError;
 use crate::codec::message::AnyMessage;
@@ -87,7 +87,9 @@ impl PreparedRequests {
         if let Err(fault) = offer(node, &mut request, now) {
             node.channel().fail(id, fault);
         }
-        flight.queue_places.resize(flight.node_count(), None);
+        if flight.queue_places.is_empty() {
+            flight.queue_places = Places::from_elem(None, flight.node_count());
+        }
         flight.queue_places[target.index()] = request.place;
         request.body.recycle();
     }

@@ -112,15 +112,19 @@ impl Reader {
 
     /// The nodes whose results the caller has read, and whether each has succeeded.
     pub(super) fn nodes_read(&self) -> Vec<(NodeId, bool)> {
-        let failed = self.failures.iter().map(|error| (error.node(), false));
-        self.succeeded_nodes.iter().map(|node| (*node, true)).chain(failed).collect()
+        let mut read = Vec::with_capacity(self.succeeded_nodes.len() + self.failures.len());
+        self.succeeded_nodes.iter().for_each(|node| read.push((*node, true)));
+        self.failures.iter().for_each(|error| read.push((error.node(), false)));
+        read
     }
 
     /// Puts back the failures that a terminal such as `majority()` has consumed, and adds the nodes that were not asked. These
     /// are then yielded first.
-    pub(super) fn put_back_failures(&mut self, failures: Vec<NodeError>) {
-        let unasked = self.flight.take_errors_of_unasked_nodes().into_iter().map(|(_, error)| error);
-        for error in failures.into_iter().chain(unasked).rev() {
+    pub(super) fn put_back_failures(&mut self, mut failures: Vec<NodeError>) {
+        for (_, error) in self.flight.take_errors_of_unasked_nodes() {
+            failures.push(error);
+        }
+        while let Some(error) = failures.pop() {
             self.buffered_results.push_front((error.node(), Err(error)));
         }
     }

@@ -144,19 +144,17 @@ impl Timing {
 #[inline(always)]
 pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<Option<Place>, Fault> {
     let limit = node.channel().pool().options().transport.max_message_size;
-    match fault_if_too_long(request.len() - wire::PREFIX, limit) {
-        Some(fault) => Err(fault),
-        None => node.channel().offer(request, now).map(|()| request.place),
+    match request.len() - wire::PREFIX {
+        len if len > limit => Err(too_long(len, limit)),
+        _ => node.channel().offer(request, now).map(|()| request.place),
     }
 }
 
-/// The fault of a request of `len` bytes, if that exceeds `max_message_size`.
-#[inline]
-fn fault_if_too_long(len: usize, max_message_size: usize) -> Option<Fault> {
-    (len > max_message_size).then(|| {
-        let reason = format!(
-            "a request of {len} bytes is longer than the limit of {max_message_size}: raise `max_message_size` on both ends"
-        );
-        Fault::unsent(NodeErrorKind::Status(never_sent(Code::OutOfRange, reason)), None)
-    })
+/// The fault of a request of `len` bytes, which exceeds `max_message_size`.
+#[cold]
+fn too_long(len: usize, max_message_size: usize) -> Fault {
+    let reason = format!(
+        "a request of {len} bytes is longer than the limit of {max_message_size}: raise `max_message_size` on both ends"
+    );
+    Fault::unsent(NodeErrorKind::Status(never_sent(Code::OutOfRange, reason)), None)
 }

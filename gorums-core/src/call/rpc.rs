@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::fmt;
 use std::future::{Future, poll_fn};
-use std::iter;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -131,8 +130,9 @@ impl<Req, Resp> Rpc<Req, Resp> {
 fn set_up_failover(setup: &mut Setup, nodes: &Members) {
     let first = setup.targets.get(0).clone();
     setup.options.order_key = setup.options.order_key.or(first.order_key());
-    let others = failover_order(nodes.nodes(), &first).into_iter().map(|index| nodes.nodes()[index].clone());
-    let all = iter::once(first.clone()).chain(others).collect();
+    let mut all = Vec::with_capacity(nodes.nodes().len() + 1);
+    all.push(first.clone());
+    failover_order(nodes.nodes(), &first).iter().for_each(|index| all.push(nodes.nodes()[*index].clone()));
     setup.targets = Targets::Many(Arc::new(nodes.with_nodes(all, None)));
     setup.stage = Some(Box::new(Stage::failover(setup.method.idempotent)));
 }

@@ -118,10 +118,7 @@ impl Scheduler {
                 self.take_stage(call)
             }
             Plan::Stages(_) => self.take_stage(call),
-            Plan::Retries(retries) if has_fired => {
-                let now = Instant::now();
-                retries.take_steps(|due| due <= now)
-            }
+            Plan::Retries(retries) if has_fired => retries.take_steps(Some(Instant::now())),
             Plan::Retries(_) => Steps::new(),
         }
     }
@@ -222,15 +219,16 @@ impl Scheduler {
     pub(super) fn cancel_retries_if(&mut self, is_cancelled: impl FnOnce() -> bool) -> Steps {
         let has_steps = self.next_step_at().is_some();
         let Plan::Retries(retries) = &mut self.plan else { return Steps::new() };
-        if has_steps && is_cancelled() { retries.take_steps(|_| true) } else { Steps::new() }
+        if has_steps && is_cancelled() { retries.take_steps(None) } else { Steps::new() }
     }
 }
 
 impl Retries {
-    fn take_steps(&mut self, is_due: impl Fn(Instant) -> bool) -> Steps {
+    /// Takes the steps that are due `by` this time, or all steps.
+    fn take_steps(&mut self, by: Option<Instant>) -> Steps {
         let mut steps = Steps::new();
         self.nodes.for_each_mut(|index, node| {
-            if let Some((_, step)) = node.next_step.take_if(|(due, _)| is_due(*due)) {
+            if let Some((_, step)) = node.next_step.take_if(|(due, _)| by.is_none_or(|by| *due <= by)) {
                 steps.push((index, step));
             }
         });

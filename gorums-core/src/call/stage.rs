@@ -13,9 +13,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) use self::rank::{Rank, failover_order};
-use self::selection::Order;
 pub(crate) use self::selection::WouldDecide;
-pub(super) use self::selection::{NO_RULE, Selection};
+pub(super) use self::selection::{NO_RULE, Order, Selection};
 use crate::call::scheduler::Hedge;
 use crate::id::NodeId;
 use crate::ordered::sort_by_key;
@@ -169,7 +168,7 @@ impl Stage {
         match self.delay {
             Delay::After(delay) => delay,
             Delay::Failover { .. } => Duration::MAX,
-            Delay::Latency(multiple, least, most) => match first_stage_latencies.flatten().max() {
+            Delay::Latency(multiple, least, most) => match first_stage_latencies.max().flatten() {
                 Some(slowest) => slowest.saturating_mul(multiple).max(least).min(most),
                 None => Duration::ZERO,
             },

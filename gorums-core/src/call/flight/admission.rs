@@ -74,7 +74,8 @@ impl Flight {
     fn refuse(&mut self, kind: NodeErrorKind, error_delay: Option<Duration>) {
         // A timer needs a Tokio runtime, and `send()` may be called outside of one. In that case, skip the pause.
         let error_delay = error_delay.filter(|_| tokio::runtime::Handle::try_current().is_ok());
-        self.unasked_targets = Target::all(self.node_count()).collect();
+        self.unasked_targets.reserve(self.node_count());
+        Target::all(self.node_count()).for_each(|target| self.unasked_targets.push(target));
         self.phase = Phase::Refused(Box::new(Refusal {
             error_kind: kind,
             error_delay: Outlined::new(error_delay.map(sleep).map(Box::pin)),
@@ -88,8 +89,11 @@ impl Flight {
         if let Phase::Refused(refusal) = &mut self.phase
             && self.kind.reaches_stragglers_after_success()
         {
-            refusal.missed_on_success =
-                Target::all(self.targets.len()).filter(|target| is_recipient(*target)).collect();
+            for index in 0..self.targets.len() {
+                if is_recipient(Target::at(index)) {
+                    refusal.missed_on_success.push(index);
+                }
+            }
         }
     }
 

@@ -64,13 +64,13 @@ impl Flight {
             // The entry is already gone, because all nodes have answered or the deadline passed during a grace period.
             Phase::Closed(summary) if summary.counts_missed_on_success => {
                 summary.counts_missed_on_success = false;
-                let records = summary.records.clone();
+                let records = Records::from_slice(&summary.records);
                 progress_by_target(&records)
                     .for_each(|(target, progress)| self.count_if_missed(target, progress));
             }
             Phase::Refused(refusal) => {
-                for target in std::mem::take(&mut refusal.missed_on_success) {
-                    self.count_if_missed(target, Progress::Undelivered);
+                for index in std::mem::take(&mut refusal.missed_on_success) {
+                    self.count_if_missed(Target::at(index), Progress::Undelivered);
                 }
             }
             Phase::Succeeded(_) | Phase::Closed(_) | Phase::Finished => {}
@@ -271,11 +271,12 @@ impl Flight {
     ) -> Vec<(Target, NodeError)> {
         let mut errors = self.take_errors_of_unasked_nodes();
         let Phase::Closed(summary) = &mut self.phase else { return errors };
-        let records = summary.records.clone();
+        let records = Records::from_slice(&summary.records);
         for record in summary.records.iter_mut().filter(|record| record.progress.is_unfinished()) {
             record.progress = Progress::Failed;
         }
-        for (target, record) in Target::all(records.len()).zip(records) {
+        for (index, record) in records.iter().enumerate() {
+            let target = Target::at(index);
             let mut fault = match record.progress {
                 Progress::Held => last_fault(target).unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None)),
                 Progress::Queued => self.unanswered_fault(target, kind, false),

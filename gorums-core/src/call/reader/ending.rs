@@ -29,8 +29,11 @@ impl Reader {
         mut errors: Vec<NodeError>,
     ) -> QuorumError {
         self.close(decoder);
-        let unread = self.buffered_results.drain(..);
-        unread.filter_map(|(_, result)| result.err()).for_each(|error| error.replace_in(&mut errors));
+        while let Some((_, result)) = self.buffered_results.pop_front() {
+            if let Err(error) = result {
+                error.replace_in(&mut errors);
+            }
+        }
         let flight = &self.flight;
         // A slow node that an upload has dropped reports `DeadlineExceeded`. Before the real deadline, that error must
         // not turn the call's error into a timeout.

@@ -42,7 +42,7 @@ impl Selection {
     ) -> Self {
         Self {
             skipped_node_count: node_count - order.len(),
-            preference_order: order.clone(),
+            preference_order: Order::from_slice(&order),
             ask_order: order,
             asked_count: 0,
             wanted_node_count,
@@ -72,15 +72,15 @@ impl Selection {
             return;
         }
         self.ask_order.truncate(self.asked_count);
-        let mut rest: Order =
-            self.preference_order.iter().copied().filter(|target| !self.ask_order.contains(target)).collect();
+        let mut rest = Order::from_slice(&self.preference_order);
+        rest.retain(|target| !self.ask_order.contains(target));
         for node in rest.iter().rev().map(|target| ids[*target]) {
             if quorum.remove(&node).is_some() && !decides(&quorum) {
                 quorum.insert(node, ());
             }
         }
         sort_by_key(&mut rest, |target| !quorum.contains_key(&ids[*target]));
-        self.ask_order.extend(rest);
+        self.ask_order.extend_from_slice(&rest);
         self.wanted_node_count = quorum.len().max(self.min_node_count);
     }
 
