@@ -78,7 +78,7 @@ impl<S: QuorumSystem, F, K, Resp> Agreement<S, F, K, Resp> {
             if self.winner.is_some() {
                 self.verdict = Verdict::Decided;
             } else if !can_win(&[]) {
-                let (values, class) = (self.candidates.len(), self.nodes.class(can_win));
+                let (values, class) = (self.candidates.len(), self.nodes.class(&can_win));
                 self.verdict = Verdict::Impossible(Reason::NoAgreement { values, class });
             }
         }

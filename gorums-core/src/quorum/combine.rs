@@ -10,14 +10,8 @@ use crate::quorum::tally::Quorum;
 /// The rule that [`QuorumRule::map`] makes.
 #[derive(Clone)]
 pub struct Map<R, F> {
-    rule: R,
-    change: F,
-}
-
-impl<R, F> Map<R, F> {
-    pub(super) fn new(rule: R, change: F) -> Self {
-        Self { rule, change }
-    }
+    pub(super) rule: R,
+    pub(super) change: F,
 }
 
 impl<Resp, R: QuorumRule<Resp>, T, F: FnOnce(R::Output) -> T> QuorumRule<Resp> for Map<R, F> {

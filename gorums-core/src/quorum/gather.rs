@@ -3,7 +3,7 @@
 use crate::error::NodeError;
 use crate::id::NodeId;
 use crate::quorum::outstanding::Outstanding;
-use crate::quorum::rule::{QuorumRule, Reason, Verdict};
+use crate::quorum::rule::{QuorumRule, Verdict};
 use crate::quorum::system::QuorumSystem;
 use crate::quorum::tally::Quorum;
 
@@ -77,12 +77,8 @@ impl<S: QuorumSystem, Resp> Gather<S, Resp> {
             if self.system.is_quorum(nodes, &has) {
                 self.verdict = Verdict::Decided;
             } else if !self.system.is_quorum(nodes, &may_have) {
-                let failed = nodes.iter().copied().filter(|node| !may_have(*node)).collect();
-                let would_do = |again: &[NodeId]| {
-                    self.system.is_quorum(nodes, &|node| may_have(node) || again.contains(&node))
-                };
-                let class = self.nodes.class(would_do);
-                self.verdict = Verdict::Impossible(Reason::NoQuorum { failed, class });
+                let reason = self.nodes.no_quorum(&may_have, &|has| self.system.is_quorum(nodes, has));
+                self.verdict = Verdict::Impossible(reason);
             }
         }
         self.verdict.clone()

@@ -73,47 +73,38 @@ pub fn disjoint_quorums(
     if common.len() > MOST {
         return Err(TooManyNodes { nodes: common.len() });
     }
-    let is_first = |has: &dyn Fn(NodeId) -> bool| first.is_quorum(first_nodes, has);
-    let is_second = |has: &dyn Fn(NodeId) -> bool| second.is_quorum(second_nodes, has);
-    let mut search = Search { is_first, is_second, first: only_first, second: only_second };
-    let found = search.divide(&common);
-    Ok(found.then_some(DisjointQuorums { first: search.first, second: search.second }))
+    let mut sides = [
+        Side { system: first, nodes: first_nodes, chosen: only_first },
+        Side { system: second, nodes: second_nodes, chosen: only_second },
+    ];
+    let found = divide(&mut sides, &common);
+    let [first, second] = sides;
+    Ok(found.then_some(DisjointQuorums { first: first.chosen, second: second.chosen }))
 }
 
-struct Search<A, B> {
-    is_first: A,
-    is_second: B,
-    first: Vec<NodeId>,
-    second: Vec<NodeId>,
+/// One of the two quorums that the search builds.
+struct Side<'a> {
+    system: &'a dyn QuorumSystem,
+    nodes: &'a [NodeId],
+    chosen: Vec<NodeId>,
 }
 
-impl<A, B> Search<A, B>
-where
-    A: Fn(&dyn Fn(NodeId) -> bool) -> bool,
-    B: Fn(&dyn Fn(NodeId) -> bool) -> bool,
-{
-    /// Gives each node of `rest` to one side, so that both sides have a quorum. Returns whether there is a
-    /// way.
-    fn divide(&mut self, rest: &[NodeId]) -> bool {
-        let with_rest = |side: &[NodeId], node: NodeId| side.contains(&node) || rest.contains(&node);
-        if !(self.is_first)(&|node| with_rest(&self.first, node))
-            || !(self.is_second)(&|node| with_rest(&self.second, node))
-        {
+/// Gives each node of `rest` to one side, so that both sides have a quorum. Returns whether there is a way.
+fn divide(sides: &mut [Side<'_>; 2], rest: &[NodeId]) -> bool {
+    for Side { system, nodes, chosen } in &*sides {
+        if !system.is_quorum(nodes, &|node| chosen.contains(&node) || rest.contains(&node)) {
             return false;
         }
-        let Some((node, rest)) = rest.split_first() else { return true };
-        self.first.push(*node);
-        if self.divide(rest) {
-            return true;
-        }
-        self.first.pop();
-        self.second.push(*node);
-        if self.divide(rest) {
-            return true;
-        }
-        self.second.pop();
-        false
     }
+    let Some((node, rest)) = rest.split_first() else { return true };
+    for side in 0..sides.len() {
+        sides[side].chosen.push(*node);
+        if divide(sides, rest) {
+            return true;
+        }
+        sides[side].chosen.pop();
+    }
+    false
 }
 
 /// A quorum system for reads and one for writes, whose quorums are known to intersect: each read meets each

@@ -174,12 +174,15 @@ where
         let nodes = gather.nodes().to_vec();
         let replies = gather.output()?;
         let highest = replies.iter().map(|(_, reply)| timestamp(reply)).max()?;
-        let mut newest = replies.into_iter().filter(|(_, reply)| timestamp(reply) == highest);
-        let (first, value) = newest.next()?;
-        let mut holders = vec![first];
-        holders.extend(newest.map(|(node, _)| node));
+        let (mut value, mut holders) = (None, Vec::new());
+        for (node, reply) in replies {
+            if timestamp(&reply) == highest {
+                value.get_or_insert(reply);
+                holders.push(node);
+            }
+        }
         let needs_write_back = !write.is_quorum(&nodes, &|node| holders.contains(&node));
-        Some(Newest { value, holders, needs_write_back })
+        Some(Newest { value: value?, holders, needs_write_back })
     }
 
     fn counts(&self) -> Option<Quorum> {

@@ -2,11 +2,14 @@
 
 use smallvec::SmallVec;
 
-use crate::error::{ErrorClass, NodeError};
+use crate::error::{ErrorClass, NodeError, Reason};
 use crate::id::NodeId;
 
 /// Ids that need no allocation for the usual sizes of a configuration.
 type NodeIds = SmallVec<[NodeId; 7]>;
+
+/// Tells whether a node is in a set.
+type Has<'a> = &'a dyn Fn(NodeId) -> bool;
 
 /// Counts each node once, and ignores nodes that are not in the call.
 #[derive(Clone, Debug, Default)]
@@ -42,19 +45,25 @@ impl Outstanding {
         self.left.len()
     }
 
+    /// Why no quorum is left among the nodes that `may_have` a successful reply. `is_quorum` tests a set of nodes.
+    #[cold]
+    pub(super) fn no_quorum(&self, may_have: Has<'_>, is_quorum: &dyn Fn(Has<'_>) -> bool) -> Reason {
+        let mut failed = self.nodes.to_vec();
+        failed.retain(|node| !may_have(*node));
+        let class = self.class(&|again| is_quorum(&|node| may_have(node) || again.contains(&node)));
+        Reason::NoQuorum { failed, class }
+    }
+
     /// The class of a quorum that has become impossible: that of the failures that would have to go away.
     /// `would_do` says whether replies from these nodes, with those that there are, would be enough.
-    pub(super) fn class(&self, would_do: impl Fn(&[NodeId]) -> bool) -> ErrorClass {
-        let failed = |classes: &[ErrorClass]| -> Vec<_> {
-            let failed = self.failed.iter().filter(|(_, class)| classes.contains(class));
-            failed.map(|(node, _)| *node).collect()
-        };
-        if would_do(&failed(&[ErrorClass::Transient])) {
-            ErrorClass::Transient
-        } else if would_do(&failed(&[ErrorClass::Transient, ErrorClass::SteppedDown])) {
-            ErrorClass::SteppedDown
-        } else {
-            ErrorClass::Permanent
+    pub(super) fn class(&self, would_do: &dyn Fn(&[NodeId]) -> bool) -> ErrorClass {
+        let mut again = Vec::new();
+        for class in [ErrorClass::Transient, ErrorClass::SteppedDown] {
+            again.extend(self.failed.iter().filter(|(_, failure)| *failure == class).map(|(node, _)| *node));
+            if would_do(&again) {
+                return class;
+            }
         }
+        ErrorClass::Permanent
     }
 }

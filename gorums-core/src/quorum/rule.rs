@@ -90,7 +90,7 @@ pub trait QuorumRule<Resp> {
     where
         Self: Sized,
     {
-        Map::new(self, change)
+        Map { rule: self, change }
     }
 
     /// Requires both rules: decided when both have decided, and impossible as soon as one of them is. The

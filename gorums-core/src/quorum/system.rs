@@ -257,13 +257,14 @@ impl Grid {
 
     /// Each quorum is one whole row.
     pub fn rows(&self) -> Quorums {
-        Quorums::new(self.rows.iter().cloned())
+        Quorums { quorums: self.rows.clone() }
     }
 
     /// Each quorum is one whole column.
     pub fn columns(&self) -> Quorums {
         let width = self.rows.first().map_or(0, Vec::len);
-        Quorums::new((0..width).map(|column| self.rows.iter().map(move |row| row[column])))
+        let column = |index: usize| self.rows.iter().map(|row| row[index]).collect();
+        Quorums { quorums: (0..width).map(column).collect() }
     }
 }
 

@@ -40,7 +40,8 @@ pub struct Spread {
 impl Spread {
     /// The sets of nodes that meet every quorum of this system, and so see every write.
     pub fn read_quorums(&self) -> Transversals<Self> {
-        Transversals::new(self.clone(), self.placement.zones.concat())
+        // No node is in two zones, so none is listed twice.
+        Transversals { write: self.clone(), nodes: self.placement.zones.concat() }
     }
 }
 
