@@ -156,12 +156,11 @@ impl<K: SortKey, V> OrderedMap<K, V> {
     /// Removes the entries for which `keep` is false. It sees them in order.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(K, &mut V) -> bool) {
         let mut removed = Vec::new();
-        for index in self.indices.values() {
-            let (key, value) = &mut self.entries[*index];
-            if !keep(*key, value) {
-                removed.push(*key);
+        self.for_each_mut(|key, value| {
+            if !keep(key, value) {
+                removed.push(key);
             }
-        }
+        });
         for key in removed {
             self.remove(&key);
         }

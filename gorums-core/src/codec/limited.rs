@@ -53,16 +53,9 @@ struct Limits<'u> {
 }
 
 /// Why decoding failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct Reason(String);
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Reason {}
 
 impl Error for Reason {
     fn custom<T: fmt::Display>(message: T) -> Self {
@@ -85,16 +78,9 @@ impl Limits<'_> {
 
     /// There is one element more, if it `counts`.
     fn element(&self, counts: bool) -> Result<(), Reason> {
-        if !counts {
-            return Ok(());
-        }
-        match self.elements.get().checked_sub(1) {
-            Some(left) => {
-                self.elements.set(left);
-                Ok(())
-            }
-            None => Err(Reason("it has more elements than bytes".to_owned())),
-        }
+        let left = self.elements.get().checked_sub(usize::from(counts));
+        self.elements.set(left.ok_or_else(|| Reason("it has more elements than bytes".to_owned()))?);
+        Ok(())
     }
 }
 

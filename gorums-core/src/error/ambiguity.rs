@@ -76,7 +76,7 @@ pub(crate) fn of_nested_call(code: Code, text: String, may_have_run: bool) -> St
 }
 
 fn with_reason(code: Code, text: String, reason: &str) -> Status {
-    with_detail(code, text, ErrorInfo::TYPE, &ErrorInfo::new(reason))
+    with_details(code, text, vec![ErrorInfo::pack(reason)])
 }
 
 /// A status with one detail, of the type with this URL.
@@ -89,8 +89,7 @@ pub(crate) fn with_detail(code: Code, text: String, type_url: &str, detail: &imp
 pub(super) fn with_verdict(code: Code, text: String, detail: Bytes, may_have_run: bool) -> Status {
     let mut details = vec![detail];
     if may_have_run != is_told_by(code) {
-        let reason = if may_have_run { MAY_HAVE_RUN } else { NO_EFFECT };
-        details.push(Any::pack(ErrorInfo::TYPE, ErrorInfo::new(reason).encode_to_vec()));
+        details.push(ErrorInfo::pack(if may_have_run { MAY_HAVE_RUN } else { NO_EFFECT }));
     }
     with_details(code, text, details)
 }

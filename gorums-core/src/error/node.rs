@@ -80,41 +80,37 @@ pub enum NodeErrorKind {
 
 impl fmt::Display for NodeErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Function(_) => f.write_str("the function failed"),
+        f.write_str(match self {
+            Self::Function(_) => "the function failed",
             Self::Status(status) if ambiguity::is_unsent(status) => {
-                write!(f, "refused at the caller: {}", OneLine(status.message()))
+                return write!(f, "refused at the caller: {}", OneLine(status.message()));
             }
             Self::Status(status) if status.message().is_empty() => {
-                write!(f, "the node answered {:?}", status.code())
+                return write!(f, "the node answered {:?}", status.code());
             }
             Self::Status(status) => {
-                write!(f, "the node answered {:?}: {}", status.code(), OneLine(status.message()))
+                return write!(f, "the node answered {:?}: {}", status.code(), OneLine(status.message()));
             }
-            Self::Unavailable => {
-                f.write_str("no connection, never sent (is the node up, and its address right?)")
-            }
+            Self::Unavailable => "no connection, never sent (is the node up, and its address right?)",
             Self::ConnectionLost => {
-                f.write_str("the connection broke after the request was sent, so it may have taken effect")
+                "the connection broke after the request was sent, so it may have taken effect"
             }
-            Self::DeadlineExceeded => f.write_str("no reply before the deadline"),
-            Self::Cancelled => f.write_str("not waited for, as the call had ended already"),
-            Self::QueueFull => {
-                f.write_str("its queue is full: await calls before you send more, or raise `queue_limit`")
-            }
-            Self::Lagging => f.write_str("the node does not keep up, so the request was never sent"),
+            Self::DeadlineExceeded => "no reply before the deadline",
+            Self::Cancelled => "not waited for, as the call had ended already",
+            Self::QueueFull => "its queue is full: await calls before you send more, or raise `queue_limit`",
+            Self::Lagging => "the node does not keep up, so the request was never sent",
             Self::Overloaded => {
-                f.write_str("overloaded: the call was sent to no node; try again later, or call less often")
+                "overloaded: the call was sent to no node; try again later, or call less often"
             }
-            Self::Encode => f.write_str("the request could not be encoded, never sent"),
-            Self::Decode => f.write_str(
-                "its reply could not be decoded (do both ends have the same schema and `max_message_size`?)",
-            ),
-            Self::Overrun => f.write_str("the caller read the replies too slowly"),
-            Self::Closed => f.write_str("the node was closed"),
-            Self::Skipped => f.write_str("skipped: the call had no request for it"),
-            Self::Filtered => f.write_str("its reply was filtered out by the caller"),
-        }
+            Self::Encode => "the request could not be encoded, never sent",
+            Self::Decode => {
+                "its reply could not be decoded (do both ends have the same schema and `max_message_size`?)"
+            }
+            Self::Overrun => "the caller read the replies too slowly",
+            Self::Closed => "the node was closed",
+            Self::Skipped => "skipped: the call had no request for it",
+            Self::Filtered => "its reply was filtered out by the caller",
+        })
     }
 }
 

@@ -154,12 +154,17 @@ impl QuorumError {
     /// were needed. Then the worst failure decides: permanent, then stepped down, then transient.
     pub fn class(&self) -> ErrorClass {
         let Details { kind, needed, replies, nodes, reason, .. } = &*self.details;
-        let of = |class| nodes.iter().filter(|error| error.class() == class).count();
-        let open = nodes.iter().filter(|error| matches!(error.kind(), NodeErrorKind::Cancelled)).count();
-        let (transient, stepped_down) = (of(ErrorClass::Transient), of(ErrorClass::SteppedDown));
+        let (mut open, mut transient, mut stepped_down, mut permanent) = (0, 0, 0, 0);
+        for error in nodes {
+            match error.class() {
+                _ if matches!(error.kind(), NodeErrorKind::Cancelled) => open += 1,
+                _ if error.is_left_out() => {}
+                ErrorClass::Transient => transient += 1,
+                ErrorClass::SteppedDown => stepped_down += 1,
+                ErrorClass::Permanent => permanent += 1,
+            }
+        }
         let possible = replies + open + transient;
-        let left_out = nodes.iter().filter(|error| error.is_left_out()).count();
-        let permanent = nodes.len() - open - left_out - transient - stepped_down;
         let told = reason.as_ref().and_then(Reason::class);
         match (kind, told) {
             (QuorumErrorKind::Cancelled, _) => ErrorClass::Permanent,

@@ -70,12 +70,8 @@ impl fmt::Display for Reason {
             Self::NoQuorum { failed, .. } if failed.is_empty() => f.write_str("these nodes have no quorum"),
             Self::NoQuorum { failed, .. } => {
                 let ids: Vec<_> = failed.iter().map(ToString::to_string).collect();
-                write!(
-                    f,
-                    "there is no quorum without node{} {}",
-                    if ids.len() > 1 { "s" } else { "" },
-                    ids.join(", ")
-                )
+                let plural = if ids.len() > 1 { "s" } else { "" };
+                write!(f, "there is no quorum without node{plural} {}", ids.join(", "))
             }
             Self::NoMatch { needed, possible, .. } => {
                 write!(f, "{needed} equal replies were needed, and at most {possible} are possible")

@@ -130,9 +130,10 @@ impl<'a> Outline<'a> {
         let id = if self.id == 0 { 0 } else { 1 + encoded_len_varint(self.id) };
         let timeout =
             self.timeout.map_or(0, |timeout| entry_len(timeout::TIMEOUT.len(), timeout.as_bytes().len()));
-        let entries = self.metadata.into_iter().flatten();
-        let entries = entries.map(|(key, value)| entry_len(key.as_str().len(), value.len()));
-        PREFIX + id + field_len(self.method.len()) + timeout + entries.sum::<usize>() + field_len(payload_len)
+        let entries = self.metadata.map_or(0, |metadata| {
+            metadata.iter().map(|(key, value)| entry_len(key.as_str().len(), value.len())).sum()
+        });
+        PREFIX + id + field_len(self.method.len()) + timeout + entries + field_len(payload_len)
     }
 }
 

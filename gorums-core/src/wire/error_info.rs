@@ -26,8 +26,9 @@ pub(crate) struct ErrorInfo {
 impl ErrorInfo {
     pub(crate) const TYPE: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 
-    pub(crate) fn new(reason: &str) -> Self {
-        Self { reason: reason.to_owned(), domain: DOMAIN.to_owned() }
+    /// The encoded detail with this reason.
+    pub(crate) fn pack(reason: &str) -> Bytes {
+        Any::pack(Self::TYPE, Self { reason: reason.to_owned(), domain: DOMAIN.to_owned() }.encode_to_vec())
     }
 
     /// The reason in an encoded detail, if gorums has given it.

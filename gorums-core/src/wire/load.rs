@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message as _;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
@@ -59,8 +59,8 @@ impl LoadReport {
 
     /// The report with which a stream was accepted, if there is one.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
-        let header = headers.get(LOAD_HEADER)?.clone();
-        let metadata = MetadataMap::from_headers([(LOAD_HEADER.parse().ok()?, header)].into_iter().collect());
+        let (header, mut metadata) = (headers.get(LOAD_HEADER)?.clone(), MetadataMap::new());
+        metadata.as_mut().insert(HeaderName::from_static(LOAD_HEADER), header);
         Some(Self::read(&metadata.get_bin(LOAD_HEADER)?.to_bytes().ok()?))
     }
 

@@ -214,7 +214,7 @@ impl<'a> Message<'a> {
                     // If the field is repeated, its parts are merged.
                     let code = message.status_code.unwrap_or_default();
                     let mut status = RpcStatus { code, ..RpcStatus::default() };
-                    status.merge(data.slice_ref(content))?;
+                    status.merge(&mut data.slice_ref(content))?;
                     message.status_code = Some(status.code);
                 }
                 field::ENTRY => {

@@ -71,14 +71,7 @@ impl Messages {
 
     /// Adds data as received. To be called once `next_message` has returned `None`.
     pub fn add(&mut self, data: Bytes) {
-        if self.piece.is_empty() {
-            self.piece = data;
-        } else {
-            let mut both = BytesMut::with_capacity(self.piece.len() + data.len());
-            both.extend_from_slice(&self.piece);
-            both.extend_from_slice(&data);
-            self.piece = both.freeze();
-        }
+        self.piece = if self.piece.is_empty() { data } else { [&self.piece[..], &data].concat().into() };
     }
 
     /// The next message. Of a message that is too long, but at most 64 times the limit, returns only the head, and

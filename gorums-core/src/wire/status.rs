@@ -117,7 +117,7 @@ impl RpcStatus {
             let fits = (parsed.code, &*parsed.message) == (sent.code, status.message().as_bytes())
                 && sent.details.iter().map(Bytes::len).sum::<usize>() <= MAX_STATUS;
             if !fits {
-                sent.details = sent.details.contains(&doubt()).then(doubt).into_iter().collect();
+                sent.details = if sent.details.contains(&doubt()) { vec![doubt()] } else { Vec::new() };
             }
         } else if sent.tonic_details() != original {
             sent.details = if sent.details.iter().any(has_type) {
@@ -158,12 +158,12 @@ fn with_original(mut details: Vec<Bytes>, original: &[u8]) -> Vec<Bytes> {
 
 /// Protobuf requires a slash in the URL of a type.
 fn has_type(detail: &Bytes) -> bool {
-    Any::decode(detail.clone()).is_ok_and(|any| any.type_url.contains('/'))
+    Any::decode(detail.clone()).is_ok_and(|any| any.type_url.as_bytes().contains(&b'/'))
 }
 
 /// The detail of a request that may have taken effect.
 fn doubt() -> Bytes {
-    Any::pack(ErrorInfo::TYPE, ErrorInfo::new(MAY_HAVE_RUN).encode_to_vec())
+    ErrorInfo::pack(MAY_HAVE_RUN)
 }
 
 /// The longest text and the longest details of a status.
