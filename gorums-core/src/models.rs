@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use loom::future::block_on;
-use loom::thread;
+use loom::thread::{self, JoinHandle};
 use tokio::time::Instant;
 
 use crate::Configuration;
@@ -55,6 +55,12 @@ impl Client {
         self.configuration.pool()
     }
 
+    /// Runs a task of the same client on another thread.
+    fn spawn<T: Send + 'static>(&self, task: impl FnOnce(&Self) -> T + Send + 'static) -> JoinHandle<T> {
+        let client = self.clone();
+        thread::spawn(move || task(&client))
+    }
+
     fn register(&self) -> MessageId {
         let targets = Targets::Many(self.configuration.members().clone());
         self.pool()
@@ -79,6 +85,12 @@ impl Client {
 
     fn sent(&self, id: MessageId, epoch: Epoch) -> bool {
         self.pool().pending().mark_sent(id, self.channel().ordinal(), epoch)
+    }
+
+    /// Fails the requests that were sent on a stream, as its driver does when the stream breaks.
+    fn lose(&self, stream: Epoch) {
+        let (pending, lost) = (self.pool().pending(), Fault::sent(NodeErrorKind::ConnectionLost, None));
+        pending.fail_sent(&pending.all_calls(), self.channel().ordinal(), stream, &lost);
     }
 
     /// What a caller does: waits until there is something to take.
@@ -137,22 +149,8 @@ fn a_call_ends_once_and_its_caller_hears_of_it() {
         let client = Client::new();
         let id = client.register();
         assert!(client.sent(id, FIRST_STREAM));
-        let reader = thread::spawn({
-            let client = client.clone();
-            move || client.deliver(id)
-        });
-        let detaching = thread::spawn({
-            let client = client.clone();
-            move || {
-                let lost = Fault::sent(NodeErrorKind::ConnectionLost, None);
-                client.pool().pending().fail_sent(
-                    &client.pool().pending().all_calls(),
-                    client.channel().ordinal(),
-                    FIRST_STREAM,
-                    &lost,
-                );
-            }
-        });
+        let reader = client.spawn(move |client| client.deliver(id));
+        let detaching = client.spawn(|client| client.lose(FIRST_STREAM));
         let reply = client.reply(id).unwrap();
         let delivered = reader.join().unwrap();
         detaching.join().unwrap();
@@ -170,10 +168,7 @@ fn a_reply_is_taken_or_late() {
         let client = Client::new();
         let id = client.register();
         assert!(client.sent(id, FIRST_STREAM));
-        let reader = thread::spawn({
-            let client = client.clone();
-            move || client.deliver(id)
-        });
+        let reader = client.spawn(move |client| client.deliver(id));
         let looked = match client.pool().pending().poll_reply(id, futures_util::task::noop_waker_ref()) {
             ReplyPoll::Reply(_) => 1,
             ReplyPoll::Wait | ReplyPoll::Done => 0,
@@ -193,10 +188,7 @@ fn a_late_reply_never_reaches_the_successor() {
         let client = Client::new();
         let old = client.register();
         assert!(client.sent(old, FIRST_STREAM));
-        let reader = thread::spawn({
-            let client = client.clone();
-            move || client.deliver(old)
-        });
+        let reader = client.spawn(move |client| client.deliver(old));
         client.give_up(old);
         let new = client.register();
         assert!(client.sent(new, FIRST_STREAM));
@@ -215,25 +207,11 @@ fn detaching_a_stream_leaves_the_next_one_alone() {
         let client = Client::new();
         let old = client.register();
         assert!(client.sent(old, FIRST_STREAM));
-        let driver = thread::spawn({
-            let client = client.clone();
-            move || {
-                let lost = Fault::sent(NodeErrorKind::ConnectionLost, None);
-                client.pool().pending().fail_sent(
-                    &client.pool().pending().all_calls(),
-                    client.channel().ordinal(),
-                    FIRST_STREAM,
-                    &lost,
-                );
-                let next = client.take().unwrap();
-                client.sent(next.id, SECOND_STREAM);
-                client.pool().pending().fail_sent(
-                    &client.pool().pending().all_calls(),
-                    client.channel().ordinal(),
-                    FIRST_STREAM,
-                    &lost,
-                );
-            }
+        let driver = client.spawn(|client| {
+            client.lose(FIRST_STREAM);
+            let next = client.take().unwrap();
+            client.sent(next.id, SECOND_STREAM);
+            client.lose(FIRST_STREAM);
         });
         client.give_up(old);
         let new = client.start();
@@ -249,10 +227,7 @@ fn detaching_a_stream_leaves_the_next_one_alone() {
 fn the_driver_hears_of_every_request() {
     explore(|| {
         let client = Client::new();
-        let callers = [(); 2].map(|()| {
-            let client = client.clone();
-            thread::spawn(move || client.start())
-        });
+        let callers = [(); 2].map(|()| client.spawn(Client::start));
         let mut taken = [(); 2].map(|()| client.take().unwrap().id);
         let mut started = callers.map(|caller| caller.join().unwrap());
         taken.sort_by_key(|id| id.to_wire());
@@ -268,10 +243,7 @@ fn a_request_is_sent_or_withdrawn() {
     explore(|| {
         let client = Client::new();
         let id = client.start();
-        let caller = thread::spawn({
-            let client = client.clone();
-            move || client.give_up(id)
-        });
+        let caller = client.spawn(move |client| client.give_up(id));
         let taken = client.channel().with_queue(Queue::pop);
         let sent = taken.and_then(|request| client.channel().mark_sent(&request, FIRST_STREAM));
         assert_eq!(caller.join().unwrap(), sent.is_some());
@@ -287,10 +259,7 @@ fn a_request_is_sent_or_withdrawn() {
 fn a_call_ends_although_its_node_closes() {
     explore(|| {
         let client = Client::new();
-        let driver = thread::spawn({
-            let client = client.clone();
-            move || client.end()
-        });
+        let driver = client.spawn(Client::end);
         let id = client.start();
         let reply = client.reply(id).unwrap();
         assert!(matches!(reply.result.as_ref().unwrap_err().kind, NodeErrorKind::Closed));
@@ -311,13 +280,10 @@ fn who_waits_for_room_hears_of_it() {
             |id| UnsentRequest { id, place: None, awaits: Awaits::NoLonger, call_needs_node: true, started };
         let (first, second) = (client.start(), client.start());
         assert_eq!(client.channel().detach(unsent(first), Waker::noop()), Detach::Accepted);
-        let driver = thread::spawn({
-            let client = client.clone();
-            move || {
-                assert_eq!(client.take().unwrap().id, first);
-                let admitted = client.channel().with_queue(Queue::unblock_calls);
-                crate::link::queue::wake_all(&admitted);
-            }
+        let driver = client.spawn(move |client| {
+            assert_eq!(client.take().unwrap().id, first);
+            let admitted = client.channel().with_queue(Queue::unblock_calls);
+            crate::link::queue::wake_all(&admitted);
         });
         block_on(poll_fn(|cx| match client.channel().detach(unsent(second), cx.waker()) {
             Detach::Blocked => Poll::Pending,
