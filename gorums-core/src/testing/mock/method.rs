@@ -130,10 +130,9 @@ where
     /// The error that the test has set; `UNIMPLEMENTED` if no answer is set, and `CANCELLED` if the caller has
     /// gone or the test has dropped the [`Held`] request.
     pub async fn handle(&self, context: &ServerContext, request: Req) -> Result<Resp, Status> {
-        let untold = || Err(untold(self.method.name()));
         tokio::select! {
             biased;
-            answer = self.script.answer(context, request, untold, || Err(dropped())) => answer,
+            answer = self.script.answer(context, request) => answer?,
             () = context.cancelled() => Err(Status::cancelled("the caller has gone")),
         }
     }
@@ -164,18 +163,12 @@ impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> MockMethod
 
 /// A method that a [`MockMethod`] can fake.
 trait Mocked<Req, Resp>: Sync + std::panic::RefUnwindSafe {
-    fn name(&self) -> &'static str;
-
     fn register(&'static self, mock: &MockMethod<Req, Resp>, methods: &mut Methods);
 }
 
 impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> Mocked<Req, Resp>
     for Method<Req, Resp>
 {
-    fn name(&self) -> &'static str {
-        self.name()
-    }
-
     fn register(&'static self, mock: &MockMethod<Req, Resp>, methods: &mut Methods) {
         methods.two_way(self, &Arc::new(mock.clone()), |mock, context, request| async move {
             mock.handle(&context, request).await
@@ -186,10 +179,6 @@ impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> Mocked<Req
 impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> Mocked<Vec<Req>, Resp>
     for UploadMethod<Req, Resp>
 {
-    fn name(&self) -> &'static str {
-        self.name()
-    }
-
     fn register(&'static self, mock: &MockMethod<Vec<Req>, Resp>, methods: &mut Methods) {
         methods.upload(self, &Arc::new(mock.clone()), |mock, context, request| async move {
             mock.handle_upload(&context, request).await
@@ -240,14 +229,6 @@ impl<Req, Resp> Held<Req, Resp> {
         let request = self.journal.wait_for(&what, &mut self.request).await;
         request.unwrap_or_else(|_| panic!("the request will never come"))
     }
-}
-
-pub(super) fn untold(method: &str) -> Status {
-    Status::unimplemented(format!("the mock of {method} was not told what to answer"))
-}
-
-pub(super) fn dropped() -> Status {
-    Status::cancelled("the test has dropped what held this call")
 }
 
 recorded!(MockMethod<Req, Resp>);

@@ -66,7 +66,8 @@ impl<Req: Clone + Send + Sync + 'static> MockOneWay<Req> {
 
     /// Handles a request, on behalf of the mocked service.
     pub async fn handle(&self, context: &ServerContext, request: Req) {
-        self.script.answer(context, request, || (), || ()).await;
+        // Fails if the test has set no closure, which it need not.
+        let _ = self.script.answer(context, request).await;
     }
 
     /// Adds the method to those of a server.

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use tokio::sync::{oneshot, watch};
+use tonic::Status;
 
 use crate::server::handler::context::ServerContext;
 use crate::sync::Mutex;
@@ -14,6 +15,7 @@ use crate::testing::mock::show::Printer;
 
 /// The answers that a test has set for a fake method, and the requests that have arrived.
 pub(super) struct Script<Req, Out> {
+    pub(super) method: &'static str,
     /// The method and its node.
     pub(super) name: String,
     pub(super) journal: Journal,
@@ -51,11 +53,12 @@ where
     Out: Send + 'static,
 {
     /// A script without answers.
-    pub(super) fn new(method: &str, print: Printer<Req>) -> Arc<Self> {
+    pub(super) fn new(method: &'static str, print: Printer<Req>) -> Arc<Self> {
         let (node, journal) = Journal::of_new_method();
         let name = node.map_or_else(|| method.to_owned(), |node| format!("{method} at node {node}"));
         let (requests, planned) = (Vec::new(), VecDeque::new());
         let script = Arc::new(Self {
+            method,
             name,
             journal,
             print,
@@ -123,33 +126,32 @@ impl<Req, Out> Script<Req, Out> {
         let _ = self.journal.wait_for(&what, come.wait_for(|come| *come >= calls)).await;
     }
 
-    /// The answer to a request. It is `untold` if the test has set none, and `dropped` if the test has dropped
-    /// the held request.
+    /// The answer to a request. Fails if the test has set none, or has dropped the held request.
     ///
     /// While a request waits, the next one of its sender may start.
-    pub(super) async fn answer(
-        &self,
-        context: &ServerContext,
-        request: Req,
-        untold: impl FnOnce() -> Out,
-        dropped: impl FnOnce() -> Out,
-    ) -> Out
+    pub(super) async fn answer(&self, context: &ServerContext, request: Req) -> Result<Out, Status>
     where
         Req: Clone,
     {
-        let (planned, standing) = self.next(&request);
+        let (planned, standing) = {
+            let (request, mut state) = (request.clone(), self.state.lock());
+            state.requests.push(request);
+            (state.planned.pop_front(), state.standing.clone())
+        };
         if planned.is_some() || !matches!(*standing, Standing::Answers(_)) {
             self.received.send_modify(|received| *received += 1);
         }
         match (planned, &*standing) {
-            (Some(Planned::Given(answer)), _) => answer,
+            (Some(Planned::Given(answer)), _) => Ok(answer),
             (Some(Planned::Held(asked, answered)), _) => {
                 context.release();
                 // A test need not be interested in the request.
                 let _ = asked.send(request);
-                answered.await.unwrap_or_else(|_| dropped())
+                answered.await.map_err(|_| dropped())
             }
-            (None, Standing::Untold) => untold(),
+            (None, Standing::Untold) => {
+                Err(Status::unimplemented(format!("the mock of {} was not told what to answer", self.method)))
+            }
             (None, Standing::Hangs) => {
                 context.release();
                 pending().await
@@ -159,22 +161,14 @@ impl<Req, Out> Script<Req, Out> {
                 let answer = answer.inspect_err(|panic| self.journal.panicked(&self.name, &**panic));
                 // Only now, so that a test that has waited for the request does not end before its assertions fail.
                 self.received.send_modify(|received| *received += 1);
-                answer.unwrap_or_else(|panic| resume_unwind(panic))
+                Ok(answer.unwrap_or_else(|panic| resume_unwind(panic)))
             }
         }
     }
+}
 
-    /// What was planned for this request, and the answer if nothing was.
-    #[expect(clippy::type_complexity, reason = "it has one caller")]
-    fn next(&self, request: &Req) -> (Option<Planned<Req, Out>>, Arc<Standing<Req, Out>>)
-    where
-        Req: Clone,
-    {
-        let request = request.clone();
-        let mut state = self.state.lock();
-        state.requests.push(request);
-        (state.planned.pop_front(), state.standing.clone())
-    }
+pub(super) fn dropped() -> Status {
+    Status::cancelled("the test has dropped what held this call")
 }
 
 /// What the test can ask each kind of fake method about its requests.
@@ -215,7 +209,7 @@ macro_rules! recorded {
             }
         }
 
-        impl_debug! { $mock<$($param),+>, |mock| method = mock.method.name(), calls = mock.calls() }
+        impl_debug! { $mock<$($param),+>, |mock| method = mock.script.method, calls = mock.calls() }
     };
 }
 pub(super) use recorded;

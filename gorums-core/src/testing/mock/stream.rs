@@ -10,8 +10,7 @@ use crate::method::Method;
 use crate::server::handler::Methods;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::replier::Updates;
-use crate::testing::mock::method::{dropped, untold};
-use crate::testing::mock::script::{Script, recorded};
+use crate::testing::mock::script::{Script, dropped, recorded};
 use crate::testing::mock::show::{Printer, Show};
 
 /// A fake streaming quorum call of one node. It sends the replies that the test has set, and records its
@@ -162,9 +161,7 @@ where
         request: Req,
         mut updates: Updates<Resp>,
     ) -> Result<(), Status> {
-        let untold = || Feed::Given(Err(untold(self.method.name())));
-        let dropped_feed = || Feed::Given(Err(dropped()));
-        match self.script.answer(context, request, untold, dropped_feed).await {
+        match self.script.answer(context, request).await? {
             Feed::Given(replies) => {
                 for reply in replies? {
                     updates.send(reply).await?;
