@@ -308,15 +308,16 @@ impl Pump {
             };
             let is_full = matches!(traffic, Traffic::Link { .. }) && self.takes_at > Instant::now();
             let reads = !self.ended && self.bytes < most && !is_full;
-            let due = self.on_the_way.front().map(|(due, _)| self.free_at.max(*due)).filter(|_| passes);
             let rate = if let Traffic::Limit(rate) = traffic { Some(rate.max(100)) } else { None };
             // As much as the link carries in 10 ms.
             let most = rate.map_or(usize::MAX, |rate| rate as usize / 100);
+            let next = self.on_the_way.front().filter(|_| passes);
+            let next = next.map(|(due, data)| (self.free_at.max(*due), &data[..data.len().min(most)]));
             // In a fixed order, so that a test can be repeated.
             tokio::select! {
                 biased;
                 () = changed => {}
-                written = write(&mut to, due, self.on_the_way.front(), most), if due.is_some() => {
+                written = write(&mut to, next), if next.is_some() => {
                     let written = written?;
                     self.written(written);
                     if let Some(rate) = rate {
@@ -325,8 +326,8 @@ impl Pump {
                 }
                 () = async { sleep_until(self.takes_at).await }, if is_full => {}
                 read = from.read_buf(&mut buffer), if reads => {
-                    let ended = read? == 0;
-                    self.take(way, traffic, buffer.split().freeze(), ended);
+                    read?;
+                    self.take(way, traffic, buffer.split().freeze());
                     buffer.reserve(READ);
                 }
             }
@@ -346,21 +347,19 @@ impl Pump {
         }
     }
 
-    fn take(&mut self, way: &Way, traffic: Traffic, mut data: Bytes, ended: bool) {
-        if traffic == Traffic::Drop {
-            self.lost = true;
-        }
+    /// Puts the bytes of one read on their way. A read without bytes is the end of the connection.
+    fn take(&mut self, way: &Way, traffic: Traffic, mut data: Bytes) {
+        self.ended = data.is_empty();
+        self.lost |= traffic == Traffic::Drop;
         if self.lost {
-            self.ended |= ended;
             return;
         }
         let latency = way.draw_latency();
         let delay = if let Traffic::Delay(delay) = traffic { latency + delay } else { latency };
-        self.ended = ended;
+        self.bytes += data.len();
         if let Traffic::Link { delay, bits_per_second: rate } = traffic {
             let (mut busy_until, now) = (way.busy_until.lock(), Instant::now());
             let mut sent = busy_until.map_or(now, |until| until.max(now));
-            self.bytes += data.len();
             while !data.is_empty() {
                 // As much as the link carries in 10 ms.
                 let packet = data.split_to(data.len().min((rate / 800).max(1) as usize));
@@ -372,7 +371,6 @@ impl Pump {
             let buffered = transmission(MAX_PASSING / 2, rate).max(Duration::from_millis(2));
             self.takes_at = now + (sent - now).saturating_sub(buffered);
         } else if !data.is_empty() {
-            self.bytes += data.len();
             self.on_the_way.push_back((Instant::now() + delay, data));
         }
     }
@@ -388,21 +386,14 @@ impl Pump {
     }
 }
 
-/// Writes some of what is due.
-async fn write(
-    to: &mut (impl AsyncWrite + Unpin),
-    due: Option<Instant>,
-    front: Option<&(Instant, Bytes)>,
-    most: usize,
-) -> io::Result<usize> {
+/// Writes some of the next bytes when they are due.
+async fn write(to: &mut (impl AsyncWrite + Unpin), next: Option<(Instant, &[u8])>) -> io::Result<usize> {
+    let Some((due, data)) = next else { return Ok(0) };
     // A sleep of no time would be rounded up to a millisecond.
-    if let Some(due) = due.filter(|&due| due > Instant::now()) {
+    if due > Instant::now() {
         sleep_until(due).await;
     }
-    match front {
-        Some((_, data)) => to.write(&data[..data.len().min(most)]).await,
-        None => Ok(0),
-    }
+    to.write(data).await
 }
 
 #[cfg(test)]
@@ -411,13 +402,13 @@ mod tests {
 
     use super::*;
 
-    /// The two ends of a faulty link, and how it ends.
-    fn link(faults: &Faults) -> (DuplexStream, DuplexStream, tokio::task::JoinHandle<Ended>) {
+    /// The faults of a new link, its two ends, and how it ends.
+    fn link() -> (Faults, DuplexStream, DuplexStream, tokio::task::JoinHandle<Ended>) {
         let (client, mut near) = duplex(1 << 10);
         let (mut far, server) = duplex(1 << 10);
-        let faults = faults.clone();
-        let carried = tokio::spawn(async move { faults.carry(&mut near, &mut far).await });
-        (client, server, carried)
+        let faults = Faults::default();
+        let link = faults.clone();
+        (faults, client, server, tokio::spawn(async move { link.carry(&mut near, &mut far).await }))
     }
 
     async fn receive(server: &mut DuplexStream) -> Option<Vec<u8>> {
@@ -428,8 +419,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn holds_and_forwards_in_order() {
-        let faults = Faults::default();
-        let (mut client, mut server, carried) = link(&faults);
+        let (faults, mut client, mut server, carried) = link();
         faults.set(Direction::ToServer, Traffic::Hold);
         client.write_all(b"one").await.unwrap();
         assert_eq!(receive(&mut server).await, None);
@@ -449,8 +439,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_was_dropped_is_never_followed_by_anything() {
-        let faults = Faults::default();
-        let (mut client, mut server, carried) = link(&faults);
+        let (faults, mut client, mut server, carried) = link();
         faults.set(Direction::ToServer, Traffic::Drop);
         client.write_all(&vec![0; 100_000]).await.unwrap();
         assert_eq!(receive(&mut server).await, None);
@@ -461,8 +450,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_delay_does_not_limit_what_is_on_its_way() {
-        let faults = Faults::default();
-        let (mut client, mut server, _carried) = link(&faults);
+        let (faults, mut client, mut server, _carried) = link();
         faults.set(Direction::ToServer, Traffic::Delay(SECOND));
         let start = Instant::now();
         client.write_all(&vec![7; 500_000]).await.unwrap();
@@ -476,8 +464,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_link_takes_its_time() {
-        let faults = Faults::default();
-        let (mut client, mut server, _carried) = link(&faults);
+        let (faults, mut client, mut server, _carried) = link();
         faults.set(Direction::ToServer, Traffic::Limit(10_000));
         let start = Instant::now();
         client.write_all(&vec![7; 50_000]).await.unwrap();
@@ -490,8 +477,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_healed_link_is_fast_at_once() {
-        let faults = Faults::default();
-        let (mut client, mut server, _carried) = link(&faults);
+        let (faults, mut client, mut server, _carried) = link();
         faults.set_link(Duration::ZERO, 8_000);
         client.write_all(&vec![7; 20_000]).await.unwrap();
         faults.set_both(Traffic::Forward);
@@ -500,8 +486,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_peer_that_stops_reading_fills_the_senders_buffers() {
-        let faults = Faults::default();
-        let (mut client, _server, _carried) = link(&faults);
+        let (faults, mut client, _server, _carried) = link();
         faults.set_both(Traffic::StopReading);
         tokio::task::yield_now().await;
         let sent = tokio::time::timeout(SECOND, client.write_all(&vec![0; 100_000])).await;
