@@ -6,13 +6,12 @@ mod search;
 
 use std::fmt::{self, Debug, Display};
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
 pub(super) use self::check::Access;
 pub use self::check::Model;
-use self::check::{End, Record, Verdict};
+use self::check::{End, Record, Traced, Verdict};
 use super::coverage::{Coverage, UNDECIDED_ADVICE};
 use super::script::Sim;
 use super::trace::{EventKind, OperationId, one_line};
@@ -52,26 +51,14 @@ use crate::error::{NodeError, QuorumError};
 /// history.invoke(0).returned(10); // and now it is gone again
 /// assert!(history.check().is_err());
 /// ```
+#[derive(Clone, Default)]
 pub struct History<M: Model>(Arc<Mutex<Entries<M>>>);
 
+#[derive(Default)]
 struct Entries<M: Model> {
-    operations: Vec<Entry<M>>,
+    operations: Vec<Record<M>>,
     /// Counts starts and ends, which gives each its place in the order of all.
     events: i64,
-}
-
-struct Entry<M: Model> {
-    record: Record<M>,
-    /// Absent outside of a simulation.
-    traced: Option<Traced>,
-}
-
-/// Where and when an operation ran in a simulation.
-struct Traced {
-    id: OperationId,
-    host: String,
-    start: Duration,
-    end: Option<Duration>,
 }
 
 impl Sim {
@@ -102,7 +89,7 @@ impl Sim {
 impl<M: Model> History<M> {
     /// Makes an empty history. Call [`check`](Self::check) at the end.
     pub fn new() -> Self {
-        Self(Arc::new(Mutex::new(Entries { operations: Vec::new(), events: 0 })))
+        Self::default()
     }
 
     /// Runs an operation, records it, and returns its result.
@@ -140,8 +127,8 @@ impl<M: Model> History<M> {
         });
         let mut entries = self.0.lock();
         entries.events += 1;
-        let record = Record { op, start: entries.events, end: End::Unknown, access, client };
-        entries.operations.push(Entry { record, traced });
+        let record = Record { op, start: entries.events, end: End::Unknown, access, client, traced };
+        entries.operations.push(record);
         Operation { history: self.clone(), index: entries.operations.len() - 1 }
     }
 
@@ -166,12 +153,12 @@ impl<M: Model> History<M> {
     }
 
     fn count(&self, counts: impl Fn(&End<M>) -> bool) -> usize {
-        self.0.lock().operations.iter().filter(|entry| counts(&entry.record.end)).count()
+        self.0.lock().operations.iter().filter(|record| counts(&record.end)).count()
     }
 
     fn coverage(&self) -> Coverage {
         let mut coverage = Coverage { has_history: true, ..Coverage::default() };
-        for Entry { record, .. } in &self.0.lock().operations {
+        for record in &self.0.lock().operations {
             let outcomes = coverage.operations.entry(kind_of(&record.op)).or_default();
             outcomes.started += 1;
             outcomes.returned += usize::from(matches!(record.end, End::Returned(..)));
@@ -188,8 +175,7 @@ impl<M: Model> History<M> {
     /// states, so the verdict does not depend on the speed of the machine.
     pub fn check(&self) -> Result<(), NotLinearizable> {
         let entries = self.0.lock();
-        let records: Vec<_> = entries.operations.iter().map(|entry| &entry.record).collect();
-        match check::check(&records) {
+        match check::check(&entries.operations) {
             Verdict::Linearizable => Ok(()),
             Verdict::FirstWrong(index) => {
                 let lines = explain::lines(&entries.operations, index);
@@ -215,9 +201,9 @@ fn kind_of(op: &impl Debug) -> String {
     words.find(|word| word.starts_with(char::is_uppercase)).unwrap_or("operation").to_owned()
 }
 
-impl<M: Model> Display for Entry<M> {
+impl<M: Model> Display for Record<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Record { op, start, end, .. } = &self.record;
+        let Record { op, start, end, .. } = self;
         if let Some(Traced { host, start, end, .. }) = &self.traced {
             let end = end.map_or("…".to_owned(), |end| format!("{:.3}", end.as_secs_f64()));
             write!(f, "{:.3} to {end} s, {}: ", start.as_secs_f64(), one_line(host))?;
@@ -229,18 +215,6 @@ impl<M: Model> Display for Entry<M> {
             End::NoEffect => write!(f, "{op:?} failed"),
             End::Unknown => write!(f, "{op:?} may have taken effect"),
         }
-    }
-}
-
-impl<M: Model> Clone for History<M> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-impl<M: Model> Default for History<M> {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -270,7 +244,7 @@ impl<M: Model> Operation<M> {
     }
 
     pub(super) fn finish(self, result: &Result<M::Output, impl OperationError>) {
-        let may_write = self.history.0.lock().operations[self.index].record.access == Access::Write;
+        let may_write = self.history.0.lock().operations[self.index].access == Access::Write;
         match result {
             Ok(output) => self.returned(output.clone()),
             Err(error) if may_write && error.is_ambiguous() => self.ambiguous(error),
@@ -282,9 +256,9 @@ impl<M: Model> Operation<M> {
         let mut entries = self.history.0.lock();
         entries.events += 1;
         let end = end(entries.events);
-        let Entry { record, traced } = &mut entries.operations[self.index];
+        let record = &mut entries.operations[self.index];
         record.end = end;
-        if let Some((world, traced)) = World::current().zip(traced.as_mut()) {
+        if let Some((world, traced)) = World::current().zip(record.traced.as_mut()) {
             let event = EventKind::Returned(traced.id, format!("{:?} {outcome}", record.op));
             let mut trace = world.trace.lock();
             traced.end = Some(trace.now);

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::Hash;
+use std::time::Duration;
 
-use super::search::{Outcome, search};
-use crate::testing::sim::trace::HostId;
+use super::search::{MAX_STEPS, Outcome, search};
+use crate::testing::sim::trace::{HostId, OperationId};
 
 /// How a single copy of your service would behave: a register, a map, a log. Its default value is the initial state.
 ///
@@ -41,6 +42,16 @@ pub(super) struct Record<M: Model> {
     pub(super) end: End<M>,
     pub(super) access: Access,
     pub(super) client: Option<HostId>,
+    /// Absent outside of a simulation.
+    pub(super) traced: Option<Traced>,
+}
+
+/// Where and when an operation ran in a simulation.
+pub(super) struct Traced {
+    pub(super) id: OperationId,
+    pub(super) host: String,
+    pub(super) start: Duration,
+    pub(super) end: Option<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -74,25 +85,25 @@ pub(super) enum Verdict {
     Undecided,
 }
 
-pub(super) fn check<M: Model>(records: &[&Record<M>]) -> Verdict {
+pub(super) fn check<M: Model>(records: &[Record<M>]) -> Verdict {
     let mut verdict = Verdict::Linearizable;
     let mut by_key = BTreeMap::<u64, Vec<usize>>::new();
     for (index, record) in records.iter().enumerate() {
         by_key.entry(M::key(&record.op)).or_default().push(index);
     }
     for indices in by_key.into_values() {
-        let own: Vec<_> = indices.iter().map(|index| records[*index]).collect();
+        let own: Vec<_> = indices.iter().map(|index| &records[*index]).collect();
         let mut ends: Vec<_> =
             indices.iter().filter_map(|at| Some((records[*at].end.place()?, *at))).collect();
         ends.sort_unstable();
         let Some((last_end, _)) = ends.last() else { continue };
-        match search(&own, *last_end) {
+        match search(&own, *last_end, MAX_STEPS) {
             Outcome::Found => {}
             // Another key may still be wrong for certain.
             Outcome::OutOfBudget => verdict = Verdict::Undecided,
             Outcome::Impossible { explained } => {
                 // The search may have failed early because of a later result, which a shorter history does not have.
-                let is_wrong = |(end, _): &&(i64, usize)| search(&own, *end) != Outcome::Found;
+                let is_wrong = |(end, _): &&(i64, usize)| search(&own, *end, MAX_STEPS) != Outcome::Found;
                 let (_, wrong) = ends[explained..].iter().find(is_wrong).unwrap_or(&ends[explained]);
                 return Verdict::FirstWrong(*wrong);
             }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::Entry;
 use super::check::{Access, End, Model, Record};
-use super::search::{Outcome, search_within};
+use super::search::{Outcome, search};
 
 /// How many operations are listed on each side of the wrong one.
 const NEIGHBOURS: usize = 12;
@@ -14,16 +13,16 @@ const PER_REASON: usize = 4;
 const MAX_STEPS: usize = 20_000;
 
 /// One line for each operation that matters to the wrong one, and one for each gap between them.
-pub(super) fn lines<M: Model>(operations: &[Entry<M>], wrong: usize) -> String {
-    let culprit = &operations[wrong].record;
-    let is_relevant = |entry: &&Entry<M>| {
-        M::key(&entry.record.op) == M::key(&culprit.op) && Some(entry.record.start) < culprit.end.place()
+pub(super) fn lines<M: Model>(operations: &[Record<M>], wrong: usize) -> String {
+    let culprit = &operations[wrong];
+    let is_relevant = |record: &&Record<M>| {
+        M::key(&record.op) == M::key(&culprit.op) && Some(record.start) < culprit.end.place()
     };
     let mut relevant: Vec<_> = operations.iter().filter(is_relevant).collect();
     let suspects = failed_writes_that_took_effect(&relevant, culprit.end.place().unwrap_or_default());
-    let is_failed = |entry: &Entry<M>| matches!(entry.record.end, End::NoEffect);
-    relevant.retain(|entry| !is_failed(entry) || suspects.contains(&entry.record.start));
-    let wrong = relevant.partition_point(|entry| entry.record.start < culprit.start);
+    let is_failed = |record: &Record<M>| matches!(record.end, End::NoEffect);
+    relevant.retain(|record| !is_failed(record) || suspects.contains(&record.start));
+    let wrong = relevant.partition_point(|record| record.start < culprit.start);
     let mut selected = select(&relevant, wrong);
     selected.extend((0..relevant.len()).filter(|index| is_failed(relevant[*index])));
     let mut lines = Vec::new();
@@ -34,7 +33,7 @@ pub(super) fn lines<M: Model>(operations: &[Entry<M>], wrong: usize) -> String {
         }
         let mark = match relevant[index] {
             _ if index == wrong => '>',
-            entry if is_failed(entry) => '!',
+            record if is_failed(record) => '!',
             _ => ' ',
         };
         lines.push(format!("\n  {mark} {}", relevant[index]));
@@ -51,16 +50,16 @@ pub(super) fn lines<M: Model>(operations: &[Entry<M>], wrong: usize) -> String {
 
 /// The starts of a few failed writes that would explain all results up to the place `until`, had they been ambiguous. Empty if none
 /// are found.
-fn failed_writes_that_took_effect<M: Model>(operations: &[&Entry<M>], until: i64) -> Vec<i64> {
-    let records: Vec<_> = operations.iter().map(|entry| &entry.record).collect();
+fn failed_writes_that_took_effect<M: Model>(records: &[&Record<M>], until: i64) -> Vec<i64> {
     let is_failed =
         |record: &&Record<M>| matches!(record.end, End::NoEffect) && record.access == Access::Write;
-    let as_ambiguous = |record: &Record<M>| Record { op: record.op.clone(), end: End::Unknown, ..*record };
+    let as_ambiguous =
+        |record: &Record<M>| Record { op: record.op.clone(), end: End::Unknown, traced: None, ..*record };
     let failed: Vec<_> = records.iter().copied().filter(is_failed).map(as_ambiguous).collect();
     let is_explained_by = |suspects: &[&Record<M>]| {
-        let mut history = [&records[..], suspects].concat();
+        let mut history = [records, suspects].concat();
         history.sort_by_key(|record| record.start);
-        search_within(&history, until, MAX_STEPS) == Outcome::Found
+        search(&history, until, MAX_STEPS) == Outcome::Found
     };
     // The first wrong result usually follows its cause closely, so take the latest writes first, and twice as many each time.
     let mut suspects = Vec::new();
@@ -90,14 +89,13 @@ fn failed_writes_that_took_effect<M: Model>(operations: &[&Entry<M>], until: i64
     suspects.iter().map(|record| record.start).collect()
 }
 
-fn select<M: Model>(operations: &[&Entry<M>], wrong: usize) -> BTreeSet<usize> {
-    let record = |index: usize| &operations[index].record;
-    let culprit = record(wrong);
+fn select<M: Model>(operations: &[&Record<M>], wrong: usize) -> BTreeSet<usize> {
+    let culprit = operations[wrong];
     // Replaying the operations in the order of their starts shows which are writes, and where the wrong result may come from.
     let (mut model, mut writes, mut sources) = (M::default(), Vec::new(), Vec::new());
     for index in (0..operations.len()).filter(|index| *index != wrong) {
         let before = model.clone();
-        model.apply(&record(index).op);
+        model.apply(&operations[index].op);
         if model != before {
             writes.push(index);
             if matches!(&culprit.end, End::Returned(_, seen) if model.clone().apply(&culprit.op) == *seen) {
@@ -106,8 +104,8 @@ fn select<M: Model>(operations: &[&Entry<M>], wrong: usize) -> BTreeSet<usize> {
         }
     }
     let (ambiguous, acknowledged) =
-        writes.into_iter().partition(|index| record(*index).end.place().is_none());
-    let running = (0..wrong).filter(|index| record(*index).end.place() > Some(culprit.start)).collect();
+        writes.into_iter().partition(|index| operations[*index].end.place().is_none());
+    let running = (0..wrong).filter(|index| operations[*index].end.place() > Some(culprit.start)).collect();
     let reasons: [Vec<usize>; 4] = [sources, ambiguous, acknowledged, running];
     let neighbours = wrong.saturating_sub(NEIGHBOURS)..operations.len().min(wrong + NEIGHBOURS);
     reasons

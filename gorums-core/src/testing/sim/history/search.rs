@@ -14,7 +14,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::check::{Access, End, Model, Record};
 
 /// The budget for applying operations to the model, which bounds the time.
-const MAX_STEPS: usize = 5_000_000;
+pub(super) const MAX_STEPS: usize = 5_000_000;
 /// The budget for prefixes, in bytes. A model counts with the bytes that it hashes.
 const MAX_MEMORY: usize = 128 << 20;
 /// The approximate size of a prefix without its model.
@@ -37,12 +37,7 @@ pub(super) enum Outcome {
 }
 
 /// Searches the history up to this place. The outcome of operations that end later counts as unknown.
-pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64) -> Outcome {
-    search_within(records, until, MAX_STEPS)
-}
-
-/// The same with another budget of steps.
-pub(super) fn search_within<M: Model>(records: &[&Record<M>], until: i64, max_steps: usize) -> Outcome {
+pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: usize) -> Outcome {
     let (mut known, mut unknown) = (Vec::new(), Vec::new());
     for record in records.iter().copied().filter(|record| record.start < until) {
         match &record.end {
