@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Once, OnceLock, Weak};
 use std::time::Duration;
@@ -68,27 +67,24 @@ impl Runner {
     ///
     /// Each run gets a new thread, so that no thread-local state of an earlier run can change its course.
     pub(super) fn run(&self, seed: u64, reduction: Reduction) -> Run {
-        let (progress, world) = (Arc::<AtomicU64>::default(), Arc::<OnceLock<Arc<World>>>::default());
+        let world = Arc::<OnceLock<Arc<World>>>::default();
         let (done, ended) = sync_channel::<()>(0);
-        let work = {
-            let (runner, progress, world) = (self.clone(), progress.clone(), world.clone());
-            move || {
-                runner.run_here(seed, reduction, &world, &progress);
-                drop(done);
-            }
+        let (runner, published) = (self.clone(), world.clone());
+        let work = move || {
+            runner.run_here(seed, reduction, &published);
+            drop(done);
         };
         let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_SIZE);
         thread.spawn(work).unwrap_or_else(|error| panic!("no thread for the simulation: {error}"));
-        let mut last_seen = None;
+        let (world, mut last_seen) = (world.wait(), None);
         while ended.recv_timeout(STALL_LIMIT) == Err(RecvTimeoutError::Timeout) {
-            let now = Some(progress.load(Relaxed));
+            let now = Some(world.now());
             if std::mem::replace(&mut last_seen, now) == now {
                 // The thread cannot be stopped. It ends with the process.
-                world.wait().fail(stalled(world.wait()));
+                world.fail(stalled(world));
                 break;
             }
         }
-        let world = world.wait();
         let (trace, state) = (world.trace.lock().clone(), world.state.lock());
         Run {
             seed,
@@ -101,13 +97,7 @@ impl Runner {
         }
     }
 
-    fn run_here(
-        &self,
-        seed: u64,
-        reduction: Reduction,
-        published: &Arc<OnceLock<Arc<World>>>,
-        progress: &AtomicU64,
-    ) {
+    fn run_here(&self, seed: u64, reduction: Reduction, published: &Arc<OnceLock<Arc<World>>>) {
         let for_blocking_jobs: Weak<_> = Arc::downgrade(published);
         let stepper = Stepper::new(derive_seed(seed, "runtime"), move || {
             World::set_current(for_blocking_jobs.upgrade().and_then(|world| world.get().cloned()));
@@ -118,7 +108,7 @@ impl Runner {
         let sim = Sim::new(world.clone());
         let mut scheduler = Scheduler::new(sim.clone(), stepper, (self.script)(sim), &self.latency);
         // A `Drop` of the user's may panic when its host ends. The panic hook fails the run.
-        let _ = catch_unwind(AssertUnwindSafe(|| scheduler.run(self.time_limit, progress)));
+        let _ = catch_unwind(AssertUnwindSafe(|| scheduler.run(self.time_limit)));
         let _ = catch_unwind(AssertUnwindSafe(|| scheduler.shut_down()));
         World::set_current(None);
     }

@@ -4,7 +4,6 @@ use std::mem::take;
 use std::ops::RangeInclusive;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -85,9 +84,8 @@ impl Scheduler {
         }
     }
 
-    /// Runs until the script has ended, the run has failed, or the time is up. Publishes the time in `progress`, in
-    /// milliseconds.
-    pub(super) fn run(&mut self, time_limit: Duration, progress: &AtomicU64) {
+    /// Runs until the script has ended, the run has failed, or the time is up.
+    pub(super) fn run(&mut self, time_limit: Duration) {
         loop {
             self.run_due_hosts();
             if self.has_ended() {
@@ -97,7 +95,6 @@ impl Scheduler {
                 return self.sim.world.fail(self.out_of_time(time_limit));
             }
             self.advance();
-            progress.store(self.now.as_millis() as u64, Relaxed);
         }
     }
 

@@ -102,8 +102,8 @@ impl Stepper {
     /// Moves the clock to the next timer, but not beyond `limit`. The tasks that this wakes do not run yet.
     pub(super) fn advance_to_next_timer(&mut self, limit: Duration) {
         let signals = &self.signals;
-        signals.step.lock().goal = Goal::LaterThan(self.instant(self.clock));
-        let limit = self.instant(limit);
+        signals.step.lock().goal = Goal::LaterThan(self.origin + self.clock);
+        let limit = self.origin + limit;
         let now = self.runtime.block_on(async {
             // The timer only has to stop the clock. The signals end the step.
             let mut limit = pin!(sleep_until(limit));
@@ -133,10 +133,6 @@ impl Stepper {
         self.blocking.release();
         let _entered = self.runtime.enter();
         drop(main);
-    }
-
-    fn instant(&self, time: Duration) -> Instant {
-        self.origin + time
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::activity::{Action, Activity};
+use super::activity::Action;
 use super::payload;
 use super::trace::{EventKind, Fate, HostId, Message, Trace};
 use super::variant::Variant;
@@ -24,7 +24,7 @@ const METHOD_OFFSET: usize = 14;
 #[derive(Default)]
 pub(super) struct Streams {
     open: Mutex<BTreeMap<Vec<u8>, Weak<Mutex<Stream>>>>,
-    calls: Arc<Mutex<CallNumbers>>,
+    calls: Mutex<CallNumbers>,
 }
 
 /// Numbers the calls of a run from 1, by their callers and their sequence numbers on the wire.
@@ -63,9 +63,7 @@ struct End {
 /// Observes one end of a stream.
 pub(super) struct StreamTap {
     stream: Arc<Mutex<Stream>>,
-    trace: Arc<Mutex<Trace>>,
-    activity: Arc<Mutex<Activity>>,
-    calls: Arc<Mutex<CallNumbers>>,
+    world: Arc<World>,
     end: Initiator,
     bytes_sent: usize,
     bytes_received: usize,
@@ -76,29 +74,19 @@ pub(super) struct StreamTap {
 }
 
 impl StreamTap {
-    pub(super) fn new(world: &World, name: &[u8], end: Initiator) -> Self {
-        let (streams, trace) = (&world.streams, world.trace.clone());
-        let host = trace.lock().running;
+    pub(super) fn new(world: Arc<World>, name: &[u8], end: Initiator) -> Self {
+        let host = world.trace.lock().running;
         let host_starts = host.map_or(0, |host| world.state.lock().hosts[host.0].starts);
-        let (calls, mut streams) = (streams.calls.clone(), streams.open.lock());
+        let mut streams = world.streams.open.lock();
         streams.retain(|_, stream| stream.strong_count() > 0);
         let stream = streams.get(name).and_then(Weak::upgrade).unwrap_or_default();
         streams.insert(name.to_vec(), Arc::downgrade(&stream));
+        drop(streams);
         {
             let own = &mut stream.lock()[index(end)];
             (own.host, own.host_starts) = (host, host_starts);
         }
-        Self {
-            stream,
-            trace,
-            activity: world.activity.clone(),
-            calls,
-            end,
-            bytes_sent: 0,
-            bytes_received: 0,
-            message_start: 0,
-            head: Vec::new(),
-        }
+        Self { stream, world, end, bytes_sent: 0, bytes_received: 0, message_start: 0, head: Vec::new() }
     }
 
     /// The length of the current message, once its prefix is known.
@@ -125,14 +113,14 @@ impl StreamTap {
         } else {
             &[sender]
         };
-        let call = self.calls.lock().of(id, callers);
+        let call = self.world.streams.calls.lock().of(id, callers);
         let (mut method, mut variant) = (payload::method(&head), None);
         if is_reply {
             if let Some(of_request) = stream[1 - own].methods.get(&id.sequence()) {
                 (method, variant) = of_request.clone();
             }
         } else if !is_signal {
-            let Trace { variants, printers, .. } = &mut *self.trace.lock();
+            let Trace { variants, printers, .. } = &mut *self.world.trace.lock();
             variant = variants.record(printers, &method, &head);
             stream[own].methods.insert(id.sequence(), (method.clone(), variant.clone()));
         }
@@ -143,8 +131,8 @@ impl StreamTap {
         } else {
             stream[own].in_flight.push_back((self.message_start, message.clone()));
         }
-        self.publish(&self.trace.lock(), &Action::Sent(message.clone()));
-        self.trace.lock().push(EventKind::Sent(message));
+        self.publish(&self.world.trace.lock(), &Action::Sent(message.clone()));
+        self.world.trace.lock().push(EventKind::Sent(message));
         self.head.clear();
     }
 
@@ -154,7 +142,7 @@ impl StreamTap {
             && let Action::Sent(message) | Action::Received(message) = action
             && trace.printers.by_method.contains_key(&*message.method)
         {
-            self.activity.lock().publish(action);
+            self.world.activity.lock().publish(action);
         }
     }
 }
@@ -183,7 +171,7 @@ impl Tap for StreamTap {
         self.bytes_received += len;
         let in_flight = &mut self.stream.lock()[1 - index(self.end)].in_flight;
         let whole = in_flight.iter().take_while(|(end, _)| *end <= self.bytes_received).count();
-        let mut trace = self.trace.lock();
+        let mut trace = self.world.trace.lock();
         for (_, message) in in_flight.drain(..whole) {
             message.fate.get_or_init(|| Fate::Arrived(trace.now));
             self.publish(&trace, &Action::Received(message.clone()));
@@ -196,7 +184,7 @@ impl Drop for StreamTap {
     fn drop(&mut self) {
         let mut stream = self.stream.lock();
         stream[index(self.end)].is_closed = true;
-        if !self.trace.lock().has_ended {
+        if !self.world.trace.lock().has_ended {
             for (_, message) in stream[1 - index(self.end)].in_flight.drain(..) {
                 message.fate.get_or_init(|| Fate::Lost);
             }

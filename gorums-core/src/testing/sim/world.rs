@@ -47,7 +47,7 @@ pub(super) struct World {
     pub(super) reduction: Reduction,
     pub(super) state: Mutex<State>,
     pub(super) trace: Arc<Mutex<Trace>>,
-    pub(super) activity: Arc<Mutex<Activity>>,
+    pub(super) activity: Mutex<Activity>,
     /// Notified when a host has ended its program.
     pub(super) host_finished: Notify,
     /// Notified when a fault begins or ends.
@@ -191,7 +191,7 @@ impl World {
             reduction,
             state: Mutex::new(state),
             trace: Arc::default(),
-            activity: Arc::default(),
+            activity: Mutex::default(),
             faults_changed: Notify::new(),
             host_finished: Notify::new(),
             streams: Streams::default(),
@@ -246,7 +246,7 @@ impl World {
 
 impl Observer for World {
     fn tap(self: Arc<Self>, stream: &[u8], end: Initiator) -> Box<dyn Tap> {
-        Box::new(StreamTap::new(&self, stream, end))
+        Box::new(StreamTap::new(self, stream, end))
     }
 
     fn set_printers(&self, method: &'static str, printers: [Printer; 2]) {
