@@ -25,7 +25,7 @@ struct Details {
     faults: Vec<String>,
     command: Option<String>,
     trace: Trace,
-    files: Option<Files>,
+    diagram: Option<PathBuf>,
     /// All of the above, as it is printed.
     printed: String,
 }
@@ -72,7 +72,7 @@ impl Failure {
             command = format!("{command}GORUMS_FAULTS={} ", run.reduction);
         }
         command.push_str(&super::program::command().unwrap_or_else(|| cargo_command(test.as_deref())));
-        let files = save(&run, test.as_deref());
+        let (files, diagram) = save(&run, test.as_deref());
         let mut printed = format!("seed {seed} failed after {:.3?}: {reason}\n\n", run.trace.now);
         printed.push_str(if faults.is_empty() { "The nemesis caused no fault.\n" } else { "Faults:\n" });
         for fault in &faults {
@@ -80,8 +80,8 @@ impl Failure {
             let _ = writeln!(printed, "  {fault}");
         }
         let printed = format!("{printed}{remark}\nrepeat:  {command}\n{files}");
-        let (seed, command, files) = (Some(seed), Some(command), Some(files));
-        Self(Box::new(Details { seed, reason, faults, command, trace: run.trace, files, printed }))
+        let (seed, command) = (Some(seed), Some(command));
+        Self(Box::new(Details { seed, reason, faults, command, trace: run.trace, diagram, printed }))
     }
 
     /// The lowest seed that has failed. `None` if all have passed, but prove too little: for example, because a state was
@@ -112,7 +112,7 @@ impl Failure {
 
     /// The HTML file with the sequence diagram, if it could be written.
     pub fn diagram(&self) -> Option<&Path> {
-        self.0.files.as_ref().filter(|files| files.error.is_none()).map(|files| &*files.diagram)
+        self.0.diagram.as_deref()
     }
 }
 
@@ -196,25 +196,9 @@ fn build_folder() -> Option<PathBuf> {
     Some(program.parent().filter(|folder| folder.ends_with("deps"))?.parent()?.to_owned())
 }
 
-/// Where the diagram and the trace of a run were written.
-#[derive(Clone)]
-pub(super) struct Files {
-    diagram: PathBuf,
-    trace: PathBuf,
-    error: Option<String>,
-}
-
-impl fmt::Display for Files {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.error {
-            None => write!(f, "diagram: {}\ntrace:   {}", self.diagram.display(), self.trace.display()),
-            Some(error) => write!(f, "{} could not be written: {error}", self.diagram.display()),
-        }
-    }
-}
-
-/// Writes the diagram and the trace of a run to the folder `simulations` in Cargo's build directory.
-pub(super) fn save(run: &Run, test: Option<&str>) -> Files {
+/// Writes the diagram and the trace of a run to the folder `simulations` in Cargo's build directory. Returns a text that says where
+/// they are or why that has failed, and the path of the diagram if both were written.
+pub(super) fn save(run: &Run, test: Option<&str>) -> (String, Option<PathBuf>) {
     let folder = build_folder().unwrap_or_else(std::env::temp_dir).join("simulations");
     let test = test.unwrap_or("simulation");
     // The fingerprint tells the simulations of one test apart.
@@ -230,5 +214,8 @@ pub(super) fn save(run: &Run, test: Option<&str>) -> Files {
     let written = std::fs::create_dir_all(&folder)
         .and_then(|()| std::fs::write(&diagram, page))
         .and_then(|()| std::fs::write(&trace, run.trace.to_string()));
-    Files { diagram, trace, error: written.err().map(|error| error.to_string()) }
+    match written {
+        Ok(()) => (format!("diagram: {}\ntrace:   {}", diagram.display(), trace.display()), Some(diagram)),
+        Err(error) => (format!("{} could not be written: {error}", diagram.display()), None),
+    }
 }

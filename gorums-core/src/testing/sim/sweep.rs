@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::failure::{Failure, save};
 use super::reduction::Reduction;
 use super::report::Report;
-use super::run::{Run, Runner};
+use super::run::Runner;
 use super::script::Sim;
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED};
 
@@ -135,16 +135,12 @@ impl Simulation {
     ///
     /// If an environment variable cannot be read.
     pub fn try_run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Result<Report, Failure> {
-        let runner = Runner::new(script, self.latency.clone(), self.time_limit);
+        self.run_and_judge(&Runner::new(script, self.latency.clone(), self.time_limit))
+    }
+
+    fn run_and_judge(&self, runner: &Runner) -> Result<Report, Failure> {
         let selection = self.selection().unwrap_or_else(|error| panic!("{error}"));
-        let (report, failed) = self.sweep(&runner, &selection);
-        match failed {
-            Some((run, None)) => {
-                return Err(Failure::of_run(&runner, run, self.shrinks));
-            }
-            Some((run, Some(again))) => return Err(Failure::of_divergence(run, &again)),
-            None => {}
-        }
+        let report = self.sweep(runner, &selection)?;
         let is_whole = selection.seeds.clone().count() >= self.seeds.clone().count();
         let missed: Vec<_> = self.must_reach.iter().filter(|state| report.count(state) == 0).collect();
         if is_whole && !missed.is_empty() {
@@ -167,8 +163,8 @@ impl Simulation {
         Ok(report)
     }
 
-    /// Also returns the run of the lowest seed that has failed, with a second run of that seed if the two differ.
-    fn sweep(&self, runner: &Runner, selection: &Selection) -> (Report, Option<(Run, Option<Run>)>) {
+    /// Runs the selected seeds. The error is the failure of the lowest seed that fails.
+    fn sweep(&self, runner: &Runner, selection: &Selection) -> Result<Report, Failure> {
         let started = Instant::now();
         let (next, end) = (AtomicU64::new(selection.seeds.start), AtomicU64::new(selection.seeds.end));
         let (report, failed) = (Mutex::new(Report::default()), Mutex::new(BTreeMap::new()));
@@ -185,7 +181,8 @@ impl Simulation {
                 } else {
                     report.lock().add(&run);
                     if selection.is_single {
-                        eprintln!("seed {seed} has passed\n{}", save(&run, selection.test.as_deref()));
+                        let (files, _) = save(&run, selection.test.as_deref());
+                        eprintln!("seed {seed} has passed\n{files}");
                     }
                 }
             }
@@ -198,7 +195,11 @@ impl Simulation {
         });
         let mut report = report.into_inner();
         report.real_time = started.elapsed();
-        (report, failed.into_inner().into_values().next())
+        match failed.into_inner().into_values().next() {
+            Some((run, None)) => Err(Failure::of_run(runner, run, self.shrinks)),
+            Some((run, Some(again))) => Err(Failure::of_divergence(run, &again)),
+            None => Ok(report),
+        }
     }
 
     fn selection(&self) -> Result<Selection, String> {

@@ -242,22 +242,11 @@ pub(super) fn one_line(text: &str) -> String {
 
 impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for event in &self.events {
-            match &event.kind {
-                EventKind::Sent(message) => {
-                    writeln!(f, "{} ({})", self.line(event), message.describe_fate())?;
-                }
-                EventKind::Received(_) => {}
-                EventKind::Invoked(..)
-                | EventKind::Returned(..)
-                | EventKind::Note(_)
-                | EventKind::Log(_)
-                | EventKind::Fault(_) => {
-                    writeln!(f, "{}", self.line(event))?;
-                }
-            }
-        }
-        Ok(())
+        self.events.iter().try_for_each(|event| match &event.kind {
+            EventKind::Sent(message) => writeln!(f, "{} ({})", self.line(event), message.describe_fate()),
+            EventKind::Received(_) => Ok(()),
+            _ => writeln!(f, "{}", self.line(event)),
+        })
     }
 }
 
