@@ -17,12 +17,12 @@ pub use crate::codec::prost;
 pub use crate::configuration::{NodeTarget, QuorumTarget};
 pub use crate::error::HandlerResult;
 pub use crate::method::{CallType, Method, UploadMethod};
+#[cfg(feature = "testing")]
+pub use crate::probe::show::Show;
 pub use crate::server::handler::context::ServerContext;
 pub use crate::server::handler::flow::Requests;
 pub use crate::server::handler::replier::Updates;
 pub use crate::server::handler::{Methods, Service};
-#[cfg(feature = "testing")]
-pub use crate::testing::mock::show::Show;
 #[cfg(feature = "testing")]
 pub use crate::testing::{MockMethod, MockNodes, MockOneWay, MockStream, TestContext};
 

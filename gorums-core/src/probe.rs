@@ -4,6 +4,7 @@
 
 mod panics;
 mod printer;
+pub(crate) mod show;
 
 use std::cell::RefCell;
 use std::sync::Arc;

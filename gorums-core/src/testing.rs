@@ -18,7 +18,7 @@ pub mod catalog;
 mod cluster;
 mod context;
 mod fault;
-pub(crate) mod mock;
+mod mock;
 mod network;
 mod proxy;
 pub mod sim;

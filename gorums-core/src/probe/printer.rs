@@ -1,21 +1,18 @@
-//! Lets a simulation print messages by their `Debug`. Only generated code knows whether a type has one.
+//! Lets a simulation print messages by their `Debug`.
 
-use std::fmt::Debug;
-use std::marker::PhantomData;
-use std::ops::Deref;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::observer;
+use super::show::{DebugMessage, Show};
 use crate::codec::payload::Payload;
 use crate::codec::{Encoding, Format};
 use crate::method::Method;
 
 /// Decodes a payload and prints it. `None` if it cannot be decoded.
 type DebugPayload = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync + RefUnwindSafe + UnwindSafe>;
-type DebugMessage<T> = Option<fn(&T) -> String>;
 
 /// The ways to print the requests or the replies of a method.
 #[derive(Clone, Default)]
@@ -42,8 +39,8 @@ impl Printer {
 impl<Req, Resp> Method<Req, Resp> {
     /// The types of the request and the reply.
     #[doc(hidden)]
-    pub fn message_types(&self) -> (MaybeDebug<Req>, MaybeDebug<Resp>) {
-        (MaybeDebug(NoDebug(PhantomData)), MaybeDebug(NoDebug(PhantomData)))
+    pub fn message_types(&self) -> (Show<Req>, Show<Resp>) {
+        (Show::NEW, Show::NEW)
     }
 
     /// Tells the simulation of this thread, if there is one, how to print the messages.
@@ -59,32 +56,5 @@ impl<Req, Resp> Method<Req, Resp> {
                 ],
             );
         }
-    }
-}
-
-/// For a type without `Debug`, a call of `debug_printer` finds the method of [`NoDebug`].
-pub struct MaybeDebug<T>(NoDebug<T>);
-
-pub struct NoDebug<T>(PhantomData<T>);
-
-impl<T: Debug> MaybeDebug<T> {
-    #[allow(clippy::unused_self, clippy::unnecessary_wraps, reason = "it has the signature of its fallback")]
-    pub fn debug_printer(&self) -> DebugMessage<T> {
-        Some(|message| format!("{message:?}"))
-    }
-}
-
-impl<T> NoDebug<T> {
-    #[allow(clippy::unused_self, reason = "only methods are found through `Deref`")]
-    pub fn debug_printer(&self) -> DebugMessage<T> {
-        None
-    }
-}
-
-impl<T> Deref for MaybeDebug<T> {
-    type Target = NoDebug<T>;
-
-    fn deref(&self) -> &NoDebug<T> {
-        &self.0
     }
 }

@@ -9,7 +9,6 @@ mod method;
 mod nodes;
 mod one_way;
 mod script;
-pub(crate) mod show;
 mod stream;
 
 pub use self::method::{Held, MockMethod};

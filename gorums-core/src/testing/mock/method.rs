@@ -8,12 +8,12 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::method::{Method, UploadMethod};
+use crate::probe::show::{DebugRequests, Show};
 use crate::server::handler::Methods;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::flow::Requests;
 use crate::testing::mock::journal::Journal;
 use crate::testing::mock::script::{Script, recorded};
-use crate::testing::mock::show::{Printer, Show};
 
 /// A fake rpc or quorum call of one node. It answers as the test tells it, and records its requests.
 ///
@@ -80,7 +80,7 @@ where
     }
 
     #[doc(hidden)]
-    pub fn with_printer(method: &'static Method<Req, Resp>, print: Printer<Req>) -> Self {
+    pub fn with_printer(method: &'static Method<Req, Resp>, print: DebugRequests<Req>) -> Self {
         Self { method, script: Script::new(method.name(), print) }
     }
 
@@ -146,7 +146,7 @@ where
 /// The mock of an upload takes all of its requests as one `Vec`. It neither records nor answers an upload that breaks.
 impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> MockMethod<Vec<Req>, Resp> {
     #[doc(hidden)]
-    pub fn of_upload(method: &'static UploadMethod<Req, Resp>, print: Printer<Vec<Req>>) -> Self {
+    pub fn of_upload(method: &'static UploadMethod<Req, Resp>, print: DebugRequests<Vec<Req>>) -> Self {
         Self { method, script: Script::new(method.name(), print) }
     }
 

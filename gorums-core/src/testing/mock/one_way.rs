@@ -4,10 +4,10 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::method::Method;
+use crate::probe::show::{DebugRequests, Show};
 use crate::server::handler::Methods;
 use crate::server::handler::context::ServerContext;
 use crate::testing::mock::script::{Script, recorded};
-use crate::testing::mock::show::{Printer, Show};
 
 /// A fake unicast or multicast of one node. It records its requests, and can run a closure for each.
 ///
@@ -54,7 +54,7 @@ impl<Req: Clone + Send + Sync + 'static> MockOneWay<Req> {
     }
 
     #[doc(hidden)]
-    pub fn with_printer(method: &'static Method<Req, ()>, print: Printer<Req>) -> Self {
+    pub fn with_printer(method: &'static Method<Req, ()>, print: DebugRequests<Req>) -> Self {
         Self { method, script: Script::new(method.name(), print) }
     }
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 use tonic::Status;
 
+use crate::probe::show::DebugRequests;
 use crate::server::handler::context::ServerContext;
 use crate::sync::Mutex;
 use crate::testing::mock::journal::{Journal, Recorded};
-use crate::testing::mock::show::Printer;
 
 /// The answers that a test has set for a fake method, and the requests that have arrived.
 pub(super) struct Script<Req, Out> {
@@ -19,7 +19,7 @@ pub(super) struct Script<Req, Out> {
     /// The method and its node.
     pub(super) name: String,
     pub(super) journal: Journal,
-    print: Printer<Req>,
+    print: DebugRequests<Req>,
     state: Mutex<State<Req, Out>>,
     /// How many requests have come, without those whose closure still runs.
     received: watch::Sender<usize>,
@@ -53,7 +53,7 @@ where
     Out: Send + 'static,
 {
     /// A script without answers.
-    pub(super) fn new(method: &'static str, print: Printer<Req>) -> Arc<Self> {
+    pub(super) fn new(method: &'static str, print: DebugRequests<Req>) -> Arc<Self> {
         let (node, journal) = Journal::of_new_method();
         let name = node.map_or_else(|| method.to_owned(), |node| format!("{method} at node {node}"));
         let (requests, planned) = (Vec::new(), VecDeque::new());

@@ -7,11 +7,11 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::method::Method;
+use crate::probe::show::{DebugRequests, Show};
 use crate::server::handler::Methods;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::replier::Updates;
 use crate::testing::mock::script::{Script, dropped, recorded};
-use crate::testing::mock::show::{Printer, Show};
 
 /// A fake streaming quorum call of one node. It sends the replies that the test has set, and records its
 /// requests.
@@ -83,7 +83,7 @@ where
     }
 
     #[doc(hidden)]
-    pub fn with_printer(method: &'static Method<Req, Resp>, print: Printer<Req>) -> Self {
+    pub fn with_printer(method: &'static Method<Req, Resp>, print: DebugRequests<Req>) -> Self {
         Self { method, script: Script::new(method.name(), print) }
     }
 
