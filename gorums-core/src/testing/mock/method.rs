@@ -27,23 +27,11 @@ use crate::testing::mock::script::{Script, recorded};
 ///
 /// ```
 /// # use gorums_core as gorums;
-/// # // This is what the generator makes.
-/// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumCall, QuorumTarget, Service};
-/// # use gorums_core::testing::{MockMethod, MockNodes};
-/// # static METHOD: Method<String, u64> = Method::prost("Storage.Method", CallType::QuorumCall);
-/// # #[derive(Clone)] struct StorageMock { read: MockMethod<String, u64> }
-/// # impl Default for StorageMock { fn default() -> Self { Self { read: MockMethod::new(&METHOD) } } }
-/// # impl StorageMock { fn nodes(size: u32) -> MockNodes<Self> { MockNodes::new(size) } }
-/// # impl Service for StorageMock {
-/// #     const NAME: &'static str = "Storage";
-/// #     fn register(self, methods: &mut Methods) { self.read.register(methods) }
+/// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
+/// # trait Storage {
+/// #     #[quorumcall]
+/// #     async fn read(&self, key: String) -> Result<u64, gorums::Status>;
 /// # }
-/// # trait StorageClient: QuorumTarget {
-/// #     fn read(&self, key: String) -> QuorumCall<String, u64> {
-/// #         QuorumTarget::quorum_call(self, &METHOD, key)
-/// #     }
-/// # }
-/// # impl StorageClient for Configuration {}
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use gorums::Status;

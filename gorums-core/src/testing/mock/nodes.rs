@@ -33,23 +33,11 @@ use crate::testing::{Faults, Network};
 /// fails if an assertion in such a closure does.
 ///
 /// ```
-/// # // What is generated, by hand.
-/// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumCall, QuorumTarget, Service};
-/// # use gorums_core::testing::{MockMethod, MockNodes};
-/// # static READ: Method<String, u64> = Method::prost("Storage.Read", CallType::QuorumCall);
-/// # #[derive(Clone)] struct StorageMock { read: MockMethod<String, u64> }
-/// # impl Default for StorageMock { fn default() -> Self { Self { read: MockMethod::new(&READ) } } }
-/// # impl StorageMock { fn nodes(size: u32) -> MockNodes<Self> { MockNodes::new(size) } }
-/// # impl Service for StorageMock {
-/// #     const NAME: &'static str = "Storage";
-/// #     fn register(self, methods: &mut Methods) { self.read.register(methods) }
+/// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
+/// # trait Storage {
+/// #     #[quorumcall]
+/// #     async fn read(&self, key: String) -> Result<u64, gorums_core::Status>;
 /// # }
-/// # trait StorageClient: QuorumTarget {
-/// #     fn read(&self, request: String) -> QuorumCall<String, u64> {
-/// #         QuorumTarget::quorum_call(self, &READ, request)
-/// #     }
-/// # }
-/// # impl StorageClient for Configuration {}
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), gorums_core::QuorumError> {
 /// let nodes = StorageMock::nodes(3);

@@ -14,23 +14,11 @@ use crate::testing::mock::script::{Script, recorded};
 /// Clones are handles to the same method.
 ///
 /// ```
-/// # // This is what the generator makes.
-/// # use gorums_core::{CallType, Configuration, Method, Methods, Multicast, QuorumTarget, Service};
-/// # use gorums_core::testing::{MockOneWay, MockNodes};
-/// # static METHOD: Method<String, ()> = Method::prost("Storage.Method", CallType::Multicast);
-/// # #[derive(Clone)] struct StorageMock { forget: MockOneWay<String> }
-/// # impl Default for StorageMock { fn default() -> Self { Self { forget: MockOneWay::new(&METHOD) } } }
-/// # impl StorageMock { fn nodes(size: u32) -> MockNodes<Self> { MockNodes::new(size) } }
-/// # impl Service for StorageMock {
-/// #     const NAME: &'static str = "Storage";
-/// #     fn register(self, methods: &mut Methods) { self.forget.register(methods) }
+/// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
+/// # trait Storage {
+/// #     #[multicast]
+/// #     async fn forget(&self, key: String);
 /// # }
-/// # trait StorageClient: QuorumTarget {
-/// #     fn forget(&self, key: String) -> Multicast<String> {
-/// #         QuorumTarget::multicast(self, &METHOD, key)
-/// #     }
-/// # }
-/// # impl StorageClient for Configuration {}
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let nodes = StorageMock::nodes(3);

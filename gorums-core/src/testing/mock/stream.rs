@@ -20,23 +20,12 @@ use crate::testing::mock::script::{Script, dropped, recorded};
 /// [`MockMethod`](super::MockMethod). Clones are handles to the same method.
 ///
 /// ```
-/// # // This is what the generator makes.
-/// # use gorums_core::{CallType, Configuration, Method, Methods, StreamingCall, QuorumTarget, Service};
-/// # use gorums_core::testing::{MockStream, MockNodes};
-/// # static METHOD: Method<String, u64> = Method::prost("Storage.Method", CallType::StreamingQuorumCall);
-/// # #[derive(Clone)] struct StorageMock { watch: MockStream<String, u64> }
-/// # impl Default for StorageMock { fn default() -> Self { Self { watch: MockStream::new(&METHOD) } } }
-/// # impl StorageMock { fn nodes(size: u32) -> MockNodes<Self> { MockNodes::new(size) } }
-/// # impl Service for StorageMock {
-/// #     const NAME: &'static str = "Storage";
-/// #     fn register(self, methods: &mut Methods) { self.watch.register(methods) }
+/// # use gorums_core::{Status, Updates};
+/// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
+/// # trait Storage {
+/// #     #[quorumcall(stream)]
+/// #     async fn watch(&self, key: String, updates: Updates<u64>) -> Result<(), Status>;
 /// # }
-/// # trait StorageClient: QuorumTarget {
-/// #     fn watch(&self, key: String) -> StreamingCall<String, u64> {
-/// #         QuorumTarget::streaming_call(self, &METHOD, key)
-/// #     }
-/// # }
-/// # impl StorageClient for Configuration {}
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let nodes = StorageMock::nodes(1);
