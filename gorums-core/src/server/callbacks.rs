@@ -16,7 +16,6 @@ use crate::link::stream::outbox::Outbox;
 use crate::link::stream::serving::{Callbacks, Dispatch, Handling};
 use crate::peer::access::Permit;
 use crate::server::dispatch::Dispatcher;
-use crate::server::dispatch::metered::with_limits;
 use crate::server::handler::Methods;
 use crate::server::handler::services::Services;
 use crate::server::peers::registry::Registry;
@@ -120,7 +119,7 @@ impl Handling for Requests {
         );
         let dispatcher = Dispatcher::new(self.offered.services.clone(), session);
         let last = self.last.lock().replace(dispatcher.passed());
-        with_limits(dispatcher.after(last))
+        Box::new(dispatcher.after(last))
     }
 
     fn detach(&self, dispatcher: Box<dyn Dispatch>) {

@@ -1,6 +1,6 @@
 //! Takes the requests of one stream in turn: the next starts when the one before it returned or released.
 
-pub(crate) mod metered;
+mod metered;
 mod sweep;
 mod time_slice;
 mod turn_queue;
@@ -26,7 +26,7 @@ use crate::id::MessageId;
 use crate::link::calls::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
-use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
+use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::server::dispatch::sweep::{Sweeper, Swept, expired};
 use crate::server::dispatch::time_slice::TimeSlice;
 use crate::server::dispatch::turn_queue::TurnQueue;
@@ -57,6 +57,14 @@ pub(crate) struct Dispatcher {
     workers: Workers,
     next_turn: u64,
     slice: TimeSlice,
+    /// Present if the peer has [limits](metered).
+    metering: Option<Box<Metering>>,
+}
+
+struct Metering {
+    permit: Arc<Permit>,
+    /// The memory of the waiting requests, if that is limited.
+    waiting: Option<Charge>,
 }
 
 /// The place of a stream between the previous and the next one of its client. Dropping it lets the next one start.
@@ -94,6 +102,9 @@ impl MethodCache {
 impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
         let offered = services.offered().clone();
+        let metering = session.peer().permit.clone().filter(|permit| permit.is_metered()).map(|permit| {
+            Box::new(Metering { waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
+        });
         Self {
             succession: Succession::default(),
             waiting: TurnQueue::default(),
@@ -101,11 +112,12 @@ impl Dispatcher {
             expired_requests: ExpiredRequests::default(),
             reporter: Reporter::new(services.overloads().clone(), &session),
             memory: Memory::default(),
-            workers: Workers::new(session.peer().permit.as_ref().is_some_and(|permit| permit.is_metered())),
+            workers: Workers::new(metering.is_some()),
             next_turn: 0,
             slice: TimeSlice::default(),
             methods: MethodCache { services, table: None, last_started: None },
             session,
+            metering,
         }
         .after(Some(offered))
     }
@@ -158,6 +170,16 @@ impl Dispatcher {
         self.waiting.is_empty() && self.succession.awaited.is_empty() && self.has_turn()
     }
 
+    #[inline]
+    fn start_or_queue(&mut self, request: Request, cx: &mut Context<'_>) {
+        if self.is_free() {
+            let now = request.received_at;
+            self.start_request(request, now, cx);
+        } else {
+            self.waiting.push(request);
+        }
+    }
+
     fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
         let Request { id, content, received_at: received, deadline, .. } = request;
         match content {
@@ -180,8 +202,9 @@ impl Dispatcher {
         }
     }
 
+    /// Returns whether the handler has started and now waits.
     #[inline(always)]
-    fn start_handler(&mut self, request: Opened<'_>, now: Instant, cx: &mut Context<'_>) {
+    fn start_handler(&mut self, request: Opened<'_>, now: Instant, cx: &mut Context<'_>) -> bool {
         let Opened { id, method, mut payload, size, received, deadline, mut metadata } = request;
         let methods = self.methods.table.get_or_insert_with(|| self.methods.services.methods());
         // Most requests are of the same method as the one before.
@@ -189,7 +212,8 @@ impl Dispatcher {
             self.methods.last_started.filter(|&last| methods.handler(last).name().as_bytes() == method);
         let name = || std::str::from_utf8(method).unwrap_or_default();
         let Some(found) = again.or_else(|| methods.find(name())) else {
-            return self.session.reply_status(id, name(), &wire::no_handler(name()));
+            self.session.reply_status(id, name(), &wire::no_handler(name()));
+            return false;
         };
         let handler = methods.handler(found);
         let (turn, method, call_type) = (self.next_turn, handler.name(), handler.call_type());
@@ -200,13 +224,15 @@ impl Dispatcher {
             if self.session.is_closed() {
                 self.expired_requests.record(id);
             }
-            return self.session.reply_status(id, method, &expired(self.methods.last_handler()));
+            self.session.reply_status(id, method, &expired(self.methods.last_handler()));
+            return false;
         }
         // A request that the caller will send again starts anyway. Otherwise, it would run after the one-way requests that
         // follow it (G1).
         if self.session.is_closed() && !handler.is_one_way() && !handler.is_sent_again() {
             let gone = Status::cancelled("the caller disconnected before the handler could start");
-            return self.session.reply_status(id, method, &gone);
+            self.session.reply_status(id, method, &gone);
+            return false;
         }
         if handler.reached_limit().is_some() {
             copy_if_small(&mut payload, &mut metadata, size);
@@ -228,11 +254,13 @@ impl Dispatcher {
             #[inline(always)]
             || (handler.start)(context, payload, replier, &mut self.memory.handler, cx),
         );
+        let is_waiting = running.is_some();
         match running {
             Some(running) => self.hand_to_worker(found, request, received, running),
             None => self.memory.request.end(request),
         }
         self.slice.ran(now);
+        is_waiting
     }
 
     /// Lets a handler of the method at `place` go on in the task of a worker.
@@ -302,22 +330,30 @@ impl Dispatch for Dispatcher {
     }
 
     fn push(&mut self, request: Request, cx: &mut Context<'_>) {
-        if self.is_free() {
-            let now = request.received_at;
-            self.start_request(request, now, cx);
+        if let Some(metering) = &self.metering
+            && let Err(status) = self.admit(&metering.permit, request.id, request.size, request.received_at)
+        {
+            self.refuse(request, status, cx);
         } else {
-            self.waiting.push(request);
+            self.start_or_queue(request, cx);
         }
+        self.count_waiting();
     }
 
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) -> bool {
-        let handed_over = self.workers.jobs();
-        if self.is_free() {
-            self.start_handler(Opened::of(message, now, message.deadline(now)), now, cx);
+        let mut is_waiting = false;
+        if let Some(metering) = &self.metering
+            && let Err(status) =
+                self.admit(&metering.permit, MessageId::from_wire(message.id()), message.size(), now)
+        {
+            self.refuse(Request::from_message(message, now), status, cx);
+        } else if self.is_free() {
+            is_waiting = self.start_handler(Opened::of(message, now, message.deadline(now)), now, cx);
         } else {
             self.waiting.push(Request::from_message(message, now));
         }
-        self.workers.jobs() != handed_over
+        self.count_waiting();
+        is_waiting
     }
 
     fn cancel(&mut self, id: MessageId) {
@@ -366,6 +402,13 @@ impl Dispatch for Dispatcher {
     }
 
     fn start(&mut self, cx: &mut Context<'_>) {
+        // A request that starts is charged to its handler, and must not count twice meanwhile.
+        if self.metering.is_some()
+            && self.can_start_handler()
+            && let Some(charge) = self.metering.as_mut().and_then(|metering| metering.waiting.as_mut())
+        {
+            charge.set_bytes(0);
+        }
         self.succession.awaited.retain_mut(|event| event.as_mut().poll(cx).is_pending());
         loop {
             // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
@@ -402,6 +445,7 @@ impl Dispatch for Dispatcher {
             self.succession.is_handing_over = false;
             self.succession.passed.cancel();
         }
+        self.count_waiting();
     }
 
     fn can_start_handler(&self) -> bool {
@@ -411,6 +455,8 @@ impl Dispatch for Dispatcher {
     }
 
     fn finish(mut self: Box<Self>) -> BoxFuture<'static, ()> {
+        // The requests stay charged as they are until the last one has had its turn.
+        let metering = self.metering.take();
         Box::pin(async move {
             self.methods.services.offered().cancelled().await;
             let methods = self.methods.services.methods();
@@ -428,6 +474,7 @@ impl Dispatch for Dispatcher {
                 if self.has_passed() { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
+            drop((self, metering));
         })
     }
 }

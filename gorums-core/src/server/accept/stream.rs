@@ -18,7 +18,6 @@ use crate::peer::access::Permit;
 use crate::peer::identity::NodeName;
 use crate::server::accept::opening;
 use crate::server::dispatch::Dispatcher;
-use crate::server::dispatch::metered::with_limits;
 use crate::server::peers::fence::{Fence, Handover};
 use crate::server::peers::origin::Origin;
 use crate::server::peers::registry::{Caller, Claim, Registration};
@@ -97,7 +96,7 @@ impl NodeStream {
         let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
         #[cfg(feature = "testing")]
         channel.tag.set_from(headers.get(wire::STREAM));
-        let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
+        let mut router = MessageRouter::new(channel, outbox, Some(Box::new(dispatcher)));
         #[cfg(feature = "testing")]
         let duplex = duplex.traced(headers.get(wire::STREAM), crate::id::Initiator::Server);
         let mut network = Network::new(duplex, &router, &permit);

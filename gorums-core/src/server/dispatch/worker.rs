@@ -62,7 +62,6 @@ pub(super) struct Workers {
     /// Absent until a handler has had to wait.
     returned: Option<Arc<Returned>>,
     max_idle: usize,
-    jobs: u64,
 }
 
 /// Workers that have become idle since the dispatcher last looked; `None` once it takes no more.
@@ -91,13 +90,7 @@ enum Inbox {
 impl Workers {
     pub(super) fn new(has_limits: bool) -> Self {
         let max_idle = if has_limits { MAX_IDLE_WITH_LIMITS } else { MAX_IDLE };
-        Self { ready: Vec::new(), returned: None, max_idle, jobs: 0 }
-    }
-
-    /// How many handlers were handed to workers so far.
-    #[inline]
-    pub(super) fn jobs(&self) -> u64 {
-        self.jobs
+        Self { ready: Vec::new(), returned: None, max_idle }
     }
 
     /// The waker with which the next handler has to be polled; `None` if it would get a new worker, which polls it at once.
@@ -120,7 +113,6 @@ impl Workers {
 
     /// Lets the next worker go on with a handler. Returns memory for the next request.
     pub(super) fn run(&mut self, job: Job) -> Memory {
-        self.jobs += 1;
         let memory = if let Some(Idle { worker, memory }) = self.ready.pop() {
             worker.deliver(Inbox::Job(job));
             memory
