@@ -37,7 +37,7 @@ pub(in crate::server) async fn run(
     origin: Origin,
 ) {
     let (mut reply, arrived) = (Reply::Awaited(respond), Instant::now());
-    let deadline = deadline(&head, arrived);
+    let deadline = deadline(&head.headers, arrived).ok().flatten();
     let has_begun = AtomicBool::new(false);
     let ended = {
         // Pinned here, so that `until` has no copy of this large future.

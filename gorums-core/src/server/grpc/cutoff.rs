@@ -1,14 +1,20 @@
 //! Ends a gRPC call early: at its deadline, or when its client's permit is revoked.
 
-use http::request::Parts;
+use http::HeaderMap;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::wire;
 
 /// The time at which the client stops waiting.
-pub(super) fn deadline(head: &Parts, arrived: Instant) -> Option<Instant> {
-    arrived.checked_add(wire::parse_timeout(head.headers.get(&wire::header::TIMEOUT)?.as_bytes())?)
+pub(super) fn deadline(headers: &HeaderMap, arrived: Instant) -> Result<Option<Instant>, Status> {
+    let Some(text) = headers.get(&wire::header::TIMEOUT) else { return Ok(None) };
+    let timeout = wire::parse_timeout(text.as_bytes()).ok_or_else(|| {
+        Status::internal(format!(
+            "the grpc-timeout {text:?} is malformed; send up to 8 digits and a unit, as in 500m"
+        ))
+    })?;
+    Ok(arrived.checked_add(timeout))
 }
 
 pub(super) async fn until<T>(deadline: Option<Instant>, what: impl Future<Output = T>) -> Option<T> {

@@ -39,6 +39,7 @@ use crate::id::NodeId;
 use crate::link::channel::Channel;
 use crate::method::CallType;
 use crate::peer::access::REQUEST_OVERHEAD;
+use crate::server::grpc::cutoff::deadline;
 use crate::server::handler::active::{Facts, Metadata, RequestSlot};
 use crate::server::handler::{Handler, Methods};
 use crate::server::peers::origin::Origin;
@@ -205,16 +206,6 @@ fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), St
         ))),
         _ => Ok(()),
     }
-}
-
-fn deadline(headers: &HeaderMap, arrived: Instant) -> Result<Option<Instant>, Status> {
-    let Some(text) = headers.get(&wire::header::TIMEOUT) else { return Ok(None) };
-    let timeout = wire::parse_timeout(text.as_bytes()).ok_or_else(|| {
-        Status::internal(format!(
-            "the grpc-timeout {text:?} is malformed; send up to 8 digits and a unit, as in 500m"
-        ))
-    })?;
-    Ok(arrived.checked_add(timeout))
 }
 
 fn shuts_down() -> Status {

@@ -23,7 +23,7 @@ impl PlainGrpc {
         origin: &mut Origin,
     ) -> Response<Body> {
         let arrived = Instant::now();
-        let deadline = deadline(&head, arrived);
+        let deadline = deadline(&head.headers, arrived).ok().flatten();
         let answering = std::pin::pin!(async {
             let server =
                 server.filter(|server| !server.pool.closing().is_cancelled()).ok_or_else(shuts_down)?;
