@@ -32,11 +32,11 @@ impl ConfigurationBuilder {
     /// handled by `services`: pass one service, or several as [`Methods`]. Order and
     /// [release](crate::ServerContext::release) work as over a connection.
     pub fn local_node(self, id: impl AsNodeId, services: impl Into<Methods>) -> Self {
-        self.own_node(id.number(), LOCAL.to_owned(), Services::new(services.into()), None)
+        let offered = Offered { services: Services::new(services.into()), registry: None };
+        self.own_node(id.number(), LOCAL.to_owned(), offered)
     }
 
-    fn own_node(self, id: u32, address: String, services: Services, registry: Option<Arc<Registry>>) -> Self {
-        let offered = Offered { services, registry };
+    fn own_node(self, id: u32, address: String, offered: Offered) -> Self {
         self.here(id, address, Arc::new(move |channel| offered.serve_locally(channel)))
     }
 
@@ -48,9 +48,8 @@ impl ConfigurationBuilder {
         services: &Services,
         registry: &Arc<Registry>,
     ) -> Self {
-        let (services, registry) = (services.clone(), Some(registry.clone()));
-        self.own_node(id.get(), address, services.clone(), registry.clone())
-            .offers(Offered { services, registry })
+        let offered = Offered { services: services.clone(), registry: Some(registry.clone()) };
+        self.own_node(id.get(), address, offered.clone()).offers(offered)
     }
 
     /// Lets the nodes call this client back, over the connections that this configuration opens. They can call
