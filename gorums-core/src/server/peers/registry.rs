@@ -80,7 +80,9 @@ pub(crate) struct Registry {
     changed: [watch::Sender<()>; 2],
     /// The configuration with which this process dials the members, if it is a system. The system owns it.
     configuration: OnceLock<Weak<Mutex<Configuration>>>,
-    identity: watch::Sender<ServerIdentity>,
+    identity: Mutex<ServerIdentity>,
+    /// Signals that the identity has changed.
+    renamed: watch::Sender<()>,
 }
 
 #[derive(Default)]
@@ -108,22 +110,26 @@ impl Registry {
         let state = Mutex::new(State { known, ..State::default() });
         let identity =
             ServerIdentity { instance: Token::random(), name: NodeName { node: own, cluster: None } };
-        let (changed, configuration) = Default::default();
-        Arc::new(Self { pool, own, state, changed, configuration, identity: watch::Sender::new(identity) })
+        let (changed, configuration, renamed) = Default::default();
+        Arc::new(Self { pool, own, state, changed, configuration, identity: Mutex::new(identity), renamed })
     }
 
     /// Who this server says it is.
     pub(crate) fn identity(&self) -> ServerIdentity {
-        *self.identity.borrow()
+        *self.identity.lock()
     }
 
     pub(crate) fn set_node_id(&self, id: NodeId) {
-        self.identity.send_if_modified(|identity| identity.name.node.replace(id) != Some(id));
+        if self.identity.lock().name.node.replace(id) != Some(id) {
+            self.renamed.send_replace(());
+        }
     }
 
     /// Sets the cluster of this server, and of the members that it dials.
     pub(crate) fn set_cluster_id(&self, id: ClusterId) {
-        self.identity.send_if_modified(|identity| identity.name.cluster.replace(id) != Some(id));
+        if self.identity.lock().name.cluster.replace(id) != Some(id) {
+            self.renamed.send_replace(());
+        }
         self.dialled().inspect(|dialled| dialled.set_cluster(id));
     }
 
@@ -137,13 +143,13 @@ impl Registry {
 
     /// Resolves when this server gets an id that fails the [check](Self::check).
     pub(crate) async fn contradicts(&self, expected: NodeName, claim: Claim) -> WrongServer {
-        let mut identity = self.identity.subscribe();
+        let mut renamed = self.renamed.subscribe();
         loop {
             if let Err(wrong) = self.check(expected, claim) {
                 return wrong;
             }
             // Cannot fail, as `self` keeps the sender.
-            let _ = identity.changed().await;
+            let _ = renamed.changed().await;
         }
     }
 
