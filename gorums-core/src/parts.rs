@@ -24,6 +24,16 @@ pub(crate) enum Part<T> {
     Yields,
 }
 
+impl<T> Part<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Part<U> {
+        match self {
+            Self::Ready(value) => Part::Ready(convert(value)),
+            Self::Waits => Part::Waits,
+            Self::Yields => Part::Yields,
+        }
+    }
+}
+
 impl<T> From<Poll<T>> for Part<T> {
     fn from(poll: Poll<T>) -> Self {
         match poll {
@@ -49,8 +59,8 @@ impl<const N: usize> Parts<N> {
     pub(crate) fn new() -> Self {
         const { assert!(N <= 8, "no bits for more parts") }
         let shared = Arc::new(Shared { due: AtomicUsize::new((1 << N) - 1), task: Mutex::default() });
-        let wakers = std::array::from_fn(|part| PartWaker { shared: shared.clone(), bit: 1 << part });
-        Self { shared, wakers: wakers.map(|waker| Arc::new(waker).into()) }
+        let waker = |part: usize| Arc::new(PartWaker { shared: shared.clone(), bit: 1 << part }).into();
+        Self { wakers: std::array::from_fn(waker), shared }
     }
 
     /// Makes a part due.

@@ -6,6 +6,7 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::Poll;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,14 @@ pub(crate) fn spawn(task: Task) -> JoinHandle<()> {
 
 pub(crate) fn spawn_on(runtime: &Handle, task: Task) -> JoinHandle<()> {
     runtime.spawn(task)
+}
+
+/// Boxes a future as a trait object, in the caller's unit of compilation.
+///
+/// A wrapper such as `Timeout<F>` or `Pin<Box<F>>` is compiled in another unit, which gets a copy of all code that `F` reaches.
+#[inline]
+pub(crate) fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    Box::pin(future)
 }
 
 /// Tells a group of tasks to stop at once.
@@ -41,7 +50,10 @@ impl AbortSignal {
     }
 
     /// Runs `task` until it ends, or the signal is raised. Await this directly in a task: only its first waker is registered.
-    pub(crate) async fn run_until_raised<F: Future>(&self, mut task: Pin<&mut F>) -> Option<F::Output> {
+    pub(crate) async fn run_until_raised<F: Future + ?Sized>(
+        &self,
+        mut task: Pin<&mut F>,
+    ) -> Option<F::Output> {
         let (mut raised, mut is_first) = (pin!(self.token.cancelled()), true);
         poll_fn(move |cx| {
             if mem::take(&mut is_first) && raised.as_mut().poll(cx).is_ready() || self.is_raised.load(SeqCst)

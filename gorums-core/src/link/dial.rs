@@ -9,11 +9,10 @@ mod stream;
 
 use std::future::poll_fn;
 use std::mem;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -25,11 +24,13 @@ use crate::error::NodeErrorKind;
 use crate::link::channel::{Channel, NEVER, SentMetadata};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
+use crate::link::node::ChannelTaskFactory;
 use crate::link::queue::Queue;
 use crate::link::stream::driver::End;
 use crate::link::stream::serving::Callbacks;
 use crate::peer::identity::Token;
 use crate::sync::watch;
+use crate::task::{self, Task, boxed};
 use crate::transport::{Connector, TransportError};
 
 /// The pause before a dial while calls ask for the node. With its jitter, it is just under a second, so a restarted node is back
@@ -48,21 +49,18 @@ pub(crate) struct DialSettings {
 
 /// Returns a factory for the tasks that serve the channels to a node. Each task runs until its channel is closed and
 /// drained.
-pub(crate) fn channel_task_factory(
-    listing: Arc<Listing>,
-    settings: DialSettings,
-) -> impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + use<> {
+pub(crate) fn channel_task_factory(listing: Arc<Listing>, settings: DialSettings) -> ChannelTaskFactory {
     let main_connection = watch::Sender::new(MainConnection::Dialling);
     let node =
         Arc::new(DialledNode { listing, main_channel_token: Token::random(), main_connection, settings });
-    move |channel| {
+    Arc::new(move |channel| {
         let hold = (!channel.is_main()).then(|| node.listing.main_channel.keep_open());
         let mut dialler = Dialler::new(channel, node.clone());
         Box::pin(async move {
             dialler.run().await;
             drop((dialler, hold));
         })
-    }
+    })
 }
 
 struct Dialler {
@@ -101,7 +99,10 @@ impl Dialler {
 
     async fn run(&mut self) {
         let channel = self.channel.clone();
-        channel.pool().abort_signal.run_until_raised(pin!(self.dial_and_serve_repeatedly())).await;
+        {
+            let dialling: Pin<&mut (dyn Future<Output = ()> + Send)> = pin!(self.dial_and_serve_repeatedly());
+            channel.pool().abort_signal.run_until_raised(dialling).await;
+        }
         channel.close_and_fail_queued(None);
         self.publish_main_connection(MainConnection::Dialling);
         self.drain_tasks.close();
@@ -124,11 +125,11 @@ impl Dialler {
                 biased;
                 () = channel.drained() => return,
                 // Box the large future of `open`, so that its memory is freed once the stream is open.
-                opened = Box::pin(self.opener.open()) => opened,
+                opened = boxed(self.opener.open()) => opened,
             };
             self.keep_retired_stream_open = None;
             let ended = match opened {
-                Ok(stream) => Box::pin(self.serve(stream)).await,
+                Ok(stream) => boxed(self.serve(stream)).await,
                 Err(error) => Err(error),
             };
             let jitter = self.jitter_rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
@@ -152,7 +153,7 @@ impl Dialler {
         if served.is_ok() {
             tracing::debug!(%node, key, epoch, "stream retires");
             stream.connection_state.retire_signal.cancel();
-            served = Box::pin(stream.retire()).await;
+            served = boxed(stream.retire()).await;
         }
         let has_answered = stream.driver.transport().traffic().received > 0;
         if has_answered && !matches!(&served, Err(End::Lost(TransportError::WrongServer(_)))) {
@@ -167,23 +168,23 @@ impl Dialler {
             let tried = CancellationToken::new();
             self.keep_retired_stream_open = Some(tried.clone().drop_guard());
             self.opener.mark_current_stream_draining();
-            self.spawn_drain_task(async move {
+            self.spawn_drain_task(Box::pin(async move {
                 let end = stream.drain(tried).await;
                 if let Some(connection) = stream.end(&end) {
                     connection.drain_secondary_streams(limit).await;
                 }
-            });
+            }));
             return Ok(());
         };
         if let Some(connection) = stream.end(&end) {
-            self.spawn_drain_task(connection.drain_secondary_streams(limit));
+            self.spawn_drain_task(Box::pin(connection.drain_secondary_streams(limit)));
         }
         if let End::Lost(error) = end { Err(error) } else { Ok(()) }
     }
 
-    fn spawn_drain_task(&self, draining: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_drain_task(&self, draining: Task) {
         let draining = self.channel.pool().abort_token().clone().run_until_cancelled_owned(draining);
-        crate::task::spawn(Box::pin(self.drain_tasks.track_future(async { _ = draining.await })));
+        task::spawn(Box::pin(self.drain_tasks.track_future(async { _ = draining.await })));
     }
 
     /// Tells the node's other channels the state of the shared connection. Does nothing unless this is the main

@@ -107,24 +107,21 @@ impl Node {
         });
         channels.spawn_channel_task(&channel);
         drop(task_factory);
-        Self::from_handle(Arc::new(Handle {
-            channel,
-            owned_channels: Some(channels),
-            base_node: None,
-            call_options: None,
-        }))
+        Self::new(Handle { channel, owned_channels: Some(channels), base_node: None, call_options: None })
     }
 
     /// Creates a handle that does not own its channel. The channel closes with its stream, and not with the last
     /// handle.
     pub(crate) fn borrowing_channel(channel: Arc<Channel>) -> Self {
-        Self {
-            handle: Arc::new(Handle { channel, owned_channels: None, base_node: None, call_options: None }),
-        }
+        Self::new(Handle { channel, owned_channels: None, base_node: None, call_options: None })
     }
 
-    fn from_handle(handle: Arc<Handle>) -> Self {
-        Self { handle }
+    fn new(handle: Handle) -> Self {
+        Self { handle: Arc::new(handle) }
+    }
+
+    fn upgrade(handle: &Weak<Handle>) -> Option<Self> {
+        Some(Self { handle: handle.upgrade()? })
     }
 
     #[inline]
@@ -166,7 +163,7 @@ impl Node {
         call_options: Option<Arc<CallOptions>>,
     ) -> Self {
         let base_node = Some(self.base_node().clone());
-        Self::from_handle(Arc::new(Handle { channel, owned_channels: None, base_node, call_options }))
+        Self::new(Handle { channel, owned_channels: None, base_node, call_options })
     }
 
     /// The options of calls on this handle that do not set their own.

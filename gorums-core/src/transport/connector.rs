@@ -130,19 +130,29 @@ pub(crate) struct TcpDialler {
 impl TcpDialler {
     /// Connects, and lets the kernel notice a dead host as fast as pings do. Servers in other languages may get too few
     /// pings for that. If this is cancelled, the next attempt continues its look-up of the name.
-    pub(crate) async fn connect(&mut self, address: &str, options: &TransportOptions) -> io::Result<BoxedIo> {
-        let mut addresses = self.lookup.resolve(address).await?;
-        self.suspects.retain(|suspect| addresses.contains(suspect));
-        sort_by_key(&mut addresses, |address| self.suspects.iter().position(|suspect| suspect == address));
-        let (connected, stream) = connect_to_any(&addresses, &self.suspects).await?;
-        self.suspects.retain(|suspect| *suspect != connected);
-        self.unconfirmed = Some(connected);
-        send_promptly(&stream)?;
-        // The connection works without it too.
-        if let Err(error) = notice_dead_host(&stream, options.keepalive_interval, options.keepalive_timeout) {
-            tracing::debug!(address, %error, "no TCP keepalive");
-        }
-        Ok(Box::new(stream))
+    pub(crate) fn connect<'a>(
+        &'a mut self,
+        address: &'a str,
+        options: &'a TransportOptions,
+    ) -> BoxFuture<'a, io::Result<BoxedIo>> {
+        Box::pin(async move {
+            let mut addresses = self.lookup.resolve(address).await?;
+            self.suspects.retain(|suspect| addresses.contains(suspect));
+            sort_by_key(&mut addresses, |address| {
+                self.suspects.iter().position(|suspect| suspect == address)
+            });
+            let (connected, stream) = connect_to_any(&addresses, &self.suspects).await?;
+            self.suspects.retain(|suspect| *suspect != connected);
+            self.unconfirmed = Some(connected);
+            send_promptly(&stream)?;
+            // The connection works without it too.
+            if let Err(error) =
+                notice_dead_host(&stream, options.keepalive_interval, options.keepalive_timeout)
+            {
+                tracing::debug!(address, %error, "no TCP keepalive");
+            }
+            Ok(Box::new(stream) as BoxedIo)
+        })
     }
 
     /// Records that the right node has answered on the last connection.

@@ -18,6 +18,7 @@ use crate::link::stream::serving::Handling;
 use crate::peer::access::Permit;
 use crate::peer::identity::{NodeName, ServerIdentity, Token, set_header};
 use crate::sync::watch;
+use crate::task::boxed;
 use crate::transport::{
     self, Connected, Duplex, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
 };
@@ -108,7 +109,7 @@ impl Opener {
             Ok(connected)
         };
         let limit = options.connect_timeout;
-        let connected = timeout(limit, connecting).await;
+        let connected = timeout(limit, boxed(connecting)).await;
         let Connected { mut streams, connection, certificates } =
             connected.map_err(|_| self.tcp_dialler.timed_out(limit))??;
         channel.counters().record_connection();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -22,6 +23,7 @@ use crate::link::stream::network::Network;
 use crate::link::stream::serving::Handling;
 use crate::peer::access::Permit;
 use crate::peer::identity::NodeName;
+use crate::task::boxed;
 use crate::transport::TransportError;
 
 pub(super) struct DialledStream {
@@ -52,8 +54,8 @@ impl DialledStream {
             }
         };
         // Box the future to save memory: each future that wraps it would otherwise reserve space for its own copy.
-        let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(Box::pin(outdated));
-        let verdict = self.run(Box::pin(shared.retire_signal.run_until_cancelled(outdated))).await?;
+        let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(boxed(outdated));
+        let verdict = self.run(boxed(shared.retire_signal.run_until_cancelled(outdated))).await?;
         verdict.flatten().unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
     }
 
@@ -76,7 +78,7 @@ impl DialledStream {
             // This node cannot confirm a retirement. Wait for its replies and for the end of the stream, which show
             // that it has read all requests.
             self.run_until_calls_answered(|entry| !entry.is_streaming()).await?;
-            if let Ok(end) = timeout(limit, self.close_when_answered()).await {
+            if let Ok(end) = timeout(limit, boxed(self.close_when_answered())).await {
                 return Err(end);
             }
         }
@@ -92,7 +94,7 @@ impl DialledStream {
         let mut until = pin!(until);
         loop {
             let before = self.driver.transport().traffic();
-            if let Ok(value) = self.run(timeout(limit, &mut until)).await? {
+            if let Ok(value) = self.run(boxed(timeout(limit, &mut until))).await? {
                 return Ok(value);
             }
             let network = self.driver.transport();
@@ -105,7 +107,7 @@ impl DialledStream {
     /// Runs a retired stream to its end. It stays open until the attempt to open the next stream has ended, so that
     /// the server never sees this client as disconnected.
     pub(super) async fn drain(&mut self, next_stream_attempted: CancellationToken) -> End {
-        match self.run(next_stream_attempted.cancelled()).await {
+        match self.run(boxed(next_stream_attempted.cancelled())).await {
             Ok(()) => self.close_when_answered().await,
             Err(end) => end,
         }
@@ -117,7 +119,7 @@ impl DialledStream {
             return end;
         }
         self.driver.transport().close_when_idle();
-        let Err(end) = self.run(pending::<Infallible>()).await;
+        let Err(end) = self.run(boxed(pending::<Infallible>())).await;
         end
     }
 
@@ -126,11 +128,11 @@ impl DialledStream {
         let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
         let is_awaited =
             |entry: &Entry| call_filter(entry) && entry.awaits_reply_on_stream(channel.ordinal(), epoch);
-        self.run(channel.pool().pending().wait_for_calls(is_awaited)).await
+        self.run(boxed(channel.pool().pending().wait_for_calls(is_awaited))).await
     }
 
     /// Runs the stream until `until` resolves, or the stream has ended.
-    async fn run<T: Send>(&mut self, until: impl Future<Output = T> + Send) -> Result<T, End> {
+    async fn run<T: Send>(&mut self, until: BoxFuture<'_, T>) -> Result<T, End> {
         let mut output = None;
         self.run_untyped(pin!(until.map(|value| output = Some(value)))).await?;
         Ok(output.unwrap_or_else(|| unreachable!("`until` has resolved")))

@@ -39,14 +39,14 @@ impl Directory {
 
     /// The nodes that are still in use somewhere.
     pub(crate) fn nodes(&self) -> Vec<Node> {
-        self.nodes.lock().values().filter_map(Weak::upgrade).map(Node::from_handle).collect()
+        self.nodes.lock().values().filter_map(Node::upgrade).collect()
     }
 
     /// Those of the nodes that have this id, the oldest first.
     pub(crate) fn nodes_with_id(&self, id: NodeId) -> Vec<Node> {
         let nodes = self.nodes.lock();
         let same = nodes.iter_from((id, Ordinal(0))).take_while(|((other, _), _)| *other == id);
-        same.filter_map(|(_, node)| node.upgrade()).map(Node::from_handle).collect()
+        same.filter_map(|(_, node)| Node::upgrade(node)).collect()
     }
 
     /// Adds a node that is dialled.
@@ -59,7 +59,7 @@ impl Directory {
     ) -> Node {
         let channel = Channel::new(self.pool.clone(), id, address.into());
         let listing = self.claims.list(channel.clone(), id_source);
-        let task_factory = Arc::new(dial::channel_task_factory(listing.clone(), settings.clone()));
+        let task_factory = dial::channel_task_factory(listing.clone(), settings.clone());
         self.add(channel, Some(task_factory), Some(listing))
     }
 

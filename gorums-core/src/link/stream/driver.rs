@@ -167,7 +167,7 @@ impl<T: Transport> Driver<T> {
                         self.trim_timer = Some(Box::pin(sleep(TRIM_DELAY)));
                         parts.wake(UPKEEP_FUTURE_INDEX);
                     }
-                    self.poll(cx)
+                    self.poll(cx).map(Err)
                 }
                 UPKEEP_FUTURE_INDEX.. => {
                     self.trim_if_due(cx);
@@ -208,19 +208,19 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Receives and sends until there is no more work, or it is time to yield. Ready when the stream has ended.
-    fn poll<U>(&mut self, cx: &mut Context<'_>) -> Part<Result<U, End>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Part<End> {
         self.router.outbox().unpark();
         if !self.router.is_retired() {
             self.channel().with_queue(Queue::unpark);
         }
         for _ in 0..MAX_PASSES_BEFORE_YIELD {
             match self.receive_dispatch_send(cx) {
-                Err(error) => return Part::Ready(Err(End::Lost(error))),
+                Err(error) => return Part::Ready(End::Lost(error)),
                 Ok(_)
                     if self.transport.advance_close_if_due(&mut self.router)
                         || self.is_drain_time_over(cx) =>
                 {
-                    return Part::Ready(Err(End::Closed));
+                    return Part::Ready(End::Closed);
                 }
                 Ok(NextPass::AfterOtherTasks) => break,
                 Ok(NextPass::WhenWoken(seen)) if self.router.outbox().park(cx.waker(), seen) => {
