@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::budget::{Event, Load, Patience, WaitBudget};
-use self::timer::Timer;
+use self::timer::Timers;
 use crate::id::NodeId;
 use crate::ordered::{OrderedMap, SortKey};
 
@@ -104,8 +104,7 @@ pub(crate) struct Backlog<W: Work> {
     /// The tasks to wake once the lock is released.
     woken: Vec<Waker>,
     last_added_at: Option<Instant>,
-    /// One for each runtime that uses the backlog, because any of them may stop running.
-    timers: Vec<Timer>,
+    timers: Timers,
     is_lag_reported: bool,
     node: Option<NodeId>,
 }
@@ -269,7 +268,7 @@ impl<W: Work + Default> Default for Backlog<W> {
             optional_waits: 0,
             woken: Vec::new(),
             last_added_at: None,
-            timers: Vec::new(),
+            timers: Timers::default(),
             is_lag_reported: false,
             node: None,
         }

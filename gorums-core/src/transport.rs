@@ -203,8 +203,8 @@ pub(crate) fn announces(headers: &HeaderMap, feature: &str) -> bool {
 
 /// Whether a header with items that are separated by commas has this item.
 pub(crate) fn lists(headers: &HeaderMap, name: impl http::header::AsHeaderName, item: &str) -> bool {
-    let lists = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    lists.flat_map(|list| list.split(',')).any(|listed| listed.trim() == item)
+    let has_item = |list: &str| list.split(',').any(|listed| listed.trim() == item);
+    headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(has_item))
 }
 
 /// Accepts a connection over a byte stream that is secured.

@@ -24,8 +24,12 @@ use crate::sync::{Mutex, MutexGuard};
 /// the node is too slow.
 const REST_DELAY: Duration = Duration::from_secs(10);
 
+/// One timer for each runtime that uses a backlog, because any of them may stop running.
+#[derive(Debug, Default)]
+pub(super) struct Timers(Vec<Timer>);
+
 #[derive(Debug)]
-pub(super) struct Timer {
+struct Timer {
     task: AbortOnDropHandle<()>,
     runtime: runtime::Id,
     due: Option<Instant>,
@@ -72,31 +76,22 @@ impl<W: Work> Backlog<W> {
         check: CheckOwner<O>,
         now: Instant,
     ) {
-        if self.timers.iter().all(|timer| timer.runtime != runtime.id() || timer.task.is_finished())
-            && (self.is_eventful() || self.next_check(now).is_some())
-        {
+        if !self.timers.runs_on(runtime) && (self.is_eventful() || self.next_check(now).is_some()) {
             let owner = Arc::downgrade(owner);
-            let check = Box::new(move |timer: &Waker| Some(check(&owner.upgrade()?, timer)));
-            let task = AbortOnDropHandle::new(crate::task::spawn_on(runtime, Box::pin(run(check, W::NAME))));
-            self.timers.retain(|timer| !timer.task.is_finished());
-            self.timers.push(Timer { task, runtime: runtime.id(), due: None, waker: None });
+            self.timers.start(runtime, Box::new(move |timer| Some(check(&owner.upgrade()?, timer))), W::NAME);
             self.needs_settling = true;
         }
     }
 
     /// Runs [`check`](Self::check) for the timer's task, unless that was stopped.
     pub(crate) fn check_for_timer(&mut self, waker: &Waker, now: Instant) -> Check {
-        let Some(timer) = self.timer_of_this_task() else { return Check::default() };
+        let Some(timer) = self.timers.of_this_task() else { return Check::default() };
         timer.waker = None;
         let check = self.check(now);
-        if let Some(timer) = self.timer_of_this_task() {
+        if let Some(timer) = self.timers.of_this_task() {
             (timer.due, timer.waker) = (check.next_at, Some(waker.clone()));
         }
         check
-    }
-
-    fn timer_of_this_task(&mut self) -> Option<&mut Timer> {
-        self.timers.iter_mut().find(|timer| Some(timer.task.as_ref().id()) == task::try_id())
     }
 
     /// Accounts for the time that has passed. If the node lags, sends away the calls that do not need it.
@@ -125,11 +120,8 @@ impl<W: Work> Backlog<W> {
     pub(super) fn adjust_timer(&mut self, now: Instant) {
         let (due, is_eventful) = (self.next_check(now), self.is_eventful());
         match due {
-            Some(due) => {
-                let late = self.timers.iter_mut().filter(|timer| timer.due.is_none_or(|set| due < set));
-                self.woken.extend(late.filter_map(|timer| timer.waker.take()));
-            }
-            None if !is_eventful => self.timers.clear(),
+            Some(due) => self.timers.wake_if_later(due, &mut self.woken),
+            None if !is_eventful => self.timers.0.clear(),
             None => {}
         }
         self.needs_settling = is_eventful || due.is_some();
@@ -156,6 +148,29 @@ impl<W: Work> Backlog<W> {
         let expiry = self.work.next_expiry().zip(expiry_delay).map(|(expiry, delay)| expiry.max(now + delay));
         let patience = patience.map(|patience| now + check_delay(patience.time_left()));
         [self.budget.next_check(now), patience, expiry].into_iter().flatten().min()
+    }
+}
+
+impl Timers {
+    fn runs_on(&self, runtime: &Handle) -> bool {
+        self.0.iter().any(|timer| timer.runtime == runtime.id() && !timer.task.is_finished())
+    }
+
+    fn start(&mut self, runtime: &Handle, check: CheckBacklog, work: &'static str) {
+        let task = AbortOnDropHandle::new(crate::task::spawn_on(runtime, Box::pin(run(check, work))));
+        self.0.retain(|timer| !timer.task.is_finished());
+        self.0.push(Timer { task, runtime: runtime.id(), due: None, waker: None });
+    }
+
+    fn of_this_task(&mut self) -> Option<&mut Timer> {
+        self.0.iter_mut().find(|timer| Some(timer.task.as_ref().id()) == task::try_id())
+    }
+
+    /// Adds the wakers of the timers that are not set for `due` or earlier to `woken`.
+    fn wake_if_later(&mut self, due: Instant, woken: &mut Vec<Waker>) {
+        for timer in &mut self.0 {
+            woken.extend(timer.waker.take_if(|_| timer.due.is_none_or(|set| due < set)));
+        }
     }
 }
 
@@ -204,15 +219,24 @@ impl<W: Work + Default> Default for SharedBacklog<W> {
 impl<W: Work<Key: Send> + Send + 'static> SharedBacklog<W> {
     /// Runs `change`, which gets the current time, and then wakes the calls and the timer that it affects.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Backlog<W>, Instant) -> T) -> T {
-        let (mut backlog, now) = (self.0.lock(), Instant::now());
-        backlog.work.expire(now);
+        let (mut backlog, now) = Self::lock_and_expire(&self.0);
         let output = change(&mut backlog, now);
+        self.settle_and_unlock(backlog, now);
+        output
+    }
+
+    fn lock_and_expire(backlog: &Mutex<Backlog<W>>) -> (MutexGuard<'_, Backlog<W>>, Instant) {
+        let (mut backlog, now) = (backlog.lock(), Instant::now());
+        backlog.work.expire(now);
+        (backlog, now)
+    }
+
+    fn settle_and_unlock(&self, mut backlog: MutexGuard<'_, Backlog<W>>, now: Instant) {
         let woken = backlog.settle(|| now);
         // This lag is not part of the node's state, and the next change ends it. So it needs no timer that outlasts its callers.
         backlog.start_timer(&self.0, Self::check, None, now);
         drop(backlog);
         wake_all(&woken);
-        output
     }
 
     /// Gives access for anything that does not change the load.
@@ -221,8 +245,7 @@ impl<W: Work<Key: Send> + Send + 'static> SharedBacklog<W> {
     }
 
     fn check(backlog: &Arc<Mutex<Backlog<W>>>, timer: &Waker) -> Check {
-        let (mut backlog, now) = (backlog.lock(), Instant::now());
-        backlog.work.expire(now);
+        let (mut backlog, now) = Self::lock_and_expire(backlog);
         backlog.check_for_timer(timer, now)
     }
 }

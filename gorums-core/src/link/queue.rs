@@ -98,10 +98,6 @@ impl Queue {
         counts
     }
 
-    pub(crate) fn dropped_count(&self) -> u64 {
-        self.counts.dropped
-    }
-
     /// How many one-way messages the queue has dropped or expired. The ledger counts all other missed requests.
     pub(crate) fn missed_one_way_count(&self) -> u64 {
         self.missed_one_way_count
@@ -344,7 +340,7 @@ impl Queue {
     }
 
     /// Removes the requests for which `predicate` is true, and counts them as failed.
-    fn fail_matching(&mut self, predicate: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+    fn fail_matching(&mut self, predicate: &dyn Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         let failed = self.backlog.work.remove_matching(predicate);
         self.record_failed(&failed);
         failed
@@ -357,7 +353,7 @@ impl Queue {
         }
         self.backlog.budget.reset();
         self.backlog.release_optional_waits();
-        self.fail_matching(|request| !request.wait_for_ready)
+        self.fail_matching(&|request| !request.wait_for_ready)
     }
 
     pub(crate) fn close_cause(&self) -> Option<Source> {
@@ -385,7 +381,7 @@ impl Queue {
     pub(crate) fn clear(&mut self) -> Vec<Outgoing> {
         self.forget_dequeued_batch();
         self.backlog.budget.reset();
-        self.fail_matching(|_| true)
+        self.fail_matching(&|_| true)
     }
 
     /// Notes that the driver is running. It needs no wake-up, because it checks the queue before it waits again.

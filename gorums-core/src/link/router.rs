@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
@@ -131,6 +131,17 @@ impl MessageRouter {
         &self.channel
     }
 
+    /// Like [`route`](Self::route), for a message that was put together from several frames.
+    #[inline(never)]
+    pub(crate) fn route_joined(
+        &mut self,
+        message: &Bytes,
+        now: Instant,
+        cx: &mut Context<'_>,
+    ) -> Result<(), DecodeError> {
+        self.route(message, message, now, cx)
+    }
+
     /// Routes one message, which is a part of `data`. An error means that the peer does not speak the protocol.
     #[inline(always)]
     pub(crate) fn route(
@@ -154,9 +165,7 @@ impl MessageRouter {
             self.batch_weight += 1;
             self.record_non_request_bytes(size);
         } else if is_too_large {
-            let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
-            self.request_window.record_arrival(size);
-            self.refuse(id, reason, size, now, cx);
+            self.refuse_large_metadata(id, size, now, cx);
         } else if message.method_bytes().starts_with(wire::CONTROL) && self.try_handle_control(&message) {
             self.record_non_request_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped_request_bytes) {
@@ -165,10 +174,24 @@ impl MessageRouter {
                 self.batch_weight += WAITING_HANDLER_WEIGHT;
             }
         } else {
-            self.request_window.record_arrival(size);
-            self.route_request(Request::from_message(&message, now), cx);
+            self.route_unserved_request(&message, now, cx);
         }
         Ok(())
+    }
+
+    #[cold]
+    fn refuse_large_metadata(&mut self, id: MessageId, size: usize, now: Instant, cx: &mut Context<'_>) {
+        let limit = self.max_metadata_size;
+        let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
+        self.request_window.record_arrival(size);
+        self.refuse(id, reason, size, now, cx);
+    }
+
+    /// Routes a request that no handler will get, because this end has none or discards requests.
+    #[cold]
+    fn route_unserved_request(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
+        self.request_window.record_arrival(message.size());
+        self.route_request(Request::from_message(message, now), cx);
     }
 
     /// Handles a control message, such as a cancellation or load report. Returns false if the message is not one.
@@ -231,6 +254,7 @@ impl MessageRouter {
 
     /// Skips a message that is longer than this end accepts. This fails the call that the message belongs to, but no
     /// other call.
+    #[cold]
     pub(crate) fn reject_oversized_message(
         &mut self,
         head: &[u8],
@@ -245,7 +269,7 @@ impl MessageRouter {
         tracing::debug!(%peer, %error, "skipped a message");
         if id.initiator() == self.local_end {
             let fault = || Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error)));
-            if self.channel.deliver_fault(id, "", fault, now) {
+            if self.channel.deliver_fault(id, "", &fault, now) {
                 // Cancel the failed request, so that a node which streams its replies stops sending.
                 self.channel.cancel(id);
             }
@@ -273,13 +297,18 @@ impl MessageRouter {
     #[inline(always)]
     fn route_reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
         match message.status_code() {
-            // No call has the sequence number 0, so this status answers a probe of the stream and can be ignored.
-            Some(_) if id.sequence() == 0 => false,
-            Some(code) => {
-                self.channel.deliver_status(id, message.method(), code, || self.status_of(message), now)
-            }
-            None => self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
-        };
+            Some(code) => self.route_status(id, code, message, now),
+            None => _ = self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
+        }
+    }
+
+    /// Routes an error, or the end of a stream of replies.
+    #[inline(never)]
+    fn route_status(&self, id: MessageId, code: Code, message: &Message<'_>, now: Instant) {
+        // No call has the sequence number 0, so such a status answers a probe of the stream and can be ignored.
+        if id.sequence() != 0 {
+            self.channel.deliver_status(id, message.method(), code, || self.status_of(message), now);
+        }
     }
 
     /// The status of an error reply, with its metadata.

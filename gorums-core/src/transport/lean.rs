@@ -23,7 +23,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::state::State;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, MutexGuard};
 use crate::transport::{BoxedIo, Hop};
 
 /// Which end of a connection this is.
@@ -51,14 +51,13 @@ impl Socket {
 
     /// The other end of the connection.
     pub(super) fn hop(&self) -> Hop {
-        self.with(|state| state.hop_reader.hop())
+        self.0.lock().hop_reader.hop()
     }
 
     /// A ping has taken this long.
     pub(super) fn pinged(&self, time: Duration) {
-        self.with(|state| {
-            state.round_trip = Some(state.round_trip.map_or(time, |shortest| shortest.min(time)));
-        });
+        let mut state = self.0.lock();
+        state.round_trip = Some(state.round_trip.map_or(time, |shortest| shortest.min(time)));
     }
 
     /// The lean frames of a stream of HTTP/2. A server calls this for each stream that it accepts, in their order.
@@ -72,12 +71,16 @@ impl Socket {
         let mut state = self.0.lock();
         let result = change(&mut state);
         if !state.woken.is_empty() {
-            let woken = std::mem::take(&mut state.woken);
-            drop(state);
-            woken.into_iter().for_each(Waker::wake);
+            unlock_and_wake(state);
         }
         result
     }
+}
+
+fn unlock_and_wake(mut state: MutexGuard<'_, State>) {
+    let woken = std::mem::take(&mut state.woken);
+    drop(state);
+    woken.into_iter().for_each(Waker::wake);
 }
 
 /// The data of one node stream.
@@ -89,7 +92,7 @@ pub(crate) struct LeanStream {
 impl LeanStream {
     /// Whether both ends use lean frames. Known once anything has come from the peer.
     pub(super) fn is_used(&self) -> bool {
-        self.socket.with(|state| state.is_lean())
+        self.socket.0.lock().is_lean()
     }
 
     pub(super) fn poll_receive(&self, cx: &mut Context<'_>) -> Poll<Bytes> {
@@ -98,12 +101,12 @@ impl LeanStream {
 
     /// The size of the window that this end grants, while the stream is open.
     pub(super) fn receive_window(&self) -> Option<usize> {
-        self.socket.with(|state| state.receive_window(self.id))
+        self.socket.0.lock().receive_window(self.id)
     }
 
     /// The bytes that have arrived and were not read.
     pub(super) fn unread(&self) -> usize {
-        self.socket.with(|state| state.unread(self.id))
+        self.socket.0.lock().unread(self.id)
     }
 
     /// Frees the spare memory of the connection.
@@ -156,7 +159,7 @@ impl AsyncWrite for Http2Io {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.with(|state| state.io.is_write_vectored())
+        self.0.0.lock().io.is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

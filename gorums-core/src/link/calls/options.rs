@@ -204,8 +204,10 @@ fn merge_metadata(own: Option<Box<MetadataMap>>, defaults: Option<&MetadataMap>)
     let Some(own) = own else { return Some(Box::new(defaults.clone())) };
     let mut headers = own.into_headers();
     let defaults = defaults.as_ref();
-    let new: Vec<_> = defaults.keys().filter(|key| !headers.contains_key(*key)).collect();
-    for key in new {
+    for key in defaults.keys() {
+        if headers.contains_key(key) {
+            continue;
+        }
         for value in defaults.get_all(key) {
             headers.append(key, value.clone());
         }

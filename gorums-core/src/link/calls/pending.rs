@@ -10,7 +10,6 @@ mod free;
 mod pages;
 mod sent;
 
-use std::collections::HashMap;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
@@ -28,6 +27,7 @@ use crate::link::calls::entry::{
 };
 use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::link::node::stats::RequestStart;
+use crate::ordered::OrderedMap;
 use crate::sync::{AtomicU64, CachePadded, MappedMutexGuard, Mutex, map_to_whole};
 
 const SLOT_BITS: u32 = 20;
@@ -238,7 +238,8 @@ impl PendingTable {
 
     /// Fails the unanswered requests that these `calls` have sent on the stream `epoch` of the channel `ordinal`.
     pub(crate) fn fail_sent(&self, calls: &SentCalls, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
-        for mut slot in calls.slots.iter().filter_map(|&index| self.lock_slot(index)) {
+        for &index in &calls.slots {
+            let Some(mut slot) = self.lock_slot(index) else { continue };
             let Some(target) = slot.target_of(ordinal) else { continue };
             if slot.entry.progress(target) == Progress::Sent(epoch) {
                 let effect = slot.entry.fail(target, fault.clone());
@@ -250,16 +251,18 @@ impl PendingTable {
 
     /// Counts the calls that wait for an answer on each channel, in one scan of the table. Channels without such calls
     /// are omitted.
-    pub(crate) fn unanswered_calls_by_channel(&self) -> HashMap<Ordinal, usize> {
-        let mut owed = HashMap::new();
+    pub(crate) fn unanswered_calls_by_channel(&self) -> OrderedMap<Ordinal, usize> {
+        let mut owed = OrderedMap::default();
         for slot in self.occupied_slots() {
-            slot.entry.channels_in_flight().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
+            for ordinal in slot.entry.channels_in_flight() {
+                *owed.get_or_insert_with(ordinal, || 0) += 1;
+            }
         }
         owed
     }
 
     /// Whether `predicate` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
-    pub(crate) fn any_unexpired_call(&self, predicate: impl Fn(&Entry) -> bool) -> bool {
+    pub(crate) fn any_unexpired_call(&self, predicate: &dyn Fn(&Entry) -> bool) -> bool {
         let now = Instant::now();
         self.occupied_slots().any(|slot| !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
     }
@@ -267,8 +270,7 @@ impl PendingTable {
     /// Waits until each call that is in flight now has ended, is past its deadline, or no longer passes `is_awaited`.
     pub(crate) async fn wait_for_calls(&self, is_awaited: impl Fn(&Entry) -> bool) {
         let watch = |index| {
-            let mut slot =
-                self.lock_slot(index).filter(|slot| slot.is_occupied && is_awaited(&slot.entry))?;
+            let mut slot = self.lock_occupied_slot(index).filter(|slot| is_awaited(&slot.entry))?;
             slot.is_watched = true;
             let deadline = slot.entry.deadline();
             (!slot.entry.is_past_deadline(Instant::now()))
@@ -286,7 +288,7 @@ impl PendingTable {
     }
 
     /// Calls `select` for each call in flight, and wakes the wakers that it returns.
-    pub(crate) fn wake_selected_callers(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
+    pub(crate) fn wake_selected_callers(&self, select: &dyn Fn(&mut Entry) -> Option<Waker>) {
         for mut slot in self.occupied_slots() {
             let waker = select(&mut slot.entry);
             drop(slot);
@@ -370,7 +372,11 @@ impl PendingTable {
     /// Locks the slots of the calls in flight, one after the other.
     fn occupied_slots(&self) -> impl Iterator<Item = MappedMutexGuard<'_, Slot>> {
         let used = self.free_slots.lock().used_slots();
-        used.into_iter().filter_map(|index| self.lock_slot(index)).filter(|slot| slot.is_occupied)
+        used.into_iter().filter_map(|index| self.lock_occupied_slot(index))
+    }
+
+    fn lock_occupied_slot(&self, index: u32) -> Option<MappedMutexGuard<'_, Slot>> {
+        self.lock_slot(index).filter(|slot| slot.is_occupied)
     }
 
     #[inline]

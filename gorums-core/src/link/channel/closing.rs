@@ -77,7 +77,7 @@ impl Channel {
     /// Whether a call or a straggler waits for a reply on the stream `epoch`.
     pub(crate) fn awaits_replies_on(&self, epoch: Epoch) -> bool {
         // Records move from their calls to the ledger, so look in that order.
-        self.pool.pending().any_unexpired_call(|entry| entry.awaits_reply_on_stream(self.ordinal, epoch))
+        self.pool.pending().any_unexpired_call(&|entry| entry.awaits_reply_on_stream(self.ordinal, epoch))
             || self.endpoint.ledger().awaits_reply_on(self.ordinal, epoch, Instant::now())
     }
 

@@ -37,7 +37,7 @@ pub(crate) fn on_message_dropped(channel: &Arc<Channel>) {
 
 /// Logs how many messages were dropped since the last log line. Returns false if there were none.
 fn log_new_drops(channel: &Channel) -> bool {
-    let total = channel.with_queue(|queue| queue.dropped_count());
+    let total = channel.with_queue(|queue| queue.counts().dropped);
     let new = total.saturating_sub(channel.drop_log.logged_drops.fetch_max(total, SeqCst));
     if new > 0 {
         let (node, address) = (channel.id(), channel.address());

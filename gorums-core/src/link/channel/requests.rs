@@ -4,6 +4,7 @@
 //! in the [ledger](crate::link::node::ledger) of the node. Always look in this order, because records move from the first to the second.
 
 use std::cell::LazyCell;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -88,7 +89,7 @@ impl Channel {
     /// Tells the node to stop working on a request. Streams that have not carried the request ignore this.
     pub(crate) fn cancel(&self, id: MessageId) {
         self.uploads.remove(id);
-        self.record_straggler_missed(id, || "it was cancelled");
+        self.record_straggler_missed(id, &|| &"it was cancelled");
         self.stream_outboxes().for_each(|stream| stream.cancel(id));
         if self.is_closed() {
             // The stream may have stayed open only for this request.
@@ -107,7 +108,7 @@ impl Channel {
         self.uploads.remove(id);
         let is_withdrawn = self.make_room(|queue| queue.withdraw(id, place));
         if is_withdrawn {
-            self.record_straggler_missed(id, || "it was withdrawn");
+            self.record_straggler_missed(id, &|| &"it was withdrawn");
         }
         is_withdrawn
     }
@@ -138,7 +139,7 @@ impl Channel {
         &self,
         id: MessageId,
         method: &str,
-        make_fault: impl Fn() -> Fault,
+        make_fault: &dyn Fn() -> Fault,
         now: Instant,
     ) -> bool {
         self.uploads.remove(id);
@@ -147,7 +148,7 @@ impl Channel {
         let Err(late) = delivered else { return true };
         let fault = LazyCell::new(make_fault);
         // The ledger forgets a one-way message once it is sent, so its refusal is no straggler's.
-        if !self.record_straggler_missed(id, || &fault.kind)
+        if !self.record_straggler_missed(id, &|| &fault.kind)
             && let NodeErrorKind::Status(status) = &fault.kind
         {
             self.record_if_refused_one_way(id, method, status, now);
@@ -171,7 +172,7 @@ impl Channel {
         if code == Code::Ok {
             return self.deliver(id, Incoming::End, now);
         }
-        self.deliver_fault(id, method, || Fault::sent(NodeErrorKind::Status(make_status()), None), now)
+        self.deliver_fault(id, method, &|| Fault::sent(NodeErrorKind::Status(make_status()), None), now)
     }
 
     /// Like [`deliver`](Self::deliver) for a reply. `make_payload` is only called if a call waits for it.
@@ -207,7 +208,7 @@ impl Channel {
         self.uploads.remove(id);
         let kind = fault.kind.clone();
         if !self.pool.pending().fail(id, self.ordinal, fault) {
-            self.record_straggler_missed(id, || &kind);
+            self.record_straggler_missed(id, &|| &kind);
         }
     }
 
@@ -238,14 +239,14 @@ impl Channel {
     }
 
     /// Counts a request as missed. Only for requests that are not in the ledger, which counts its own.
-    pub(crate) fn record_missed(&self, cause: &dyn std::fmt::Display) {
+    pub(crate) fn record_missed(&self, cause: &dyn Display) {
         self.counters().record_missed();
         tracing::debug!(node = %self.id(), %cause, "node missed a request");
     }
 
     /// Counts a request as missed if it is in the ledger. Returns whether it was.
     #[cold]
-    fn record_straggler_missed<C: std::fmt::Display>(&self, id: MessageId, cause: impl Fn() -> C) -> bool {
+    fn record_straggler_missed<'a>(&self, id: MessageId, cause: &dyn Fn() -> &'a dyn Display) -> bool {
         let is_straggler = self.endpoint.ledger().record_missed(id);
         if is_straggler {
             tracing::debug!(node = %self.id(), %id, cause = %cause(), "node missed a request");

@@ -162,7 +162,7 @@ impl Drop for Listing {
     fn drop(&mut self) {
         let (ClaimTable { nodes, index, .. }, ordinal) =
             (&mut *self.claims.state.lock(), self.main_channel.ordinal());
-        nodes.remove(&ordinal).inspect(|node| index.remove(ordinal, node.servers()));
+        nodes.remove(&ordinal).inspect(|node| node.update_index(index, ordinal, ServerIndex::remove));
     }
 }
 
@@ -175,9 +175,9 @@ impl ClaimTable {
     /// Changes the record of a node, and keeps the index in step.
     fn update(&mut self, channel: &Channel, change: impl FnOnce(&mut NodeRecord)) {
         let Some(node) = self.nodes.get_mut(&channel.ordinal()) else { return };
-        self.index.remove(channel.ordinal(), node.servers());
+        node.update_index(&mut self.index, channel.ordinal(), ServerIndex::remove);
         change(node);
-        self.index.insert(channel.ordinal(), node.servers());
+        node.update_index(&mut self.index, channel.ordinal(), ServerIndex::insert);
     }
 
     /// The nodes that may conflict with a node that leads to `server`.
@@ -265,7 +265,7 @@ impl ClaimTable {
                     // The other node no longer uses this server, which has moved or restarted. That is a conflict only
                     // if a running call may already have the server's reply.
                     (is_rival || has_same_name)
-                        && channel.pool().pending().any_unexpired_call(|entry| {
+                        && channel.pool().pending().any_unexpired_call(&|entry| {
                             entry.may_count_server_twice(
                                 channel.endpoint(),
                                 &node.endpoint,
@@ -299,8 +299,19 @@ fn conflict_error(
 }
 
 impl NodeRecord {
-    fn servers(&self) -> impl Iterator<Item = ServerIdentity> {
-        self.server_uses.iter().map(|used| used.server).chain(self.last_seen_server)
+    /// Applies `update` to the index for each server that the node has led to.
+    fn update_index(
+        &self,
+        index: &mut ServerIndex,
+        node: Ordinal,
+        update: fn(&mut ServerIndex, Ordinal, ServerIdentity),
+    ) {
+        for used in &self.server_uses {
+            update(index, node, used.server);
+        }
+        if let Some(server) = self.last_seen_server {
+            update(index, node, server);
+        }
     }
 
     /// Whether both nodes can be in one configuration. Those with the same id or address never are.

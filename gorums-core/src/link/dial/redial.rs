@@ -54,7 +54,7 @@ impl Backoff {
 /// After a stream that lived this long, the next dial is immediate.
 const STABLE_STREAM_AGE: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RedialState {
     backoff: Backoff,
     /// How many connection attempts in a row have failed.
@@ -79,14 +79,7 @@ pub(crate) struct Redial {
 
 impl RedialState {
     pub(crate) fn new(backoff: Backoff) -> Self {
-        Self {
-            backoff,
-            consecutive_failures: 0,
-            down_since: None,
-            up_since: None,
-            has_stream_proved_healthy: false,
-            last_stream_retired_at: None,
-        }
+        Self { backoff, ..Self::default() }
     }
 
     /// Records that a connection attempt begins.

@@ -94,7 +94,7 @@ impl Uploads {
     /// Wakes the calls of all running uploads.
     pub(crate) fn wake_callers(&self) {
         self.0.change(|backlog, _| {
-            for id in backlog.work.lanes.ids_where(|lane| lane.caller_waker.is_some()).collect::<Vec<_>>() {
+            for id in backlog.work.lanes.ids_where(&|lane| lane.caller_waker.is_some()) {
                 let caller = backlog.work.lanes.change(id, |lane| lane.caller_waker.take());
                 backlog.wake_later(caller.flatten());
             }
@@ -119,7 +119,9 @@ impl Uploads {
                 let work = lane.take_consumed_by_quorum(chunks)
                     + if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
                 lane.backlog_bytes += bytes;
-                lane.chunks.extend(chunks.iter().cloned());
+                for chunk in chunks {
+                    lane.chunks.push_back(chunk.clone());
+                }
                 (lane.has_last_chunk, lane.state) = (has_last_chunk, LaneState::Running);
                 Event::Added { work, started }
             })
@@ -143,18 +145,7 @@ impl Uploads {
     /// Returns false if there is no event, because there is no such upload.
     fn change_lane(&self, id: MessageId, change: impl FnOnce(&mut UploadTable) -> Option<Event>) -> bool {
         let changed = self.0.change(|backlog, now| {
-            let event = change(&mut backlog.work)?;
-            if let Event::Taken(bytes) = event {
-                backlog.record_confirmed(bytes);
-            }
-            backlog.record(event, now);
-            let stream = backlog
-                .work
-                .lanes
-                .get(id)
-                .filter(|lane| lane.can_send())
-                .and_then(|lane| lane.stream.clone());
-            Some(stream.inspect(|stream| stream.set_has_uploads(true)))
+            change(&mut backlog.work).map(|event| backlog.record_for_lane(id, event, now))
         });
         changed.iter().flatten().for_each(|stream| stream.wake_driver());
         changed.is_some()
@@ -268,13 +259,7 @@ impl Uploads {
     /// and is assumed to need the current one.
     pub(crate) fn needs_stream(&self, stream: &Outbox, is_current: bool) -> bool {
         let needs = |lane: &Lane| lane.uses_stream(stream) || is_current && lane.stream.is_none();
-        let backlog = self.0.lock();
-        backlog
-            .work
-            .lanes
-            .ids_where(|lane| needs(lane) && !lane.is_past_deadline(Instant::now()))
-            .next()
-            .is_some()
+        self.0.lock().work.lanes.iter().any(|lane| needs(lane) && !lane.is_past_deadline(Instant::now()))
     }
 
     /// Drops the uploads of a stream that has ended.
@@ -283,11 +268,11 @@ impl Uploads {
     /// because their opening requests may be lost.
     pub(crate) fn end_stream(&self, stream: &Outbox, is_last_stream: bool) -> Vec<MessageId> {
         self.0.change(|backlog, now| {
-            for id in backlog.work.lanes.ids_where(|lane| lane.uses_stream(stream)).collect::<Vec<_>>() {
+            for id in backlog.work.lanes.ids_where(&|lane| lane.uses_stream(stream)) {
                 backlog.remove_lane(id);
             }
             backlog.record(Event::Other, now);
-            backlog.work.lanes.ids_where(|lane| is_last_stream && lane.state == LaneState::Detached).collect()
+            backlog.work.lanes.ids_where(&|lane| is_last_stream && lane.state == LaneState::Detached)
         })
     }
 
@@ -310,6 +295,17 @@ impl Backlog<UploadTable> {
     /// Records that the node's handlers have consumed these bytes.
     fn record_confirmed(&mut self, bytes: usize) {
         self.patience.iter_mut().for_each(|patience| patience.trial_bytes += bytes);
+    }
+
+    /// Records an event of an upload. Returns its stream if the upload can send now.
+    fn record_for_lane(&mut self, id: MessageId, event: Event, now: Instant) -> Option<Arc<Outbox>> {
+        if let Event::Taken(bytes) = event {
+            self.record_confirmed(bytes);
+        }
+        self.record(event, now);
+        let stream = self.work.lanes.get(id).filter(|lane| lane.can_send())?.stream.clone()?;
+        stream.set_has_uploads(true);
+        Some(stream)
     }
 
     fn record(&mut self, mut event: Event, now: Instant) {

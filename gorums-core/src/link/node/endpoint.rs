@@ -1,6 +1,5 @@
 //! The state that all channels of a node share: its id, address, connectivity and counters.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -121,7 +120,7 @@ impl Endpoint {
     }
 
     /// Returns how many calls wait for this node, by adding up the counts in `calls_by_channel` for the node's channels.
-    pub(crate) fn unanswered_call_count(&self, calls_by_channel: &HashMap<Ordinal, usize>) -> usize {
+    pub(crate) fn unanswered_call_count(&self, calls_by_channel: &OrderedMap<Ordinal, usize>) -> usize {
         self.order_keys.lock().values().filter_map(|key| calls_by_channel.get(&key.ordinal)).sum()
     }
 

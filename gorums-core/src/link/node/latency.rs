@@ -42,12 +42,17 @@ impl Latency {
     #[inline]
     pub(crate) fn record_success(&self, latency: Duration) {
         if self.is_on_trial.load(Relaxed) {
-            self.is_on_trial.store(false, Relaxed);
-            if self.average().is_some_and(|average| latency < average) {
-                self.average.store(0, Relaxed);
-            }
+            self.end_trial(latency);
         }
         self.record(latency);
+    }
+
+    #[cold]
+    fn end_trial(&self, latency: Duration) {
+        self.is_on_trial.store(false, Relaxed);
+        if self.average().is_some_and(|average| latency < average) {
+            self.average.store(0, Relaxed);
+        }
     }
 
     /// Updates the average. Of two concurrent updates, one may be lost, which does no harm to an average.

@@ -89,8 +89,9 @@ impl Ledger {
     /// Removes the stragglers that were sent on a stream that has ended, and counts them as missed. Returns their ids,
     /// sorted.
     pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
-        let mut missed = self
-            .take_missed(|straggler| straggler.channel == channel && straggler.sent_on_stream == Some(epoch));
+        let mut missed = self.take_missed(&|straggler| {
+            straggler.channel == channel && straggler.sent_on_stream == Some(epoch)
+        });
         sort_by_key(&mut missed, |id| *id);
         missed
     }
@@ -109,7 +110,7 @@ impl Ledger {
 
     /// Counts the stragglers as missed that can no longer be sent or answered in time.
     pub(crate) fn expire(&mut self, now: Instant) {
-        self.take_missed(|straggler| {
+        self.take_missed(&|straggler| {
             let grace = if straggler.sent_on_stream.is_some() { REPLY_GRACE } else { Duration::ZERO };
             straggler.deadline.is_some_and(|deadline| now >= deadline && now - deadline >= grace)
         });
@@ -117,7 +118,7 @@ impl Ledger {
     }
 
     /// Removes the stragglers for which `is_missed` is true, and counts them.
-    fn take_missed(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> Vec<MessageId> {
+    fn take_missed(&mut self, is_missed: &dyn Fn(&Straggler) -> bool) -> Vec<MessageId> {
         let missed: Vec<_> =
             self.stragglers.extract_if(|_, straggler| is_missed(straggler)).map(|(id, _)| id).collect();
         self.missed_count += missed.len() as u64;

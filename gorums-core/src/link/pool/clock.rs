@@ -80,7 +80,7 @@ async fn run_clock(clock: ClockGuard) {
         }
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR_DEADLINE;
-        pool.pending_calls.wake_selected_callers(|entry| entry.waker_once_if_deadline_near(near));
+        pool.pending_calls.wake_selected_callers(&|entry| entry.waker_once_if_deadline_near(near));
         if pool.pending_calls.calls_in_flight() == 0 {
             return;
         }
@@ -95,7 +95,7 @@ impl Drop for ClockGuard {
     fn drop(&mut self) {
         if let Some(pool) = self.0.upgrade() {
             pool.clock_runtime_id.store(0, Relaxed);
-            pool.pending_calls.wake_selected_callers(Entry::caller_waker);
+            pool.pending_calls.wake_selected_callers(&Entry::caller_waker);
         }
     }
 }

@@ -191,16 +191,16 @@ impl RequestList {
     }
 
     fn remove_tombstones(&mut self) {
-        self.remove_matching_from(self.first_index_at_or_after(self.first_tombstone), |_| false);
+        self.remove_matching_from(self.first_index_at_or_after(self.first_tombstone), &|_| false);
     }
 
     /// Removes and returns the requests for which `predicate` is true.
-    pub(super) fn remove_matching(&mut self, predicate: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+    pub(super) fn remove_matching(&mut self, predicate: &dyn Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         self.remove_matching_from(0, predicate)
     }
 
     /// Like [`remove_matching`](Self::remove_matching), from this index on. Also removes the tombstones there.
-    fn remove_matching_from(&mut self, index: usize, predicate: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+    fn remove_matching_from(&mut self, index: usize, predicate: &dyn Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         let behind = self.requests.split_off(index);
         let mut copied = self.copied_messages.take_tail(behind.iter().map(Outgoing::copied_len).sum());
         let mut taken = Vec::new();
@@ -235,15 +235,22 @@ impl RequestList {
             keeps_probe && request.holder == Holder::Queue && request.is_past_deadline(now)
         };
         let probe = self.requests.iter().find(is_probe).and_then(|request| request.place);
-        let expired = self.remove_matching(|request| request.is_past_deadline(now) && request.place != probe);
-        self.earliest_deadline = self
-            .requests
-            .iter()
-            .filter_map(|request| request.deadline)
-            .filter(|deadline| now < *deadline)
-            .min();
+        let expired =
+            self.remove_matching(&|request| request.is_past_deadline(now) && request.place != probe);
+        self.earliest_deadline = self.earliest_deadline_after(Some(now));
         (self.last_expiry_scan, self.has_probe) = (Some(now), probe.is_some());
         expired
+    }
+
+    /// The earliest deadline that is later than `time`, or the earliest of all if that is `None`.
+    fn earliest_deadline_after(&self, time: Option<Instant>) -> Option<Instant> {
+        let mut earliest = None;
+        for request in &self.requests {
+            if request.deadline > time && (earliest.is_none() || request.deadline < earliest) {
+                earliest = request.deadline;
+            }
+        }
+        earliest
     }
 
     /// Drops one-way messages, oldest first, until a request of `memory_size` bytes fits or none are left.
@@ -274,16 +281,16 @@ impl RequestList {
             return self.copied_messages.take();
         }
         if mem::take(&mut self.has_probe) {
-            self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
+            self.earliest_deadline = self.earliest_deadline_after(None);
         }
         let (mut bytes, mut copied) = (0, 0);
-        while let Some(request) = self.requests.front()
-            && (taken.is_empty() || bytes + request.len() <= max_bytes)
+        while self.requests.front().is_some_and(|next| taken.is_empty() || bytes + next.len() <= max_bytes)
+            && let Some(request) = self.requests.pop_front()
         {
             bytes += request.len();
             copied += request.copied_len();
             self.detached_bytes -= if request.holder == Holder::Queue { request.memory_size() } else { 0 };
-            taken.extend(self.requests.pop_front());
+            taken.push_back(request);
         }
         self.bytes -= bytes;
         debug_assert!(!self.requests.is_empty() || (self.bytes, self.detached_bytes) == (0, 0));
@@ -304,7 +311,7 @@ impl RequestList {
 
     /// Returns already sent requests to the front of the queue, in their original order. Returns how many there were.
     pub(super) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) -> usize {
-        let (waiting, copied) = (mem::take(&mut self.requests), self.copied_messages.take());
+        let (mut waiting, copied) = (mem::take(&mut self.requests), self.copied_messages.take());
         for mut request in requests {
             request.sent_before = true;
             if request.holder == Holder::BlockedCall {
@@ -314,7 +321,7 @@ impl RequestList {
             self.append(&mut request);
         }
         let requeued = self.requests.len();
-        self.requests.extend(waiting);
+        self.requests.append(&mut waiting);
         self.copied_messages.bytes.unsplit(copied);
         requeued
     }

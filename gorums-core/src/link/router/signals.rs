@@ -60,7 +60,7 @@ impl MessageRouter {
     pub(super) fn is_needed_by_streaming_calls(&self) -> bool {
         let (channel, epoch) = (&self.channel, self.outbox.epoch());
         let has_replies = || {
-            channel.pool().pending().any_unexpired_call(|entry| {
+            channel.pool().pending().any_unexpired_call(&|entry| {
                 entry.is_streaming() && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
             })
         };

@@ -19,6 +19,7 @@ pub(crate) const MAX_EXTRA_TIMEOUT_DIGITS: usize = 7;
 
 /// The messages that were dequeued from a channel and are not written yet. Short requests lie together in one buffer.
 /// Each longer request has its own buffer, which all nodes share.
+#[derive(Default)]
 pub(crate) struct Batch {
     /// The epoch of the stream on which the batch is written.
     epoch: Epoch,
@@ -33,14 +34,7 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn new(epoch: Epoch) -> Self {
-        Self {
-            epoch,
-            pieces: VecDeque::new(),
-            len: 0,
-            dequeued_requests: VecDeque::new(),
-            resend_buffer: ResendBuffer::default(),
-            sent_calls: SentCalls::default(),
-        }
+        Self { epoch, ..Self::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -186,7 +180,7 @@ impl Batch {
 
     /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
     pub(crate) fn take_unanswered(&mut self) -> Unanswered {
-        let resendable = mem::take(&mut self.resend_buffer).into_requests();
+        let resendable = mem::take(&mut self.resend_buffer).requests;
         Unanswered { calls: mem::take(&mut self.sent_calls), resendable }
     }
 }

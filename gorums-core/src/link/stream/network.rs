@@ -243,7 +243,7 @@ impl Network {
             }
             match self.incoming_messages.next_cut()? {
                 None => break,
-                Some(Cut::Message(message)) => router.route(&message, &message, now, cx)?,
+                Some(Cut::Message(message)) => router.route_joined(&message, now, cx)?,
                 Some(Cut::TooLong { head, len, limit }) => {
                     router.reject_oversized_message(&head, len, limit, now, cx)?;
                 }

@@ -15,7 +15,7 @@ use crate::transport::TransportError;
 pub(crate) struct Unanswered {
     pub(super) calls: SentCalls,
     /// The requests that may be sent again, oldest first.
-    pub(super) resendable: Vec<Outgoing>,
+    pub(super) resendable: VecDeque<Outgoing>,
 }
 
 /// Whether a request may be sent again although it may have reached the node.
@@ -25,7 +25,7 @@ pub(super) fn is_resendable(request: &Outgoing) -> bool {
 
 /// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail
 /// otherwise.
-pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Unanswered, error: &TransportError) {
+pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswered, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
     // The requests are checked newest first below, because a call that has retried at this node waits only for its
@@ -34,11 +34,12 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Unanswered,
     // A request may itself have made the node end the stream. After such an error, resend it only once, so that it
     // cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
-    let out = |request: &Outgoing| {
-        !is_suspect(request) && pool.pending().mark_requeued(request.id, ordinal, epoch, may_have_run)
-    };
-    let mut again: Vec<_> = sent.resendable.into_iter().rev().filter(out).collect();
-    again.reverse();
+    let mut again = VecDeque::new();
+    while let Some(request) = sent.resendable.pop_back() {
+        if !is_suspect(&request) && pool.pending().mark_requeued(request.id, ordinal, epoch, may_have_run) {
+            again.push_front(request);
+        }
+    }
     let source = error.to_source();
     let fault = if may_have_run {
         Fault::sent(NodeErrorKind::ConnectionLost, Some(source))
@@ -60,7 +61,7 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Unanswered,
 /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
 #[derive(Default)]
 pub(super) struct ResendBuffer {
-    requests: VecDeque<Outgoing>,
+    pub(super) requests: VecDeque<Outgoing>,
     /// How many requests at the front of `requests` were already there at the last pruning.
     survivors_of_last_prune: usize,
     /// The bytes of batch memory that the requests added since the last pruning keep alive.
@@ -128,9 +129,5 @@ impl ResendBuffer {
             2 * self.survivors_of_last_prune + PRUNE_SLACK_COUNT_AND_BYTES.0,
             weight + PRUNE_SLACK_COUNT_AND_BYTES.1,
         );
-    }
-
-    pub(super) fn into_requests(self) -> Vec<Outgoing> {
-        self.requests.into()
     }
 }

@@ -44,7 +44,8 @@ impl Pages {
     #[cold]
     pub(super) fn free_unused(&self, kept_slots: u32) {
         let kept_pages = kept_slots.saturating_sub(PERMANENT_SLOTS).div_ceil(PAGE_SLOTS);
-        for page in self.0.get().into_iter().flatten().skip(kept_pages as usize) {
+        let Some(pages) = self.0.get() else { return };
+        for page in pages.get(kept_pages as usize..).unwrap_or_default() {
             let mut page = page.lock();
             if !page.slots.iter().any(|slot| slot.is_occupied) {
                 let generations = page.slots.iter().map(|slot| slot.generation);

@@ -88,7 +88,8 @@ fn only_what_was_sent_on_the_stream_that_broke_fails() {
 #[test]
 fn each_node_owes_the_calls_that_it_was_asked() {
     let table = PendingTable::new(Initiator::Client);
-    assert_eq!(table.unanswered_calls_by_channel(), HashMap::new());
+    let owed = || table.unanswered_calls_by_channel().iter().copied().collect::<Vec<_>>();
+    assert_eq!(owed(), []);
     let [both, one, ended] = [(); 3].map(|()| register(&table));
     assert!(
         table.mark_sent(both, Ordinal(0), Epoch(1))
@@ -96,7 +97,7 @@ fn each_node_owes_the_calls_that_it_was_asked() {
             && reply(&table, one, 1)
     );
     end(&table, ended).unwrap();
-    assert_eq!(table.unanswered_calls_by_channel(), HashMap::from([(Ordinal(0), 2), (Ordinal(1), 1)]));
+    assert_eq!(owed(), [(Ordinal(0), 2), (Ordinal(1), 1)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,69 +1,72 @@
 //! Finds the nodes of a pool by the servers that they have led to, so that checking one server scans no others. Pure.
 
-use std::collections::BTreeSet;
-use std::ops::Bound::{Excluded, Included, Unbounded};
-
-use crate::id::NodeId;
 use crate::link::ids::Ordinal;
-use crate::ordered::sort_by_key;
-use crate::peer::identity::{ClusterId, ServerIdentity};
+use crate::ordered::{OrderedSet, sort_by_key};
+use crate::peer::identity::{ClusterId, ServerIdentity, differ};
 
 #[derive(Default)]
-pub(super) struct ServerIndex(BTreeSet<(Key, Ordinal)>);
-
-/// What a server is found by. Clusters sort last, so all others than one are two ranges.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
-    Instance(u128),
-    Name(NodeId, Option<ClusterId>),
-    Cluster(ClusterId),
+pub(super) struct ServerIndex {
+    /// Each node under the [`keys`] of its servers.
+    by_key: OrderedSet<(u64, Ordinal)>,
+    /// The nodes that have led to each cluster. Usually, there is at most one cluster.
+    by_cluster: Vec<(ClusterId, OrderedSet<Ordinal>)>,
 }
 
-const FIRST_CLUSTER: (Key, Ordinal) = (Key::Cluster(ClusterId::from_bytes([0; 16])), Ordinal(0));
-
 impl ServerIndex {
-    pub(super) fn insert(&mut self, node: Ordinal, servers: impl Iterator<Item = ServerIdentity>) {
-        for server in servers {
-            for key in keys(server) {
-                self.0.insert((key, node));
-            }
+    pub(super) fn insert(&mut self, node: Ordinal, server: ServerIdentity) {
+        for key in keys(server) {
+            self.by_key.insert((key, node), ());
+        }
+        if let Some(cluster) = server.cluster_id() {
+            self.nodes_of(cluster).insert(node, ());
         }
     }
 
-    pub(super) fn remove(&mut self, node: Ordinal, servers: impl Iterator<Item = ServerIdentity>) {
-        for server in servers {
-            for key in keys(server) {
-                self.0.remove(&(key, node));
-            }
+    pub(super) fn remove(&mut self, node: Ordinal, server: ServerIdentity) {
+        for key in keys(server) {
+            self.by_key.remove(&(key, node));
+        }
+        if let Some(cluster) = server.cluster_id() {
+            self.nodes_of(cluster).remove(&node);
+            self.by_cluster.retain(|(_, nodes)| !nodes.is_empty());
         }
     }
 
-    /// The nodes that have led to this server, to one with the same name, or to one of another cluster.
+    /// The nodes that have led to this server, to one with the same node id, or to one of another cluster, and perhaps a few more.
     pub(super) fn possible_rivals(&self, server: ServerIdentity) -> Vec<Ordinal> {
         let mut rivals = Vec::new();
-        let mut add = |from, to| {
-            for (_, node) in self.0.range((Included(from), to)) {
+        for key in keys(server) {
+            for ((found, node), ()) in self.by_key.iter_from((key, Ordinal(0))) {
+                if *found != key {
+                    break;
+                }
                 rivals.push(*node);
             }
-        };
-        for key in keys(server) {
-            let (first, last) = ((key, Ordinal(0)), (key, Ordinal(u32::MAX)));
-            if let Key::Cluster(_) = key {
-                add(FIRST_CLUSTER, Excluded(first));
-                add(last, Unbounded);
-            } else {
-                add(first, Excluded(last));
+        }
+        for (cluster, nodes) in &self.by_cluster {
+            if differ(Some(*cluster), server.cluster_id()) {
+                rivals.extend(nodes.keys());
             }
         }
         sort_by_key(&mut rivals, |node| *node);
         rivals.dedup();
         rivals
     }
+
+    fn nodes_of(&mut self, cluster: ClusterId) -> &mut OrderedSet<Ordinal> {
+        let index = self.by_cluster.iter().position(|(known, _)| *known == cluster).unwrap_or_else(|| {
+            self.by_cluster.push((cluster, OrderedSet::default()));
+            self.by_cluster.len() - 1
+        });
+        &mut self.by_cluster[index].1
+    }
 }
 
-fn keys(server: ServerIdentity) -> Vec<Key> {
-    let mut keys = vec![Key::Instance(server.instance())];
-    keys.extend(server.node_id().map(|id| Key::Name(id, server.cluster_id())));
-    keys.extend(server.cluster_id().map(Key::Cluster));
+/// The numbers by which a server is found: a hash of its instance, and its node id if it has one.
+fn keys(server: ServerIdentity) -> Vec<u64> {
+    let mut keys = vec![(server.instance() >> u64::BITS ^ server.instance()) as u64];
+    if let Some(id) = server.node_id() {
+        keys.push(id.get().into());
+    }
     keys
 }
