@@ -35,8 +35,19 @@ fn room_for(messages: usize) -> Queue {
     Queue::new(messages * request(1, 1).memory_size())
 }
 
-fn push(queue: &mut Queue, mut request: Outgoing) -> bool {
-    matches!(queue.push(&mut request, Instant::now()), Push::Queued(_))
+fn offer(queue: &mut Queue, mut request: Outgoing) -> Push {
+    queue.push(&mut request, Instant::now())
+}
+
+fn push(queue: &mut Queue, request: Outgoing) -> bool {
+    matches!(offer(queue, request), Push::Queued(_))
+}
+
+/// Offers a message with `DropOldest`, and returns the id of the one that is dropped.
+fn drop_oldest_for(queue: &mut Queue, id: u64) -> u64 {
+    let newest = Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
+    let Push::Dropped(dropped, _) = offer(queue, newest) else { panic!("not dropped") };
+    dropped[0].id.sequence()
 }
 
 fn unsent(id: u64, is_needed: bool) -> UnsentRequest {
@@ -77,13 +88,7 @@ fn drop_oldest_spares_what_calls_have_left() {
     assert!(push(&mut queue, call(1)));
     assert_eq!(leave(&mut queue, 1), Detach::Accepted);
     assert!(push(&mut queue, request(2, 1)) && push(&mut queue, request(3, 1)));
-    let newest = |id| Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
-    for (id, oldest) in [(4, 2), (5, 3)] {
-        let Push::Dropped(dropped, _) = queue.push(&mut newest(id), Instant::now()) else {
-            panic!("not dropped")
-        };
-        assert_eq!(dropped[0].id, client(oldest));
-    }
+    assert_eq!([4, 5].map(|id| drop_oldest_for(&mut queue, id)), [2, 3]);
     assert_eq!(ids(&mut queue), [1, 4, 5]);
 }
 
@@ -92,10 +97,7 @@ fn drop_oldest_drops_itself_when_nothing_else_may_go() {
     let mut queue = room_for(1);
     assert!(push(&mut queue, call(1)));
     assert_eq!(leave(&mut queue, 1), Detach::Accepted);
-    let mut newest = Outgoing { overflow: Overflow::DropOldest, ..request(2, 1) };
-    assert!(
-        matches!(queue.push(&mut newest, Instant::now()), Push::Dropped(dropped, _) if dropped[0].id == client(2))
-    );
+    assert_eq!(drop_oldest_for(&mut queue, 2), 2);
     assert_eq!((ids(&mut queue), queue.missed_one_way_count()), (vec![1], 1));
 }
 
@@ -107,17 +109,10 @@ fn drop_oldest_finds_what_has_waited_for_room() {
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, waits) && push(&mut queue, request(3, 1)));
     let left = unsent(2, true);
     assert_eq!(queue.detach(left, Waker::noop(), Instant::now()), Detach::Blocked);
-    let drops = |queue: &mut Queue, id| {
-        let mut newest = Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
-        let Push::Dropped(dropped, _) = queue.push(&mut newest, Instant::now()) else {
-            panic!("not dropped")
-        };
-        dropped[0].id.sequence()
-    };
-    assert_eq!([4, 5].map(|id| drops(&mut queue, id)), [1, 3]);
+    assert_eq!([4, 5].map(|id| drop_oldest_for(&mut queue, id)), [1, 3]);
     assert!(queue.withdraw(client(4), None));
     assert_eq!(queue.unblock_calls().len(), 1);
-    assert_eq!(drops(&mut queue, 6), 2);
+    assert_eq!(drop_oldest_for(&mut queue, 6), 2);
 }
 
 /// Calls have room for what they hold, and wait in their order for that of what they leave behind.
@@ -148,11 +143,8 @@ fn a_node_that_lags_is_left_behind() {
     assert_eq!(leave(&mut queue, 1), Detach::Accepted);
     assert_eq!(leave(&mut queue, 2), Detach::Blocked);
     let (since, woken) = wait_until_lagging(&mut queue, now);
-    assert!(
-        woken == 1
-            && queue.backlog.budget.is_lagging()
-            && queue.backlog.check(since + MIN_CHECK_DELAY).lag_change.is_none()
-    );
+    assert!(woken == 1 && queue.backlog.budget.is_lagging());
+    assert!(queue.backlog.check(since + MIN_CHECK_DELAY).lag_change.is_none());
     assert_eq!(leave(&mut queue, 2), Detach::Dropped);
     assert_eq!(leave(&mut queue, 3), Detach::Dropped);
     let later = now + Duration::from_secs(60);
@@ -290,11 +282,8 @@ fn withdrawn_requests_leave_no_trace() {
         assert!(push(&mut queue, call(id)) && push(&mut queue, call(id + 1_000_000)));
         assert!(queue.withdraw(client(id), None) && queue.withdraw(client(id + 1_000_000), None));
     }
-    assert!(
-        queue.backlog.work.requests_with_tombstones().len() < 10_200,
-        "{}",
-        queue.backlog.work.requests_with_tombstones().len()
-    );
+    let kept = queue.backlog.work.requests_with_tombstones().len();
+    assert!(kept < 10_200, "{kept}");
     assert_eq!(ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
 }
 
@@ -313,10 +302,10 @@ fn expired_requests_behind_a_lasting_one_make_room() {
 fn what_is_sent_again_comes_before_what_is_new() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     for id in 1..=4 {
-        queue.push(&mut request(id, 1), Instant::now());
+        offer(&mut queue, request(id, 1));
     }
     let sent: Vec<_> = (0..3).filter_map(|_| queue.pop()).collect();
-    queue.push(&mut request(5, 1), Instant::now());
+    offer(&mut queue, request(5, 1));
     queue.requeue(sent.into_iter().skip(1));
     assert_eq!(ids(&mut queue), [2, 3, 4, 5]);
 }
@@ -324,28 +313,22 @@ fn what_is_sent_again_comes_before_what_is_new() {
 #[test]
 fn a_node_that_is_down_keeps_only_what_wants_to_wait() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
-    queue.push(&mut request(1, 1), Instant::now());
-    queue.push(&mut Outgoing { wait_for_ready: true, ..request(2, 1) }, Instant::now());
+    offer(&mut queue, request(1, 1));
+    offer(&mut queue, Outgoing { wait_for_ready: true, ..request(2, 1) });
     let failed = queue.start_failing_fast(None);
     assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
-    assert!(matches!(
-        queue.push(&mut request(3, 1), Instant::now()),
-        Push::Refused(NodeErrorKind::Unavailable, _)
-    ));
+    assert!(matches!(offer(&mut queue, request(3, 1)), Push::Refused(NodeErrorKind::Unavailable, _)));
     queue.resume_accepting();
-    queue.push(&mut request(4, 1), Instant::now());
+    offer(&mut queue, request(4, 1));
     assert_eq!(ids(&mut queue), [2, 4]);
 }
 
 #[test]
 fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
-    queue.push(&mut request(1, 1), Instant::now());
+    offer(&mut queue, request(1, 1));
     queue.close(None);
-    assert!(matches!(
-        queue.push(&mut request(2, 1), Instant::now()),
-        Push::Refused(NodeErrorKind::Closed, _)
-    ));
+    assert!(matches!(offer(&mut queue, request(2, 1)), Push::Refused(NodeErrorKind::Closed, _)));
     queue.resume_accepting();
     assert!(queue.is_closed());
     assert_eq!(ids(&mut queue), [1]);
@@ -354,8 +337,8 @@ fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
 #[test]
 fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
-    queue.push(&mut request(1, 1), Instant::now());
-    queue.push(&mut Outgoing { wait_for_ready: true, ..request(2, 1) }, Instant::now());
+    offer(&mut queue, request(1, 1));
+    offer(&mut queue, Outgoing { wait_for_ready: true, ..request(2, 1) });
     queue.close(None);
     let failed = queue.start_failing_fast(None);
     assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
@@ -368,7 +351,7 @@ fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
 fn requests_do_not_wake_a_driver_that_waits_for_room() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.park_until_window(Waker::noop());
-    assert!(matches!(queue.push(&mut request(1, 1), Instant::now()), Push::Queued(None)));
+    assert!(matches!(offer(&mut queue, request(1, 1)), Push::Queued(None)));
     assert!(queue.take_driver_waker().is_some());
     queue.park_until_window(Waker::noop());
     assert!(queue.close(None).is_some());
@@ -376,7 +359,7 @@ fn requests_do_not_wake_a_driver_that_waits_for_room() {
     queue.park_until_window(Waker::noop());
     queue.unpark();
     queue.park(Waker::noop());
-    assert!(matches!(queue.push(&mut request(1, 1), Instant::now()), Push::Queued(Some(_))));
+    assert!(matches!(offer(&mut queue, request(1, 1)), Push::Queued(Some(_))));
 }
 
 #[derive(Clone, Debug)]
@@ -427,9 +410,7 @@ proptest! {
             match step {
                 Step::Push { len, overflow, wait_for_ready, awaits } => {
                     next += 1;
-                    let request = request(next, len);
-                    let mut request = Outgoing { awaits, overflow, wait_for_ready, ..request };
-                    queue.push(&mut request, Instant::now());
+                    offer(&mut queue, Outgoing { awaits, overflow, wait_for_ready, ..request(next, len) });
                 }
                 Step::Pop { room, unsent, requeue } => {
                     let mut taken = VecDeque::new();

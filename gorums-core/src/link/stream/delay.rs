@@ -127,11 +127,8 @@ mod tests {
         ] {
             let start = Instant::now();
             let waits = |round: &u64| {
-                delay
-                    .next(load, Outlook { calls, replies: 0 }, || {
-                        start + Duration::from_micros(round * micros)
-                    })
-                    .is_some()
+                let now = || start + Duration::from_micros(round * micros);
+                delay.next(load, Outlook { calls, replies: 0 }, now).is_some()
             };
             assert_eq!((0..100).take_while(waits).count(), rounds);
         }

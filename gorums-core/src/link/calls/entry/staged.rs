@@ -175,15 +175,10 @@ mod tests {
         let mut entry = staged(start);
         assert_eq!(owed(&entry), [true, false, false]);
         let fault = Fault::unsent(NodeErrorKind::Closed, None);
-        assert!(
-            !entry.fail(Target::at(1), fault).was_applied
-                && !entry.mark_sent(Target::at(1), Epoch(1)).was_applied
-        );
-        assert!(
-            entry.release_held_request(Target::at(1), start)
-                && !entry.release_held_request(Target::at(1), start)
-                && !entry.release_held_request(Target::at(0), start)
-        );
+        assert!(!entry.fail(Target::at(1), fault).was_applied);
+        assert!(!entry.mark_sent(Target::at(1), Epoch(1)).was_applied);
+        let released = [1, 1, 0].map(|target| entry.release_held_request(Target::at(target), start));
+        assert_eq!(released, [true, false, false]);
         assert_eq!(owed(&entry), [true, true, false]);
         let _ = entry.clear();
         assert_eq!(entry.channels_in_flight().count(), 0);
@@ -193,17 +188,10 @@ mod tests {
     fn the_latency_of_a_node_starts_when_it_is_asked() {
         let start = Instant::now();
         let mut entry = staged(start);
-        assert!(
-            entry.mark_sent(Target::at(0), Epoch(1)).was_applied
-                && entry.release_held_request(Target::at(1), start + 40 * MS)
-                && entry.mark_sent(Target::at(1), Epoch(1)).was_applied
-        );
-        for target in [0, 1] {
-            assert!(
-                entry
-                    .deliver(Target::at(target), Incoming::Reply(Payload::default()), start + 50 * MS)
-                    .was_applied
-            );
+        assert!(entry.release_held_request(Target::at(1), start + 40 * MS));
+        for target in [0, 1].map(Target::at) {
+            assert!(entry.mark_sent(target, Epoch(1)).was_applied);
+            assert!(entry.deliver(target, Incoming::Reply(Payload::default()), start + 50 * MS).was_applied);
         }
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(10 * MS), None]);
     }

@@ -12,27 +12,24 @@ use crate::quorum::tally::Quorum;
 
 /// Counts how often it was woken.
 #[derive(Default)]
-struct Woken(AtomicUsize);
+struct Caller(AtomicUsize);
 
-impl Wake for Woken {
+impl Wake for Caller {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, SeqCst);
     }
 }
 
-struct Caller {
-    woken: Arc<Woken>,
-    waker: Waker,
-}
-
 impl Caller {
-    fn new() -> Self {
-        let woken = Arc::<Woken>::default();
-        Self { waker: woken.clone().into(), woken }
+    /// Polls for a reply, and has to wait.
+    fn waiting_on(entry: &mut Entry) -> Arc<Self> {
+        let caller = Arc::<Self>::default();
+        assert!(matches!(entry.poll_reply(&caller.clone().into()), ReplyPoll::Wait));
+        caller
     }
 
     fn times_woken(&self) -> usize {
-        self.woken.0.load(SeqCst)
+        self.0.load(SeqCst)
     }
 }
 
@@ -79,10 +76,9 @@ fn replies(entry: &mut Entry) -> Vec<(usize, bool)> {
 
 #[test]
 fn a_counted_call_wakes_once_at_the_decision() {
-    let caller = Caller::new();
     let mut entry = entry(5, majority);
     send(&mut entry);
-    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
+    let caller = Caller::waiting_on(&mut entry);
     assert!(reply(&mut entry, 3, "a") && fail(&mut entry, 1) && reply(&mut entry, 0, "b"));
     assert_eq!(caller.times_woken(), 0);
     assert!(reply(&mut entry, 4, "c"));
@@ -92,10 +88,9 @@ fn a_counted_call_wakes_once_at_the_decision() {
 
 #[test]
 fn an_impossible_quorum_wakes_at_once() {
-    let caller = Caller::new();
     let mut entry = entry(3, majority);
     send(&mut entry);
-    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
+    let caller = Caller::waiting_on(&mut entry);
     fail(&mut entry, 0);
     assert_eq!(caller.times_woken(), 0);
     fail(&mut entry, 1);
@@ -117,23 +112,21 @@ fn a_reply_is_taken_once_and_only_after_the_request_was_sent() {
 
 #[test]
 fn an_undecodable_reply_is_counted_out_again() {
-    let caller = Caller::new();
     let mut entry = entry(3, majority);
     send(&mut entry);
     reply(&mut entry, 0, "good");
     reply(&mut entry, 1, "bad");
     assert_eq!(replies(&mut entry).len(), 2);
     entry.recount_success_as_failure();
-    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
+    let caller = Caller::waiting_on(&mut entry);
     reply(&mut entry, 2, "good");
     assert_eq!(caller.times_woken(), 1);
 }
 
 #[test]
 fn a_one_way_call_ends_with_the_hand_over() {
-    let caller = Caller::new();
     let mut entry = entry(2, |size| Mode::Handover(Tally::new(Quorum::All, size)));
-    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
+    let caller = Caller::waiting_on(&mut entry);
     assert!(wake(entry.mark_sent(Target::at(0), Epoch(1))));
     assert!(wake(entry.mark_sent(Target::at(1), Epoch(1))));
     assert_eq!(caller.times_woken(), 1);
@@ -172,13 +165,12 @@ fn keep_newest_replaces_what_was_not_taken() {
 
 #[test]
 fn a_streaming_call_is_done_when_every_node_has_ended() {
-    let caller = Caller::new();
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((8, MailboxOverflow::Fail)) });
     send(&mut entry);
-    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
+    let caller = Caller::waiting_on(&mut entry);
     wake(entry.deliver(Target::at(0), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 0);
     wake(entry.deliver(Target::at(1), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 1);
-    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Done));
+    assert!(matches!(entry.poll_reply(Waker::noop()), ReplyPoll::Done));
 }

@@ -2,24 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-use crate::codec::payload::Payload;
-
+use super::tests::{lost, register_with, reply};
 use super::*;
 use crate::error::NodeErrorKind;
 use crate::link::calls::entry::{MailboxOverflow, Mode};
-
-fn register(table: &PendingTable, mode: Mode) -> MessageId {
-    let targets = crate::link::node::members::Targets::Many(crate::Node::detached(1).members().clone());
-    table.register(|entry| entry.begin(targets.roster(), mode, Instant::now())).unwrap()
-}
-
-fn reply(table: &PendingTable, id: MessageId) -> bool {
-    table.deliver(id, Ordinal(0), || Incoming::Reply(Payload::default()), Instant::now()).is_ok()
-}
-
-fn lost() -> Fault {
-    Fault::sent(NodeErrorKind::ConnectionLost, None)
-}
 
 /// Once a request is requeued or resent, the end of its old stream must not fail it. While it is requeued, a reply from
 /// the old stream is ignored (invariant I3).
@@ -28,18 +14,18 @@ fn lost() -> Fault {
 #[test]
 fn a_stream_that_broke_does_not_touch_what_has_left_it() {
     let table = PendingTable::new(Initiator::Client);
-    let [waits, resent, new] = [(); 3].map(|()| register(&table, Mode::Each));
+    let [waits, resent, new] = [(); 3].map(|()| register_with(&table, Mode::Each));
     for id in [waits, resent] {
         assert!(
             table.mark_sent(id, Ordinal(0), Epoch(1)) && table.mark_requeued(id, Ordinal(0), Epoch(1), true)
         );
     }
-    assert!(!reply(&table, waits), "a reply of a stream that has ended");
+    assert!(!reply(&table, waits, 0), "a reply of a stream that has ended");
     assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)) && table.mark_sent(new, Ordinal(0), Epoch(2)));
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
     assert!([waits, resent, new].iter().all(|&id| table.awaits_answer(id, Ordinal(0))));
     assert!(table.mark_sent(waits, Ordinal(0), Epoch(2)));
-    assert!([waits, resent, new].iter().all(|&id| reply(&table, id)));
+    assert!([waits, resent, new].iter().all(|&id| reply(&table, id, 0)));
 }
 
 /// When a stream ends, every call that waits on it fails, even if an earlier call on that stream was just cancelled
@@ -49,7 +35,7 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
 #[test]
 fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
     let table = PendingTable::new(Initiator::Client);
-    let [cancelled, other] = [(); 2].map(|()| register(&table, Mode::Each));
+    let [cancelled, other] = [(); 2].map(|()| register_with(&table, Mode::Each));
     assert!(table.mark_sent(cancelled, Ordinal(0), Epoch(1)) && table.mark_sent(other, Ordinal(0), Epoch(1)));
     assert!(table.end(cancelled, |_| ()).is_some());
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
@@ -66,16 +52,16 @@ fn a_caller_that_goes_does_not_block_the_reader() {
     for overflow in [MailboxOverflow::Fail, MailboxOverflow::KeepNewest] {
         let table = PendingTable::new(Initiator::Client);
         for _ in 0..200 {
-            let id = register(&table, Mode::Streaming { mailbox: Some((1, overflow)) });
+            let id = register_with(&table, Mode::Streaming { mailbox: Some((1, overflow)) });
             assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
             let (reads, gone) = (AtomicUsize::new(0), AtomicBool::new(false));
             std::thread::scope(|scope| {
                 scope.spawn(|| {
                     while !gone.load(SeqCst) {
-                        reply(&table, id);
+                        reply(&table, id, 0);
                         reads.fetch_add(1, SeqCst);
                     }
-                    assert!(!reply(&table, id), "delivered to nobody");
+                    assert!(!reply(&table, id, 0), "delivered to nobody");
                 });
                 // Wait until more replies were delivered than the mailbox holds.
                 while reads.load(SeqCst) < 3 {

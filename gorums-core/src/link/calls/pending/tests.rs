@@ -6,11 +6,15 @@ use crate::link::calls::entry::{Mode, RawReply};
 use crate::sync::AtomicUsize;
 
 fn register(table: &PendingTable) -> MessageId {
-    let targets = crate::link::node::members::Targets::Many(crate::Node::detached(2).members().clone());
-    table.register(|entry| entry.begin(targets.roster(), Mode::Each, Instant::now())).unwrap()
+    register_with(table, Mode::Each)
 }
 
-fn lost() -> Fault {
+pub(super) fn register_with(table: &PendingTable, mode: Mode) -> MessageId {
+    let targets = crate::link::node::members::Targets::Many(crate::Node::detached(2).members().clone());
+    table.register(|entry| entry.begin(targets.roster(), mode, Instant::now())).unwrap()
+}
+
+pub(super) fn lost() -> Fault {
     Fault::sent(crate::NodeErrorKind::ConnectionLost, None)
 }
 
@@ -18,7 +22,7 @@ fn end(table: &PendingTable, id: MessageId) -> Option<Vec<RawReply>> {
     table.end(id, Entry::take_replies)
 }
 
-fn reply(table: &PendingTable, id: MessageId, ordinal: u32) -> bool {
+pub(super) fn reply(table: &PendingTable, id: MessageId, ordinal: u32) -> bool {
     table.deliver(id, Ordinal(ordinal), || Incoming::Reply(Payload::default()), Instant::now()).is_ok()
 }
 
