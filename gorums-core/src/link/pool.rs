@@ -16,6 +16,8 @@ use crate::link::calls::options::CallOptions;
 use crate::link::calls::pending::PendingTable;
 use crate::link::dial::redial::Backoff;
 use crate::link::ids::Ordinal;
+#[cfg(feature = "_metrics")]
+use crate::link::node::metrics::Metrics;
 use crate::link::queue;
 use crate::observe::Propagator;
 use crate::overload::admission::Gates;
@@ -90,7 +92,7 @@ pub(crate) struct Pool {
     /// Raised when the pool is aborted: its tasks then stop without writing their queued requests.
     pub(crate) abort_signal: AbortSignal,
     #[cfg(feature = "_metrics")]
-    metrics: Option<crate::link::node::metrics::Metrics>,
+    metrics: Option<Metrics>,
 }
 
 impl Pool {
@@ -101,10 +103,7 @@ impl Pool {
         Arc::new(Self {
             pending_calls: pending,
             #[cfg(feature = "_metrics")]
-            metrics: options
-                .metrics
-                .as_ref()
-                .map(|(name, _)| crate::link::node::metrics::Metrics::new(name.clone())),
+            metrics: options.metrics.as_ref().map(|(name, _)| Metrics::new(name.clone())),
             options,
             admission_gates: Gates::default(),
             next_ordinal: AtomicU32::new(0),
@@ -137,7 +136,7 @@ impl Pool {
 
     /// The metrics of the pool; `None` unless the user has enabled them.
     #[cfg(feature = "_metrics")]
-    pub(crate) fn metrics(&self) -> Option<&crate::link::node::metrics::Metrics> {
+    pub(crate) fn metrics(&self) -> Option<&Metrics> {
         self.metrics.as_ref()
     }
 

@@ -127,15 +127,8 @@ impl fmt::Display for PeerCertificates {
     }
 }
 
-impl fmt::Debug for PeerCertificates {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shown { dns_names, uris, node_ids, .. } = &*self.0;
-        f.debug_struct("PeerCertificates")
-            .field("dns_names", dns_names)
-            .field("uris", uris)
-            .field("node_ids", node_ids)
-            .finish_non_exhaustive()
-    }
+impl_debug! {
+    PeerCertificates, |peer| dns_names = peer.0.dns_names, uris = peer.0.uris, node_ids = peer.0.node_ids
 }
 
 #[cfg(all(test, feature = "_tls"))]

@@ -324,7 +324,8 @@ impl Entry {
     /// Records that the request may have been executed, so that any later error for this target is reported as
     /// ambiguous.
     pub(crate) fn mark_may_have_run(&mut self, target: Target, ambiguity: AmbiguityCause) {
-        self.record_mut(target).mark_may_have_run(ambiguity);
+        let record = self.record_mut(target);
+        record.ambiguity = record.ambiguity.max(ambiguity);
     }
 
     /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.

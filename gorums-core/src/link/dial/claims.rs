@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use self::index::ServerIndex;
+use crate::link::calls::entry::Entry;
 use crate::link::channel::Channel;
 use crate::link::ids::Ordinal;
 use crate::link::node::endpoint::Endpoint;
@@ -264,14 +265,14 @@ impl ClaimTable {
                 } else {
                     // The other node no longer uses this server, which has moved or restarted. That is a conflict only
                     // if a running call may already have the server's reply.
-                    (is_rival || has_same_name)
-                        && channel.pool().pending().any_unexpired_call(&|entry| {
-                            entry.may_count_server_twice(
-                                channel.endpoint(),
-                                &node.endpoint,
-                                used.last_released_at,
-                            )
-                        })
+                    let counts_twice = |entry: &Entry| {
+                        entry.may_count_server_twice(
+                            channel.endpoint(),
+                            &node.endpoint,
+                            used.last_released_at,
+                        )
+                    };
+                    (is_rival || has_same_name) && channel.pool().pending().any_unexpired_call(&counts_twice)
                 };
                 if conflicts {
                     return Err(conflict_error(server, &node.endpoint, used.server));

@@ -47,10 +47,9 @@ pub(crate) struct State {
 
 impl Flows {
     pub(crate) fn open(&self, call_sequence: u64, is_upload: bool) -> Arc<Flow> {
-        let (credit, window) = (Credit::new(REPLY_CREDIT), Window::new(UPLOAD_WINDOW));
         let state = State {
-            reply_credit: credit,
-            upload_window: window,
+            reply_credit: Credit::new(REPLY_CREDIT),
+            upload_window: Window::new(UPLOAD_WINDOW),
             unread_chunks: VecDeque::new(),
             input_end: None,
             final_read_result: None,

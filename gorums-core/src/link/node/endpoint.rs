@@ -42,17 +42,15 @@ struct OrderKeyState {
 
 impl Endpoint {
     pub(crate) fn new(id: NodeId, address: Arc<str>) -> Arc<Self> {
-        let connectivity = watch::Sender::new(Connectivity::Waiting);
-        let (counters, ledger, keys) = Default::default();
         Arc::new(Self {
             id,
             address,
-            counters,
+            counters: CachePadded::default(),
             demand: Notify::new(),
-            straggler_ledger: ledger,
-            connectivity,
+            straggler_ledger: CachePadded::default(),
+            connectivity: watch::Sender::new(Connectivity::Waiting),
             opened_streams: AtomicU64::new(0),
-            order_keys: keys,
+            order_keys: Mutex::default(),
         })
     }
 
@@ -85,11 +83,8 @@ impl Endpoint {
                 *state = reported.clone();
             }
             if state.is_up() {
-                *state = if keys.values().any(|key| key.is_lagging) {
-                    Connectivity::Lagging
-                } else {
-                    Connectivity::Up
-                };
+                let is_lagging = keys.values().any(|key| key.is_lagging);
+                *state = if is_lagging { Connectivity::Lagging } else { Connectivity::Up };
             }
             key == 0 || state.is_up()
         });

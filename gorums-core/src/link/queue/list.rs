@@ -120,7 +120,8 @@ impl RequestList {
                 Body::Copied(message.len())
             }
             Body::Short(message) => Body::Shared(Bytes::copy_from_slice(message)),
-            body => body.clone_or_take(),
+            Body::Shared(message) => Body::Shared(message.clone()),
+            body => mem::replace(body, Body::Copied(0)),
         };
         self.requests.push_back(Outgoing { body, ..*request });
     }

@@ -107,14 +107,6 @@ impl Body {
         Self::Short(scratch)
     }
 
-    /// Returns a body for a queue: a shared message is cloned, and a local one is moved out.
-    pub(crate) fn clone_or_take(&mut self) -> Self {
-        match self {
-            Self::Shared(message) => Self::Shared(message.clone()),
-            body => std::mem::replace(body, Self::Copied(0)),
-        }
-    }
-
     /// Returns the buffer of a short message to the thread-local cache, for reuse.
     #[inline]
     pub(crate) fn recycle(self) {

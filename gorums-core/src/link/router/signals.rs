@@ -2,6 +2,7 @@
 
 use super::MessageRouter;
 use crate::id::{Initiator, MessageId};
+use crate::link::calls::entry::Entry;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::wire::signal::Signal;
 use crate::wire::{self, Message};
@@ -13,23 +14,23 @@ impl MessageRouter {
         let Some(signal) = Signal::read(message) else { return false };
         let call = MessageId::from_wire(message.id()).sequence();
         let (id, channel) = (MessageId::new(self.local_end, call), &self.channel);
+        // A peer that does not read must not make the outbox grow without limit.
+        let has_room = || self.outbox.len() < MAX_REPLY_BYTES;
         match signal {
             Signal::Blocked => {
-                match channel
-                    .pool()
-                    .pending()
-                    .with_entry(id, |entry| entry.grant_to_blocked_sender(channel.ordinal()))
-                {
+                let grant = |entry: &mut Entry| entry.grant_to_blocked_sender(channel.ordinal());
+                match channel.pool().pending().with_entry(id, grant) {
                     Some(Some(credit)) => self.outbox.push_signal(id, &Signal::Credit(credit)),
-                    Some(None) => {}
-                    None => self.cancel_ended_call(id),
+                    // The call has already ended at this end, so its handler would wait for credit in vain.
+                    None if has_room() => self.outbox.push_control(id, wire::CANCEL),
+                    Some(None) | None => {}
                 }
             }
             Signal::DataCredit(credit) => {
-                if !channel.uploads().add_credit(id, credit, &self.outbox) {
+                if !channel.uploads().add_credit(id, credit, &self.outbox) && has_room() {
                     // The node has granted credit for an upload that is gone, so abort its handler. A handler that
                     // already has the whole upload ignores the abort.
-                    self.push_unless_outbox_full(|| self.outbox.push_signal(id, &Signal::DataAbort));
+                    self.outbox.push_signal(id, &Signal::DataAbort);
                 }
             }
             Signal::DataStop => channel.uploads().remove(id),
@@ -41,18 +42,6 @@ impl MessageRouter {
             }
         }
         true
-    }
-
-    /// Cancels a call that has already ended at this end. Otherwise, its handler would wait for credit in vain.
-    fn cancel_ended_call(&self, id: MessageId) {
-        self.push_unless_outbox_full(|| self.outbox.push_control(id, wire::CANCEL));
-    }
-
-    /// Calls `push` to queue the answer to a signal, unless the outbox is full because the peer does not read.
-    fn push_unless_outbox_full(&self, push: impl FnOnce()) {
-        if self.outbox.len() < MAX_REPLY_BYTES {
-            push();
-        }
     }
 
     /// Whether this end has dialled the stream and must keep it open, to send upload chunks or credit for streamed

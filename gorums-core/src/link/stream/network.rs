@@ -205,23 +205,13 @@ impl Network {
     /// Counts the buffers of the stream against the memory of its peer.
     #[cold]
     fn charge_buffer_memory(&mut self, router: &MessageRouter) {
-        let Self {
-            throttle: Some(throttle),
-            duplex,
-            incoming_messages: messages,
-            outgoing_batch: batch,
-            unreleased_window_bytes,
-            ..
-        } = self
-        else {
-            return;
-        };
+        let Some(throttle) = &mut self.throttle else { return };
         throttle.charge_buffer_bytes(|held| {
-            messages.release_spare();
-            let incoming = duplex.unread(*unreleased_window_bytes + held)
-                + messages.buffered()
+            self.incoming_messages.release_spare();
+            let incoming = self.duplex.unread(self.unreleased_window_bytes + held)
+                + self.incoming_messages.buffered()
                 + router.outbox().flows().unread_bytes();
-            incoming + router.outbox().len() + batch.len()
+            incoming + router.outbox().len() + self.outgoing_batch.len()
         });
     }
 

@@ -204,7 +204,8 @@ impl ClientTls {
             Mode::Certificates(setup) => {
                 let setup = setup.current();
                 let mut config = setup.config.clone();
-                let verifier = NodeVerifier::new(setup.trust.clone(), node, self.require_node_id);
+                let verifier =
+                    NodeVerifier { trust: setup.trust.clone(), node, required: self.require_node_id };
                 config.dangerous().set_certificate_verifier(Arc::new(verifier));
                 Arc::new(config)
             }

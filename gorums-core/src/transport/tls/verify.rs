@@ -19,9 +19,9 @@ use crate::transport::tls::trust::Trust;
 /// certificate.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
-    trust: Arc<Trust<WebPkiServerVerifier>>,
-    node: NodeId,
-    required: bool,
+    pub(super) trust: Arc<Trust<WebPkiServerVerifier>>,
+    pub(super) node: NodeId,
+    pub(super) required: bool,
 }
 
 /// The certificate of a server belongs to another node.
@@ -33,12 +33,6 @@ pub(super) struct NodeVerifier {
 struct WrongNode {
     node: NodeId,
     names: String,
-}
-
-impl NodeVerifier {
-    pub(super) fn new(trust: Arc<Trust<WebPkiServerVerifier>>, node: NodeId, required: bool) -> Self {
-        Self { trust, node, required }
-    }
 }
 
 impl ServerCertVerifier for NodeVerifier {

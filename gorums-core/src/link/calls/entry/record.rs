@@ -55,7 +55,7 @@ pub(crate) enum AmbiguityCause {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
     pub(crate) progress: Progress,
-    ambiguity: AmbiguityCause,
+    pub(super) ambiguity: AmbiguityCause,
     /// An earlier attempt was cancelled, so a status `CANCELLED` may belong to that attempt.
     pub(super) has_cancelled_attempt: bool,
 }
@@ -63,10 +63,6 @@ pub(crate) struct Record {
 impl Record {
     pub(super) const QUEUED: Self =
         Self { progress: Progress::Queued, ambiguity: AmbiguityCause::None, has_cancelled_attempt: false };
-
-    pub(super) fn mark_may_have_run(&mut self, ambiguity: AmbiguityCause) {
-        self.ambiguity = self.ambiguity.max(ambiguity);
-    }
 
     /// Makes a fault ambiguous if this request may already have taken effect.
     pub(crate) fn mark_ambiguous_if_in_doubt(self, fault: &mut Fault) {
