@@ -62,7 +62,7 @@ impl RequestQueue {
 
     /// Takes what waits, as one batch, and gives the number of its bytes.
     pub fn take(&mut self) -> usize {
-        let batch = self.queue.take(usize::MAX, &mut self.taken, || self.now);
+        let batch = self.queue.take(usize::MAX, &mut self.taken, self.now);
         self.taken.clear();
         batch.len()
     }

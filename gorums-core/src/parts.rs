@@ -79,12 +79,14 @@ impl<const N: usize> Parts<N> {
         let mut later = 0;
         for _ in 0..MAX_ROUNDS {
             let due = self.shared.due.swap(POLLING, SeqCst);
-            for part in (0..N).filter(|part| due & 1 << part != 0) {
+            for part in 0..N {
+                if due & 1 << part == 0 {
+                    continue;
+                }
                 match poll(part, &mut Context::from_waker(&self.wakers[part])) {
                     Part::Ready(value) => {
                         // The parts behind it are still due.
-                        self.shared.due.fetch_or(later | due & !POLLING & !((2 << part) - 1), SeqCst);
-                        self.shared.due.fetch_and(!POLLING, SeqCst);
+                        self.shared.stop_polling(later | due & !POLLING & !((2 << part) - 1));
                         return Poll::Ready(value);
                     }
                     Part::Waits => {}
@@ -98,14 +100,20 @@ impl<const N: usize> Parts<N> {
                 break;
             }
         }
-        self.shared.due.fetch_or(later, SeqCst);
-        self.shared.due.fetch_and(!POLLING, SeqCst);
+        self.shared.stop_polling(later);
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 }
 
 impl Shared {
+    /// Ends the polling, with these parts still due.
+    #[inline]
+    fn stop_polling(&self, still_due: usize) {
+        self.due.fetch_or(still_due, SeqCst);
+        self.due.fetch_and(!POLLING, SeqCst);
+    }
+
     fn register(&self, waker: &Waker) {
         let mut task = self.task.lock();
         if !task.as_ref().is_some_and(|kept| kept.will_wake(waker)) {

@@ -315,7 +315,8 @@ impl Drop for Handle {
         if let Some(channels) = &self.owned_channels {
             channels.directory.remove(&self.channel);
             let by_order_key = std::mem::take(&mut *channels.by_order_key.lock());
-            by_order_key.values().chain([&self.channel]).for_each(|channel| channel.close());
+            by_order_key.values().for_each(|channel| channel.close());
+            self.channel.close();
         }
     }
 }

@@ -261,24 +261,23 @@ impl Queue {
         &mut self,
         max_bytes: usize,
         taken: &mut VecDeque<Outgoing>,
-        now: impl Fn() -> Instant,
+        now: Instant,
     ) -> BytesMut {
         // The driver has finished the previous batch, so forget which of its requests were cancelled.
         self.withdrawn_from_batch.clear();
         let has_backlog = self.backlog.work.detached_bytes() > 0;
-        let now = (!self.backlog.work.is_empty()).then(now);
-        let late = now.filter(|now| self.backlog.work.may_have_expired_requests(*now));
+        let may_be_late = !self.is_empty() && self.backlog.work.may_have_expired_requests(now);
         let copied = self.backlog.work.take(max_bytes, taken);
         self.counts.sent += taken.len() as u64;
         self.driver_holds_batch = true;
-        if let Some(now) = late {
+        if may_be_late {
             for request in taken.iter_mut().filter(|request| request.is_past_deadline(now)) {
                 self.counts.sent -= 1;
                 self.record_expired(std::slice::from_ref(request));
                 request.holder = Holder::Nobody;
             }
         }
-        if let Some(now) = now.filter(|_| has_backlog) {
+        if has_backlog {
             let is_backlog =
                 |request: &&Outgoing| matches!(request.holder, Holder::Queue | Holder::BlockedCall);
             let work = taken.iter().filter(is_backlog).map(Outgoing::memory_size).sum();

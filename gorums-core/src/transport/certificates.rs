@@ -52,19 +52,19 @@ impl PeerCertificates {
     pub(crate) fn identified(&self, node: Option<NodeId>) -> Self {
         let Shown { chain, dns_names, uris, .. } = &*self.0;
         let (chain, dns_names, uris) = (chain.clone(), dns_names.clone(), uris.clone());
-        Self(Arc::new(Shown { chain, dns_names, uris, node_ids: node.into_iter().collect() }))
+        Self(Arc::new(Shown { chain, dns_names, uris, node_ids: node.as_slice().to_vec() }))
     }
 
     /// A peer that its transport has verified as this node, or as none.
     pub(crate) fn verified(node: Option<NodeId>) -> Self {
-        Self(Arc::new(Shown { node_ids: node.into_iter().collect(), ..Shown::default() }))
+        Self(Arc::new(Shown { node_ids: node.as_slice().to_vec(), ..Shown::default() }))
     }
 
     /// The peer's own certificate, whose key is pinned for `node`. Its names are left out, as the peer has chosen them itself.
     #[cfg(feature = "_tls")]
     pub(crate) fn pinned(&self, node: Option<NodeId>) -> Self {
         let chain = self.0.chain.iter().take(1).cloned().collect();
-        Self(Arc::new(Shown { chain, node_ids: node.into_iter().collect(), ..Shown::default() }))
+        Self(Arc::new(Shown { chain, node_ids: node.as_slice().to_vec(), ..Shown::default() }))
     }
 
     /// The public key of the peer; `None` if it has shown neither a certificate nor a raw key.

@@ -2,14 +2,14 @@
 
 mod lookup;
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use self::lookup::Lookup;
 use crate::id::NodeId;
 use crate::ordered::sort_by_key;
+use crate::task::boxed;
 use crate::transport::{TransportError, TransportOptions};
 
 /// A byte stream to or from a node.
@@ -188,17 +189,28 @@ async fn connect_to_any(
     addresses: &[SocketAddr],
     suspects: &[SocketAddr],
 ) -> io::Result<(SocketAddr, TcpStream)> {
-    let (mut addresses, mut attempts) = (addresses.iter().copied().peekable(), FuturesUnordered::new());
+    let (mut addresses, mut attempts) = (addresses.iter().copied().peekable(), Vec::new());
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     loop {
-        attempts.extend(addresses.next().map(async |address| Ok((address, connect_to(address).await?))));
+        if let Some(address) = addresses.next() {
+            attempts.push((address, boxed(connect_to(address))));
+        }
+        if attempts.is_empty() {
+            return Err(failure);
+        }
         let is_suspect_next = addresses.peek().is_some_and(|next| suspects.contains(next));
-        match timeout(if is_suspect_next { HEAD_START_OVER_SUSPECT } else { HEAD_START }, attempts.next())
-            .await
-        {
-            Ok(Some(Ok(connected))) => return Ok(connected),
-            Ok(Some(Err(error))) => failure = error,
-            Ok(None) => return Err(failure),
+        let head_start = if is_suspect_next { HEAD_START_OVER_SUSPECT } else { HEAD_START };
+        let first_to_end = poll_fn(|cx| {
+            for index in 0..attempts.len() {
+                if let Poll::Ready(result) = attempts[index].1.as_mut().poll(cx) {
+                    return Poll::Ready((attempts.remove(index).0, result));
+                }
+            }
+            Poll::Pending
+        });
+        match timeout(head_start, first_to_end).await {
+            Ok((address, Ok(stream))) => return Ok((address, stream)),
+            Ok((_, Err(error))) => failure = error,
             Err(_) => {}
         }
     }

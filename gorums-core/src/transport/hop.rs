@@ -73,7 +73,7 @@ impl HopReader {
     #[inline]
     pub(super) fn read(&mut self, bytes: &[u8]) {
         let Some(received) = &mut self.received else { return };
-        received.extend(bytes.iter().take(self.preface + HEAD + MAX_LEN));
+        received.extend_from_slice(&bytes[..bytes.len().min(self.preface + HEAD + MAX_LEN)]);
         let frame = received.get(self.preface..).unwrap_or_default();
         if let Some(settings) =
             Head::parse(frame).and_then(|head| frame.get(HEAD..HEAD + head.len.min(MAX_LEN)))

@@ -392,7 +392,11 @@ impl Entry {
 
     /// Takes all replies that have arrived, even if the tally is undecided.
     pub(crate) fn take_replies(&mut self) -> Vec<RawReply> {
-        self.unread_replies.drain(..).collect()
+        let mut replies = Vec::with_capacity(self.unread_replies.len());
+        while let Some(reply) = self.unread_replies.pop_front() {
+            replies.push(reply);
+        }
+        replies
     }
 
     /// Recounts one success as a failure, because its reply could not be decoded.

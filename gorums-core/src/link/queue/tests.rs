@@ -193,7 +193,7 @@ fn a_node_that_stops_between_two_calls_is_left_behind() {
     assert!((1..=4).all(|id| leave(&mut queue, id) == Detach::Accepted));
     assert!((5..=10).all(|id| leave(&mut queue, id) == Detach::Blocked));
     let mut taken = VecDeque::new();
-    queue.take(3 * call(1).len(), &mut taken, || now);
+    queue.take(3 * call(1).len(), &mut taken, now);
     assert_eq!((taken.len(), queue.unblock_calls().len()), (3, 3));
     assert_eq!(wait_until_lagging(&mut queue, now).1, 3);
     assert!(queue.backlog.budget.is_lagging());
@@ -211,7 +211,7 @@ fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
     for id in 6..=9 {
         assert!(!has_caught_up(&mut queue, later), "{} taken", taken.len());
         let mut next = VecDeque::new();
-        queue.take(call(1).len(), &mut next, || now);
+        queue.take(call(1).len(), &mut next, now);
         taken.extend(next);
         assert!(push(&mut queue, request(id, 1)));
     }
@@ -414,7 +414,7 @@ proptest! {
                 }
                 Step::Pop { room, unsent, requeue } => {
                     let mut taken = VecDeque::new();
-                    let mut copied = queue.take(room, &mut taken, || now);
+                    let mut copied = queue.take(room, &mut taken, now);
                     let bytes: usize = taken.iter().map(Outgoing::len).sum();
                     prop_assert!(bytes <= room || taken.len() == 1);
                     prop_assert!(taken.iter().map(|request| request.id).is_sorted());

@@ -76,7 +76,7 @@ impl Batch {
         let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
             (
                 queue.has_stale_timeouts(now),
-                queue.take(max_bytes, &mut self.dequeued_requests, || now),
+                queue.take(max_bytes, &mut self.dequeued_requests, now),
                 queue.unblock_calls(),
             )
         });
@@ -302,7 +302,7 @@ mod tests {
             (id, ended)
         });
         let mut batch = Batch::new(Epoch(1));
-        let copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.dequeued_requests, || now));
+        let copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.dequeued_requests, now));
         for (id, ended) in calls {
             if ended == Some(false) {
                 assert!(!channel.withdraw(id, None), "it is in the batch");

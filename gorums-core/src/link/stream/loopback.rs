@@ -42,12 +42,12 @@ impl Transport for Loopback {
         let control = router.outbox().take();
         let admitted = router.channel().with_queue(|queue| {
             if !router.has_too_many_waiting_requests() {
-                queue.take(usize::MAX, &mut self.dequeued_requests, || now);
+                queue.take(usize::MAX, &mut self.dequeued_requests, now);
             }
             queue.unblock_calls()
         });
         wake_all(&admitted);
-        for request in self.dequeued_requests.drain(..) {
+        while let Some(request) = self.dequeued_requests.pop_front() {
             let (id, size) = (request.id, request.len());
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {
                 let Body::Local(request) = request.body else { unreachable!("it is the own node's queue") };

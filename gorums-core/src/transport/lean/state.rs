@@ -139,10 +139,8 @@ impl State {
                 self.hop_reader.read(&buffer[buffer.len() - len..]);
                 self.acknowledge();
                 if let Err(what) = self.pass_on() {
-                    self.end(Some(io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        format!("the peer sent {what}"),
-                    )));
+                    let what = format!("the peer sent {what}");
+                    self.end(Some(io::Error::new(io::ErrorKind::InvalidData, what)));
                 }
             }
             Err(error) => self.end(Some(error)),
@@ -323,8 +321,12 @@ impl State {
         let head = Head { len, kind: DATA, stream: id }.to_bytes();
         let is_long = len > SHORT.max(SHORT_PIECE * pieces.len());
         if is_long && !self.is_broken && self.output.is_empty() && self.io.is_write_vectored() {
-            let frame = std::iter::once(&head[..]).chain(pieces.iter().map(AsRef::as_ref));
-            let mut rest = &mut frame.map(IoSlice::new).collect::<SmallVec<[_; 32]>>()[..];
+            let mut frame = SmallVec::<[_; 32]>::with_capacity(1 + pieces.len());
+            frame.push(IoSlice::new(&head));
+            for piece in pieces {
+                frame.push(IoSlice::new(piece.as_ref()));
+            }
+            let mut rest = &mut frame[..];
             // TLS takes only a few records at a time.
             while !rest.is_empty() && !self.is_broken {
                 match Pin::new(&mut self.io).poll_write_vectored(&mut Context::from_waker(&self.waker), rest)

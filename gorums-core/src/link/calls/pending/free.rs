@@ -72,8 +72,16 @@ impl FreeSlots {
 
     /// The indices of the slots in use.
     pub(super) fn used_slots(&self) -> Vec<u32> {
-        let used = (0..).zip(&self.is_free).filter(|(_, is_free)| !**is_free);
-        used.map(|(index, _)| index).take(self.in_use).collect()
+        let mut used = Vec::new();
+        for (index, is_free) in self.is_free.iter().enumerate() {
+            if used.len() == self.in_use {
+                break;
+            }
+            if !is_free {
+                used.push(index as u32);
+            }
+        }
+        used
     }
 
     /// Marks all slots as used, so that tests can see how a full table refuses calls.

@@ -3,6 +3,7 @@
 use super::PendingTable;
 use crate::id::MessageId;
 use crate::link::ids::{Epoch, Ordinal};
+use crate::ordered::sort_by_key;
 
 /// How many answered calls may pile up before they are removed. They take 8 KiB, and make a removal cheap for each call.
 const PRUNE_SLACK: usize = 2048;
@@ -29,15 +30,18 @@ impl SentCalls {
     /// Keeps only the calls that still wait on the stream `epoch` of the channel `ordinal`.
     #[cold]
     pub(crate) fn prune(&mut self, table: &PendingTable, ordinal: Ordinal, epoch: Epoch) {
-        // On a busy stream, the whole table is the shorter list.
-        if table.calls_in_flight() < self.slots.len() {
+        // On a busy stream, the whole table is the shorter list. It is sorted, and has each slot once.
+        let scans_table = table.calls_in_flight() < self.slots.len();
+        if scans_table {
             *self = table.all_calls();
         }
-        self.slots.sort_unstable();
-        self.slots.dedup();
         self.slots.retain(|&index| {
             table.lock_slot(index).is_some_and(|slot| slot.entry.awaits_reply_on_stream(ordinal, epoch))
         });
+        if !scans_table {
+            sort_by_key(&mut self.slots, |index| *index);
+            self.slots.dedup();
+        }
         self.slots.shrink_to_fit();
         self.len_after_prune = self.slots.len();
     }

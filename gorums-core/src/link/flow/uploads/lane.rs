@@ -116,7 +116,8 @@ impl Lane {
             if message.len() < MAX_JOINED_CHUNK_LEN {
                 joined.extend_from_slice(&message);
             } else {
-                pieces.extend([joined.split().freeze(), message]);
+                pieces.push(joined.split().freeze());
+                pieces.push(message);
             }
         }
         if self.has_last_chunk && self.chunks.is_empty() {
