@@ -22,7 +22,7 @@ use crate::alarm::Alarm;
 use crate::backlog::LeftBehind;
 use crate::backlog::budget::UPLOAD_PATIENCE;
 use crate::call::flight::Flight;
-use crate::call::stage::WouldDecide;
+use crate::call::stage::{Order, WouldDecide};
 use crate::codec::Format;
 use crate::codec::message::{AnyMessage, Typed};
 use crate::error::{Fault, NodeErrorKind, Source};
@@ -69,8 +69,8 @@ pub(super) struct Feed {
     /// How long the user [lets](crate::QuorumUpload::patience) a stalled node block the quorum before the upload
     /// drops it. If set, the node's wait budget is ignored.
     patience: Option<Duration>,
-    /// The nodes that have replied successfully.
-    replied_nodes: SmallVec<[NodeId; 4]>,
+    /// The indices of the nodes that have replied successfully.
+    replied_nodes: Order,
     last_read_at: Instant,
     largest_chunk_cost: usize,
     slack: Slack,
@@ -96,12 +96,11 @@ impl Feed {
 
     /// Stops sending chunks to a node that has replied or failed, and remembers a success.
     pub(super) fn record_answer(&mut self, flight: &Flight, reply: &RawReply) {
-        let node = flight.node(reply.target);
         if let Some(id) = flight.id() {
-            node.channel().uploads().remove(id);
+            flight.node(reply.target).channel().uploads().remove(id);
         }
         if reply.result.is_ok() {
-            self.replied_nodes.push(node.id());
+            self.replied_nodes.push(reply.target.index());
         }
     }
 
@@ -172,7 +171,7 @@ impl Feed {
         rule: WouldDecide<'_>,
     ) -> bool {
         let is_ready = |id| {
-            self.replied_nodes.contains(&id)
+            self.replied_nodes.iter().any(|index| flight.targets.get(*index).id() == id)
                 || backlogs.iter().any(|(node, backlog)| node.id() == id && *backlog == 0)
         };
         // Fallback for a rule that cannot say which nodes form a quorum: if the user has set `patience`, one ready node

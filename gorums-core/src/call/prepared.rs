@@ -44,14 +44,15 @@ impl PreparedRequests {
             Ok(Prepared { encoded, local_payload, metadata: metadata.cloned().map(Box::new) })
         };
         let shared_request = prepare(None);
-        let changed =
-            |node_override: &Override| (!node_override.is_unchanged()).then(|| prepare(Some(node_override)));
-        Self {
-            template,
-            metadata,
-            shared_request,
-            overrides: requests.overrides.iter().map(changed).collect(),
+        let mut overrides = Vec::with_capacity(requests.overrides.len());
+        for node_override in &requests.overrides {
+            overrides.push(if node_override.is_unchanged() {
+                None
+            } else {
+                Some(prepare(Some(node_override)))
+            });
         }
+        Self { template, metadata, shared_request, overrides }
     }
 
     /// The request for a node, or why there is none.

@@ -12,11 +12,9 @@ use crate::codec::message::AnyMessage;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
-use crate::link::calls::options::CallOptions;
 use crate::link::ids::Place;
 use crate::link::node::Node;
 use crate::link::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
-use crate::method::MethodFacts;
 use crate::wire;
 
 /// The requests of a call to its nodes, whatever their type.
@@ -77,18 +75,6 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// Collects the settings that all requests of a call share. A call that `is_sent_eagerly` might never be awaited, so
-    /// a full queue fails it instead of making it wait.
-    #[inline]
-    pub(super) fn new(method: &MethodFacts, options: &CallOptions, is_sent_eagerly: bool) -> Self {
-        let overflow = match options.overflow.filter(|_| method.call_type.is_one_way()) {
-            None | Some(Overflow::Wait) if is_sent_eagerly => Overflow::Fail,
-            overflow => overflow.unwrap_or_default(),
-        };
-        let wait_for_ready = options.wait_for_ready.unwrap_or_default();
-        Self { method: method.name, idempotent: method.idempotent, overflow, wait_for_ready }
-    }
-
     /// Builds the request to a node. It is encoded, unless the node is in this process. A message that cannot be encoded fails either way.
     #[inline(always)]
     pub(super) fn build_request(

@@ -132,11 +132,11 @@ impl Scheduler {
 
     /// Takes the nodes that a staged call has to ask by now, without a look at the timer.
     pub(super) fn take_stage(&mut self, call: CallState) -> Steps {
-        let Plan::Stages(Stages { selection, next_stage_at, hedge }) = &mut self.plan else {
-            return Steps::new();
-        };
-        let due = selection.take_nodes_to_ask(call.successes_and_failures);
-        let steps: Steps = due.iter().map(|node| (*node, Step::Start)).collect();
+        let mut steps = Steps::new();
+        let Plan::Stages(Stages { selection, next_stage_at, hedge }) = &mut self.plan else { return steps };
+        for node in selection.take_nodes_to_ask(call.successes_and_failures) {
+            steps.push((*node, Step::Start));
+        }
         if matches!(hedge, Hedge::OneByOne) && !steps.is_empty() {
             let (now, shares) = (Instant::now(), selection.unasked_count() as u32 + 1);
             *next_stage_at = call.deadline.map(|deadline| now + (deadline - now) / shares);

@@ -128,7 +128,8 @@ impl Stage {
         (quorum, rule): (Option<Quorum>, WouldDecide<'_>),
         now: Instant,
     ) -> (Selection, Hedge) {
-        let mut order: Order = (0..ids.len()).filter(|target| has_request(*target)).collect();
+        let mut order: Order = (0..ids.len()).collect();
+        order.retain(|target| has_request(*target));
         match (self.delay, self.in_order) {
             (Delay::Failover { .. }, _) => {}
             (_, true) => sort_by_key(&mut order, |target| ranks[*target].is_unusable),
@@ -179,7 +180,10 @@ impl Stage {
 /// Returns whether a call has to ask all nodes at once, because one that it would leave out is due for a trial.
 fn begin_trial_if_due(selection: &Selection, ranks: &[Rank<'_>], now: Instant) -> bool {
     let (first, later) = selection.first_and_later_stages();
-    let is_due = later.iter().filter(|target| ranks[**target].record_passed_over(now)).count() > 0;
+    let mut is_due = false;
+    for target in later {
+        is_due |= ranks[*target].record_passed_over(now);
+    }
     if is_due {
         // The first stage takes part too. If its averages were outdated, it would lose its place to slower nodes.
         first.iter().chain(later).for_each(|target| ranks[*target].begin_trial(now));

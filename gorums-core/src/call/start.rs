@@ -22,7 +22,7 @@ use crate::link::calls::options::{CallOptions, Timeout};
 use crate::link::ids::Target;
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
-use crate::link::queue::{Awaits, Outgoing};
+use crate::link::queue::{Awaits, Outgoing, Overflow};
 use crate::method::MethodFacts;
 use crate::outlined::Outlined;
 use crate::quorum::QuorumRule;
@@ -235,9 +235,17 @@ impl Setup {
         PreparedRequests::new(self.request_template(), requests, self.options.metadata.take(), has_local)
     }
 
+    /// Collects the settings that all requests of the call share. A call that is sent eagerly might never be awaited, so
+    /// a full queue fails it instead of making it wait.
     #[inline]
     fn request_template(&self) -> Template {
-        Template::new(self.method, &self.options, self.is_sent_eagerly)
+        let Self { method, options, .. } = self;
+        let overflow = match options.overflow.filter(|_| method.call_type.is_one_way()) {
+            None | Some(Overflow::Wait) if self.is_sent_eagerly => Overflow::Fail,
+            overflow => overflow.unwrap_or_default(),
+        };
+        let wait_for_ready = options.wait_for_ready.unwrap_or_default();
+        Template { method: method.name, idempotent: method.idempotent, overflow, wait_for_ready }
     }
 
     /// Offers the request to its recipients. Returns its places in their queues. Nodes without an override share one encoding.

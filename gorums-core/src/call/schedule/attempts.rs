@@ -32,10 +32,12 @@ impl Attempts {
         flight: &mut Flight,
     ) -> Self {
         let (now, first_stage) = (flight.started, scheduler.take_stage(call_state(flight)));
-        let skipped = Target::all(flight.node_count()).filter(|target| !requests.has_request_for(*target));
-        for target in skipped.chain(first_stage.iter().map(|(index, _)| Target::at(*index))) {
-            requests.offer(flight, target, now);
+        for target in Target::all(flight.node_count()) {
+            if !requests.has_request_for(target) {
+                requests.offer(flight, target, now);
+            }
         }
+        first_stage.iter().for_each(|(index, _)| requests.offer(flight, Target::at(*index), now));
         Self::new(scheduler, requests, flight)
     }
 

@@ -56,7 +56,8 @@ pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
     order.retain(|index| nodes[*index] != *first);
     let Some(fastest) = order.first().and_then(|index| nodes[*index].latency()) else { return order };
     let mut tried = None;
-    for (position, node) in order.iter().map(|index| &nodes[*index]).enumerate().skip(1) {
+    for position in 1..order.len() {
+        let node = &nodes[order[position]];
         let rank = Rank::of(node);
         if node.counters().round_trip() < fastest && rank.record_passed_over(now) && tried.is_none() {
             rank.begin_trial(now);
