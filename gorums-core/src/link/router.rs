@@ -131,17 +131,6 @@ impl MessageRouter {
         &self.channel
     }
 
-    /// Like [`route`](Self::route), for a message that was put together from several frames.
-    #[inline(never)]
-    pub(crate) fn route_joined(
-        &mut self,
-        message: &Bytes,
-        now: Instant,
-        cx: &mut Context<'_>,
-    ) -> Result<(), DecodeError> {
-        self.route(message, message, now, cx)
-    }
-
     /// Routes one message, which is a part of `data`. An error means that the peer does not speak the protocol.
     #[inline(always)]
     pub(crate) fn route(

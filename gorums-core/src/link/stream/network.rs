@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use http::HeaderMap;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -16,9 +17,10 @@ use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
 use crate::link::stream::resend::Unanswered;
+use crate::outlined::Outlined;
 use crate::peer::access::{Permit, Throttle};
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
-use crate::wire::{self, Cut, Messages};
+use crate::wire::{self, Cut, DecodeError, Messages};
 
 /// The window that is requested from the stream for one batch, in bytes.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -47,7 +49,7 @@ pub(crate) struct Network {
     ended_directions: EndedDirections,
     late_header_check: Option<HeaderCheck>,
     /// Enforces the server's rate and memory limits on the peer; `None` if there are no such limits.
-    throttle: Option<Box<Throttle>>,
+    throttle: Outlined<Box<Throttle>>,
     /// The error of a failed write. It is reported only after all received data was read, so that replies and the
     /// peer's final status are not lost.
     write_error: Option<TransportError>,
@@ -94,7 +96,7 @@ impl Network {
             ended_directions: EndedDirections::default(),
             write_error: None,
             late_header_check: None,
-            throttle: Throttle::new(permit),
+            throttle: Outlined::new(Throttle::new(permit)),
         }
     }
 
@@ -205,7 +207,7 @@ impl Network {
     /// Counts the buffers of the stream against the memory of its peer.
     #[cold]
     fn charge_buffer_memory(&mut self, router: &MessageRouter) {
-        let Some(throttle) = &mut self.throttle else { return };
+        let Some(throttle) = &mut *self.throttle else { return };
         throttle.charge_buffer_bytes(|held| {
             self.incoming_messages.release_spare();
             let incoming = self.duplex.unread(self.unreleased_window_bytes + held)
@@ -233,7 +235,7 @@ impl Network {
             }
             match self.incoming_messages.next_cut()? {
                 None => break,
-                Some(Cut::Message(message)) => router.route_joined(&message, now, cx)?,
+                Some(Cut::Message(message)) => Self::route_joined_message(router, &message, now, cx)?,
                 Some(Cut::TooLong { head, len, limit }) => {
                     router.reject_oversized_message(&head, len, limit, now, cx)?;
                 }
@@ -244,6 +246,17 @@ impl Network {
             skipped => router.record_non_request_bytes(skipped),
         }
         Ok(())
+    }
+
+    /// Routes a message that was put together from several frames. It is out of line, so that the loop above stays small.
+    #[inline(never)]
+    fn route_joined_message(
+        router: &mut MessageRouter,
+        message: &Bytes,
+        now: Instant,
+        cx: &mut Context<'_>,
+    ) -> Result<(), DecodeError> {
+        router.route(message, message, now, cx)
     }
 
     /// Measures the replies, requests and uploads that wait to be written; `None` if there are none. Requests count
@@ -398,7 +411,7 @@ impl Transport for Network {
                 self.duplex.poll_gone(cx)?;
                 return self.write_error.take().map_or(Ok(false), Err);
             }
-            let received = match &mut self.throttle {
+            let received = match &mut *self.throttle {
                 Some(throttle) => throttle.poll_receive(&mut self.duplex, cx),
                 None => self.duplex.poll_receive(cx),
             };

@@ -48,9 +48,9 @@ impl Pages {
         for page in pages.get(kept_pages as usize..).unwrap_or_default() {
             let mut page = page.lock();
             if !page.slots.iter().any(|slot| slot.is_occupied) {
-                for slot in std::mem::take(&mut page.slots) {
-                    page.last_generation = page.last_generation.max(slot.generation);
-                }
+                let generations = page.slots.iter().map(|slot| slot.generation);
+                page.last_generation = generations.fold(page.last_generation, u64::max);
+                page.slots = Vec::new();
             }
         }
     }
