@@ -64,7 +64,7 @@ impl Configuration {
                     tokio::select! {
                         biased;
                         () = source.pool().closing().cancelled() => return None,
-                        () = source.pool().abort_token().cancelled() => return None,
+                        () = source.pool().abort_signal.token().cancelled() => return None,
                         _ = OptionFuture::from(due) => due = Some(sleep(interval)),
                     }
                     let derived = derive(&source);

@@ -183,7 +183,7 @@ impl Dialler {
     }
 
     fn spawn_drain_task(&self, draining: Task) {
-        let draining = self.channel.pool().abort_token().clone().run_until_cancelled_owned(draining);
+        let draining = self.channel.pool().abort_signal.token().clone().run_until_cancelled_owned(draining);
         task::spawn(Box::pin(self.drain_tasks.track_future(async { _ = draining.await })));
     }
 

@@ -180,11 +180,6 @@ impl Pool {
         }
     }
 
-    /// The token that is cancelled when the pool's tasks have to stop at once, without draining.
-    pub(crate) fn abort_token(&self) -> &CancellationToken {
-        self.abort_signal.token()
-    }
-
     /// Closes every node at once. Queued requests are not written, and calls in flight end as `Closed`.
     pub(crate) async fn abort(&self) {
         self.close_token.cancel();

@@ -133,7 +133,7 @@ impl Handling for Requests {
                     biased;
                     () = self.tasks.wait() => {}
                     () = sleep_until(self.channel.drain_deadline().unwrap_or_else(Instant::now)) => {}
-                    () = self.channel.pool().abort_token().cancelled() => {}
+                    () = self.channel.pool().abort_signal.token().cancelled() => {}
                 }
             }
             self.tasks.abort();

@@ -24,7 +24,7 @@ pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     let router =
         MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None, None)));
     let mut driver = Driver::new(Loopback::default(), router);
-    let _ = driver.run(channel.pool().abort_token().cancelled()).await;
+    let _ = driver.run(channel.pool().abort_signal.token().cancelled()).await;
     driver.end(&End::Closed);
     handling.end().await;
 }

@@ -104,7 +104,7 @@ impl PlainGrpc {
         let charge = permit.try_charge_handler(|| payload.len() + REQUEST_OVERHEAD)?;
         let limit = like_tonic.map_or(options.max_concurrent_requests, |tonic| tonic.max_concurrent_requests);
         let place = self.places.take(origin.connection, limit).await;
-        if server.pool.abort_token().is_cancelled() {
+        if server.pool.abort_signal.token().is_cancelled() {
             return Err(shuts_down());
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
