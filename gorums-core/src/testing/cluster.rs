@@ -81,6 +81,9 @@ type Served = Result<(), ServerError>;
 /// Listens at the address of a node, and serves there.
 type Start = Arc<dyn Fn(NodeId) -> BoxFuture<'static, Running> + Send + Sync>;
 
+/// The same on a network in memory, where nothing has to wait.
+type StartInMemory = Box<dyn Fn(NodeId, &Network) -> Running + Send + Sync>;
+
 enum Running {
     Server { handle: ServerHandle, task: JoinHandle<Served> },
     System(System),
@@ -93,13 +96,11 @@ impl Cluster {
         size: u32,
         server: impl Fn(NodeId) -> ServerBuilder + Send + Sync + 'static,
     ) -> Self {
-        let network = Network::new();
-        let listens = network.clone();
-        let start = move |id| {
-            let server = server(id).with_incoming(listens.listen(address(id)));
+        let start = move |id, network: &Network| {
+            let server = server(id).with_incoming(network.listen(address(id)));
             Running::server(server.handle(), server.serve())
         };
-        Self::on_network(network, size, start).await
+        Self::on_network(size, Box::new(start)).await
     }
 
     /// Starts members of one system with ids from 1 to `size`, on a network in memory. Each is a [`System`] whose
@@ -155,26 +156,22 @@ impl Cluster {
         options: impl Fn(NodeId, SystemBuilder) -> SystemBuilder + Send + Sync + 'static,
         services: impl Fn(BoundSystem) -> BoundSystem + Send + Sync + 'static,
     ) -> Self {
-        let network = Network::new();
-        let connects = network.clone();
-        let start = move |id: NodeId| {
+        let start = move |id: NodeId, network: &Network| {
             let members = (1..=size).filter_map(NodeId::new).map(|id| (id, address(id)));
             let builder = options(id, System::builder().own(id).node_map(members));
-            let builder = builder.on_network(connects.from(&address(id)), id.get().into());
-            let bound = builder.with_incoming(connects.listen(address(id)));
+            let builder = builder.on_network(network.from(&address(id)), id.get().into());
+            let bound = builder.with_incoming(network.listen(address(id)));
             let bound = bound.unwrap_or_else(|error| panic!("node {id}: {error}"));
             Running::System(services(bound).serve())
         };
-        Self::on_network(network, size, start).await
+        Self::on_network(size, Box::new(start)).await
     }
 
-    async fn on_network(
-        network: Network,
-        size: u32,
-        start: impl Fn(NodeId) -> Running + Send + Sync + 'static,
-    ) -> Self {
+    async fn on_network(size: u32, start: StartInMemory) -> Self {
+        let network = Network::new();
         let mut cluster = Self::empty(Some(network.clone()));
-        let start: Start = Arc::new(move |id| Box::pin(ready(start(id))));
+        let listens = network.clone();
+        let start: Start = Arc::new(move |id| Box::pin(ready(start(id, &listens))));
         for id in (1..=size).filter_map(NodeId::new) {
             let (address, start) = (address(id), start.clone());
             let faults = network.listen(address.as_str()).faults();
