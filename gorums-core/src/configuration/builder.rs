@@ -491,7 +491,8 @@ pub(crate) fn check_distinct<'a>(
 /// Whether an address has the form `host:port`.
 fn check_address(address: &str) -> Result<(), ConfigError> {
     let bad = |reason| Err(ConfigError::BadAddress { address: address.to_owned(), reason });
-    if address.contains("://") {
+    // `contains` would compile a large search for substrings.
+    if address.as_bytes().windows(3).any(|bytes| bytes == b"://") {
         return bad("it has a scheme: only `host:port` is wanted");
     }
     let Some((host, port)) = address.rsplit_once(':') else {

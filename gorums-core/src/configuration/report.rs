@@ -152,16 +152,15 @@ fn time(duration: Option<Duration>) -> String {
 
 impl fmt::Display for ConfigurationStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows: Vec<_> = std::iter::once(COLUMNS.map(str::to_owned))
-            .chain(self.nodes.iter().map(NodeReport::row))
-            .collect();
+        let mut rows = vec![COLUMNS.map(str::to_owned)];
+        rows.extend(self.nodes.iter().map(NodeReport::row));
         let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        let widths: Vec<_> = (0..COLUMNS.len()).map(width).collect();
+        let widths: [usize; COLUMNS.len()] = std::array::from_fn(width);
         for (index, row) in rows.iter().enumerate() {
             if index > 0 {
                 writeln!(f)?;
             }
-            let (last, others) = row.split_last().unwrap_or_else(|| unreachable!("there are columns"));
+            let [others @ .., last] = row;
             for (cell, width) in others.iter().zip(&widths) {
                 write!(f, "{cell:width$}  ")?;
             }

@@ -84,12 +84,11 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::view::View;
 
     #[test]
     fn changes_are_made_once_and_as_a_whole() {
-        let nodes = |nodes: &[(u32, &str)]| -> Nodes {
-            nodes.iter().map(|(id, address)| (*id, (*address).to_owned())).collect()
-        };
+        let nodes = |nodes: &[(u32, &str)]| View::first(nodes.iter().copied()).members;
         let members = nodes(&[(1, "a"), (2, "b")]);
         for (change, expected) in [
             (Change::join(3, "c"), Some(nodes(&[(1, "a"), (2, "b"), (3, "c")]))),

@@ -7,6 +7,7 @@
 
 use std::io;
 
+use bytes::Bytes;
 use prost::Message;
 
 use crate::membership::decree::Acceptor;
@@ -48,7 +49,9 @@ pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
     if !is_named && state.first().is_some_and(|first| *first != UNNAMED) {
         return Err(refuse("is the data of another program: give the member a storage of its own"));
     }
-    let acceptor = Acceptor::decode(state).map_err(|error| refuse(&format!("is damaged: {error}")))?;
+    // From `Bytes`, as on the wire: prost compiles its decoders again for each type of buffer.
+    let acceptor = Acceptor::decode(Bytes::copy_from_slice(state))
+        .map_err(|error| refuse(&format!("is damaged: {error}")))?;
     // Protobuf does not notice a cut between two fields.
     let whole = if is_named { encode(&acceptor) } else { acceptor.encode_to_vec() };
     if whole.len() > state.len() {

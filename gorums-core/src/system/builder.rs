@@ -250,15 +250,14 @@ impl SystemBuilder {
             committee.pin(configuration.options.security.pins());
         }
         configuration.options.access = shared.pool.options().access.clone();
-        let builder = members.into_iter().fold(configuration, |builder, member| {
-            if member.id() == id.get() {
-                builder.member(id, address.clone(), &shared.services, &shared.registry)
+        for member in members {
+            configuration = if member.id() == id.get() {
+                configuration.member(id, address.clone(), &shared.services, &shared.registry)
             } else {
-                builder.add(member.named(IdSource::Given))
-            }
-        });
-        let configuration = builder.connect_lazy()?;
-        let configuration = Current::new(configuration, id);
+                configuration.add(member.named(IdSource::Given))
+            };
+        }
+        let configuration = Current::new(configuration.connect_lazy()?, id);
         shared.registry.manage(&configuration.newest);
         let bound = BoundServer::new(acceptor, incoming);
         let server = bound.handle();
