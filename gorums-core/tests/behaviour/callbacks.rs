@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use crate::common::{
-    COUNT, ECHO, NOTE, OnConfiguration, OnNode, SAFE, SECOND, Test, Transport, answering, eventually, faulty,
-    number, text, within,
+    COUNT, ECHO, NOTE, OnConfiguration, OnNode, SAFE, SECOND, ServiceFn, Test, Transport, answering,
+    cluster_of, eventually, faulty, number, service_fn, text, within,
 };
 use futures_util::StreamExt;
 use gorums_core::testing::Cluster;
-use gorums_core::{
-    Configuration, Methods, NodeErrorKind, QuorumErrorKind, Server, ServerHandle, Service, Status,
-};
+use gorums_core::{Configuration, NodeErrorKind, QuorumErrorKind, Server, ServerHandle, Service, Status};
 use tokio::time::Instant;
 
 fn client(cluster: &mut Cluster, test: &Test) -> Configuration {
@@ -186,29 +184,22 @@ async fn calls_back_keep_their_order() {
 }
 
 /// Calls its caller back when it is told to, while it keeps its turn.
-struct CallsBackLater(Arc<tokio::sync::Notify>);
-
-impl Service for CallsBackLater {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        let this = Arc::new(self);
-        methods.two_way(&ECHO, &this, |this, ctx, request| async move {
-            this.0.notified().await;
+fn calls_back_later(told: Arc<tokio::sync::Notify>) -> ServiceFn {
+    service_fn(move |methods| {
+        methods.two_way(&ECHO, &told, |told, ctx, request| async move {
+            told.notified().await;
             let caller = ctx.caller().ok_or_else(|| Status::failed_precondition("offers no services"))?;
             Ok(caller.rpc(&ECHO, request).await?)
         });
-        methods.one_way(&NOTE, &this, |_, ctx, _| async move { drop(ctx) });
-    }
+        methods.one_way(&NOTE, &told, |_, ctx, _| async move { drop(ctx) });
+    })
 }
 
 /// The requests that wait behind a handler leave room for the reply that the handler waits for.
 #[tokio::test(start_paused = true)]
 async fn a_full_stream_carries_replies_all_the_same() {
     let told = Arc::new(tokio::sync::Notify::new());
-    let service = told.clone();
-    let mut cluster =
-        Cluster::in_memory(1, move |_| Server::builder().add_service(CallsBackLater(service.clone()))).await;
+    let mut cluster = cluster_of(&[calls_back_later(told.clone())]).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
     configuration.wait_connected().await.unwrap();

@@ -4,64 +4,54 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use futures_util::{StreamExt, stream};
-use gorums_core::codegen::prost;
 use gorums_core::membership::{Change, Member, Members, Memory, View};
 use gorums_core::quorum::gather;
 use gorums_core::testing::Network;
-use gorums_core::{
-    CallType, Configuration, Method, Methods, NodeTarget, Quorum, QuorumCall, QuorumError, QuorumTarget,
-    QuorumUpload, RequestStream, Server, ServerHandle, Service, UploadMethod,
-};
+use gorums_core::{Configuration, Quorum, QuorumError, Requests, Server, ServerHandle, Status};
 use tokio::time::sleep;
 
 use crate::common::{SECOND, spawn_at};
 
-static READ: Method<(), u64> = Method::prost("test.Register.Read", CallType::QuorumCall).idempotent();
-static WRITE: Method<u64, ()> = Method::prost("test.Register.Write", CallType::QuorumCall).idempotent();
-/// Writes the sum of its parts.
-static PUT: UploadMethod<u64, ()> =
-    UploadMethod::with_codecs("test.Register.Put", CallType::QuorumUpload, prost(), prost());
+#[gorums_macros::service(package = "test", crate = "::gorums_core")]
+trait Register {
+    #[quorumcall(idempotent)]
+    async fn read(&self) -> Result<u64, Status>;
+    #[quorumcall(idempotent)]
+    async fn write(&self, value: u64) -> Result<(), Status>;
+    /// Writes the sum of its parts.
+    #[quorumcall(upload)]
+    async fn put(&self, parts: Requests<u64>) -> Result<(), Status>;
+}
 
 /// Keeps the highest value.
-struct Register(Arc<AtomicU64>);
-
-impl Service for Register {
-    const NAME: &'static str = "test.Register";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&READ, &self.0, async |value, _, ()| Ok(value.load(SeqCst)));
-        methods.two_way(&WRITE, &self.0, async |value, _, new| {
-            value.fetch_max(new, SeqCst);
-            Ok(())
-        });
-        methods.upload(&PUT, &self.0, async |value, _, mut parts| {
-            let mut sum = 0;
-            while let Some(part) = parts.message().await? {
-                sum += part;
-            }
-            value.fetch_max(sum, SeqCst);
-            Ok(())
-        });
+impl Register for AtomicU64 {
+    async fn read(&self) -> Result<u64, Status> {
+        Ok(self.load(SeqCst))
     }
-}
 
-fn put(nodes: &Configuration, parts: impl RequestStream<u64>) -> QuorumUpload<()> {
-    QuorumTarget::quorum_upload(nodes, &PUT, parts)
-}
+    async fn write(&self, value: u64) -> Result<(), Status> {
+        self.fetch_max(value, SeqCst);
+        Ok(())
+    }
 
-fn write(nodes: &Configuration, value: u64) -> QuorumCall<u64, ()> {
-    QuorumTarget::quorum_call(nodes, &WRITE, value)
+    async fn put(&self, mut parts: Requests<u64>) -> Result<(), Status> {
+        let mut sum = 0;
+        while let Some(part) = parts.message().await? {
+            sum += part;
+        }
+        self.write(sum).await
+    }
 }
 
 async fn read(members: &Members) -> Result<u64, QuorumError> {
     // The generic parameters are named, as programs may have done since the first release.
-    let call = members.call::<(), u64, _>(|nodes| QuorumTarget::quorum_call(nodes, &READ, ()));
+    let call = members.call::<(), u64, _>(RegisterClient::read);
     Ok(call.newest(|value| *value).await?.value)
 }
 
 async fn transfer(members: Members) -> Result<(), QuorumError> {
     let value = read(&members).await?;
-    members.call(|nodes| write(nodes, value)).majority().await
+    members.call(|nodes| nodes.write(value)).majority().await
 }
 
 fn address(place: u32) -> String {
@@ -87,7 +77,8 @@ impl World {
         let first = if id <= 3 { View::first((1..=3).map(|id| (id, address(id)))) } else { View::default() };
         let member = Member::open(id, self.members(), Memory::default(), first).unwrap().transfer(transfer);
         let value = Arc::<AtomicU64>::default();
-        let server = Server::builder().add_service(Register(value.clone())).add_service(member);
+        let server =
+            Server::builder().add_service(RegisterServer::from_arc(value.clone())).add_service(member);
         self.values.push(value);
         self.servers.push(spawn_at(server, &self.network, &address(place)));
     }
@@ -117,11 +108,11 @@ async fn no_kind_of_write_succeeds_in_an_old_view() {
     members.refresh().await.unwrap();
     let old = members.configuration();
     world.replace_two().await;
-    assert!(!write(&old, 1).majority().await.unwrap_err().is_ambiguous());
-    assert!(!put(&old, stream::iter([2])).majority().await.unwrap_err().is_ambiguous());
-    old.each(|node| NodeTarget::rpc(&node, &WRITE, 3)).majority().await.unwrap_err();
-    old.each(|node| NodeTarget::rpc(&node.with_order_key(1), &WRITE, 4)).majority().await.unwrap_err();
-    old.each(|node| NodeTarget::upload(&node, &PUT, stream::iter([5]))).majority().await.unwrap_err();
+    assert!(!old.write(1).majority().await.unwrap_err().is_ambiguous());
+    assert!(!old.put(stream::iter([2])).majority().await.unwrap_err().is_ambiguous());
+    old.each(|node| node.write(3)).majority().await.unwrap_err();
+    old.each(|node| node.with_order_key(1).write(4)).majority().await.unwrap_err();
+    old.each(|node| node.put(stream::iter([5]))).majority().await.unwrap_err();
     assert!(world.values.iter().all(|value| value.load(SeqCst) == 0));
 }
 
@@ -131,7 +122,7 @@ async fn an_upload_that_overlaps_a_change_reaches_the_new_members() {
     let members = world.members();
     members.refresh().await.unwrap();
     let parts = stream::iter([1; 20]).then(async |part| (sleep(SECOND / 10).await, part).1);
-    let (written, ()) = tokio::join!(put(&members.configuration(), parts).majority(), async {
+    let (written, ()) = tokio::join!(members.configuration().put(parts).majority(), async {
         sleep(SECOND / 5).await;
         world.replace_two().await;
     });
@@ -146,16 +137,16 @@ async fn uploads_and_functions_on_the_members_continue_in_the_new_view() {
     uploader.refresh().await.unwrap();
     runner.refresh().await.unwrap();
     world.replace_two().await;
-    let upload = async move { uploader.call(|nodes| put(nodes, stream::iter([1, 2]))).majority().await };
+    let upload = async move { uploader.call(|nodes| nodes.put(stream::iter([1, 2]))).majority().await };
     tokio::spawn(upload).await.unwrap().unwrap();
     assert!(world.holders(3) >= 2);
     let functions = async move {
         let value = 4;
-        runner.call(|nodes| nodes.each(|node| NodeTarget::rpc(&node, &WRITE, value))).majority().await
+        runner.call(|nodes| nodes.each(|node| node.write(value))).majority().await
     };
     tokio::spawn(functions).await.unwrap().unwrap();
     assert!(world.holders(4) >= 2);
-    let call = fresh.call(|nodes| nodes.each(|node| NodeTarget::rpc(&node, &WRITE, 5)));
+    let call = fresh.call(|nodes| nodes.each(|node| node.write(5)));
     let (_, stragglers) =
         call.decide_with_stragglers(|view| gather(view.quorums(Quorum::Majority))).await.unwrap();
     assert!(stragglers.all(async |reply| reply.result.is_ok()).await);
@@ -166,7 +157,7 @@ async fn uploads_and_functions_on_the_members_continue_in_the_new_view() {
 async fn an_idle_caller_finds_members_that_were_all_replaced_at_the_same_addresses() {
     let mut world = World::start(3);
     let (operator, idle) = (world.members(), world.members());
-    idle.call(|nodes| write(nodes, 7)).majority().await.unwrap();
+    idle.call(|nodes| nodes.write(7)).majority().await.unwrap();
     sleep(10 * SECOND).await;
     idle.refresh().await.unwrap();
     for place in 1..=3 {

@@ -4,7 +4,7 @@ mod call_types;
 mod chain;
 mod turns;
 
-use crate::common::{Test, Text};
+use crate::common::{Test, Text, servers};
 use gorums_core::testing::Cluster;
 use gorums_core::{Next, Reply, Server, ServerBuilder, ServerCall, Status};
 use std::sync::{Arc, Mutex};
@@ -21,8 +21,7 @@ async fn one_server(
     intercept: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
 ) -> (Cluster, Test) {
     let test = Test::new(1);
-    let service = test.clone();
-    let server = move |_| intercept(Server::builder()).add_service(service.clone());
+    let server = servers(move || intercept(Server::builder()), std::slice::from_ref(&test));
     (Cluster::in_memory(1, server).await, test)
 }
 

@@ -1,13 +1,10 @@
 //! Calls to the own node: nothing is encoded, and yet the handler cannot tell the difference.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use crate::common::{OnConfiguration, OnNode, spawn_tcp};
+use crate::common::{OnNode, spawn_tcp};
 use bytes::{Buf, BufMut};
-use gorums_core::{
-    CallType, Code, Configuration, Method, Methods, NodeErrorKind, Server, ServerContext, Service, Status,
-};
+use gorums_core::{CallType, Code, Configuration, Method, NodeErrorKind, Server, ServerContext, Status};
 use prost::encoding::{DecodeContext, WireType};
 use tonic::metadata::MetadataMap;
 
@@ -42,34 +39,31 @@ impl prost::Message for Counted {
     }
 }
 
-static DESCRIBE: Method<Counted, Counted> = Method::prost("test.Local.Describe", CallType::QuorumCall);
-static ECHO: Method<Counted, Counted> = Method::prost("test.Local.Echo", CallType::Rpc);
-/// Bytes on the wire as those of [`ECHO`], and another type.
+#[gorums_macros::service(package = "test", crate = "::gorums_core")]
+trait Local {
+    #[quorumcall]
+    async fn describe(&self, ctx: &ServerContext, request: Counted) -> Result<Counted, Status>;
+    async fn echo(&self, request: Counted) -> Result<Counted, Status>;
+}
+
+/// Bytes on the wire as those of [`Local::echo`], and another type.
 static OTHER_ECHO: Method<String, String> = Method::prost("test.Local.Echo", CallType::Rpc);
 
-#[derive(Clone)]
-struct Local;
+impl Local for () {
+    async fn describe(&self, ctx: &ServerContext, request: Counted) -> Result<Counted, Status> {
+        let note = ctx.metadata().get("note").and_then(|note| note.to_str().ok()).unwrap_or("none");
+        Ok(Counted(format!("{} {note} {}", request.0, ctx.deadline().is_some())))
+    }
 
-impl Service for Local {
-    const NAME: &'static str = "test.Local";
-
-    fn register(self, methods: &mut Methods) {
-        let service = Arc::new(self);
-        methods.two_way(&DESCRIBE, &service, |_, ctx: ServerContext, request: Counted| async move {
-            let note =
-                ctx.metadata().get("note").and_then(|note| note.to_str().ok()).unwrap_or("none").to_owned();
-            Ok(Counted(format!("{} {note} {}", request.0, ctx.deadline().is_some())))
-        });
-        methods.two_way(&ECHO, &service, |_, _: ServerContext, request: Counted| async move {
-            if request.0 == "refuse" { Err(Status::aborted("as asked")) } else { Ok(request) }
-        });
+    async fn echo(&self, request: Counted) -> Result<Counted, Status> {
+        if request.0 == "refuse" { Err(Status::aborted("as asked")) } else { Ok(request) }
     }
 }
 
 /// The first node is this process, the second is another one, of the same service.
 async fn here_and_elsewhere() -> Configuration {
-    let (address, _) = spawn_tcp(Server::builder().add_service(Local)).await;
-    Configuration::builder().local_node(1, Local).node(2, address).connect().await.unwrap()
+    let (address, _) = spawn_tcp(Server::builder().add_service(LocalServer::new(()))).await;
+    Configuration::builder().local_node(1, LocalServer::new(())).node(2, address).connect().await.unwrap()
 }
 
 #[tokio::test]
@@ -78,16 +72,16 @@ async fn calls_to_the_own_node_are_not_encoded() {
     let (here, elsewhere) = (&configuration.nodes()[0], &configuration.nodes()[1]);
     let text = || Counted("text".to_owned());
     for _ in 0..3 {
-        assert_eq!(here.rpc(&ECHO, text()).await.unwrap(), text());
+        assert_eq!(here.echo(text()).await.unwrap(), text());
     }
     assert_eq!(ENCODED.load(SeqCst), 0);
-    elsewhere.rpc(&ECHO, text()).await.unwrap();
+    elsewhere.echo(text()).await.unwrap();
     assert_eq!(ENCODED.swap(0, SeqCst), 2, "a request and a reply");
 
     let mut note = MetadataMap::new();
     note.insert("note", "noted".parse().unwrap());
     for expected in [Some(note), None] {
-        let mut call = configuration.quorum_call(&DESCRIBE, text());
+        let mut call = configuration.describe(text());
         let written = if expected.is_some() { "noted" } else { "none" };
         if let Some(metadata) = expected {
             call = call.metadata(metadata);
@@ -102,11 +96,11 @@ async fn calls_to_the_own_node_are_not_encoded() {
     assert_eq!(ENCODED.load(SeqCst), 4, "two requests for the other node, and its two replies");
 
     // Errors and limits are those of any node.
-    let refused = here.rpc(&ECHO, Counted("refuse".to_owned())).await.unwrap_err();
+    let refused = here.echo(Counted("refuse".to_owned())).await.unwrap_err();
     assert!(matches!(refused.kind(), NodeErrorKind::Status(status) if status.code() == Code::Aborted));
     let long = Counted("x".repeat(5 << 20));
     for node in [here, elsewhere] {
-        let too_long = node.rpc(&ECHO, long.clone()).await.unwrap_err();
+        let too_long = node.echo(long.clone()).await.unwrap_err();
         assert!(
             matches!(too_long.kind(), NodeErrorKind::Status(status) if status.code() == Code::OutOfRange)
         );

@@ -5,28 +5,32 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use crate::common::{
-    ECHO, NOTE, OnConfiguration, OnNode, SECOND, Test, Text, Transport, answering, eventually, faulty, text,
-    within,
+    ECHO, NOTE, OnConfiguration, OnNode, SECOND, Test, Text, Transport, answering, cluster_of, connect,
+    eventually, faulty, service_fn, text, within,
 };
 use gorums_core::testing::Cluster;
 use gorums_core::{
-    CallType, Code, Configuration, Method, Methods, NodeErrorKind, QuorumErrorKind, Retry, Server,
-    ServerContext, Service, Status,
+    Code, Configuration, NodeErrorKind, QuorumErrorKind, Retry, Server, ServerContext, Service, Status,
 };
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-const OUTER: Method<Text, Text> = Method::prost("test.Outer.Call", CallType::QuorumCall);
-const OUTER_NOTE: Method<Text, ()> = Method::prost("test.Outer.Note", CallType::Multicast);
+#[gorums_macros::service(package = "test", crate = "::gorums_core")]
+trait Outer {
+    #[quorumcall]
+    async fn call(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status>;
+    #[multicast]
+    async fn note(&self, ctx: &ServerContext, request: Text);
+}
 
 /// Makes calls on other nodes when it is called.
-struct Outer {
+struct Forwarder {
     inner: Configuration,
     errors: Arc<Mutex<Vec<QuorumErrorKind>>>,
     ended: Arc<Notify>,
 }
 
-impl Outer {
+impl Outer for Forwarder {
     async fn call(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status> {
         let (release, command) = match request.text.strip_prefix("release,") {
             Some(command) => (true, command),
@@ -54,17 +58,9 @@ impl Outer {
         self.ended.notify_one();
         Ok(result?)
     }
-}
 
-impl Service for Outer {
-    const NAME: &'static str = "test.Outer";
-
-    fn register(self, methods: &mut Methods) {
-        let outer = Arc::new(self);
-        methods.two_way(&OUTER, &outer, |outer, ctx, request| async move { outer.call(&ctx, request).await });
-        methods.one_way(&OUTER_NOTE, &outer, |outer, ctx, request| async move {
-            let _ = outer.call(&ctx, request).await;
-        });
+    async fn note(&self, ctx: &ServerContext, request: Text) {
+        let _ = self.call(ctx, request).await;
     }
 }
 
@@ -80,15 +76,10 @@ struct World {
 /// A client, a node that it calls, and a node that this one calls.
 async fn world() -> World {
     let (mut inner, tests) = faulty(Transport::Memory, 1).await;
-    let configuration = inner.configuration();
-    configuration.wait_connected().await.unwrap();
     let (errors, ended) = (Arc::<Mutex<Vec<_>>>::default(), Arc::<Notify>::default());
-    let (errors_there, ended_there) = (errors.clone(), ended.clone());
-    let mut outer = Cluster::in_memory(1, move |_| {
-        let (inner, errors, ended) = (configuration.clone(), errors_there.clone(), ended_there.clone());
-        Server::builder().add_service(Outer { inner, errors, ended })
-    })
-    .await;
+    let forwarder =
+        Forwarder { inner: connect(&mut inner).await, errors: errors.clone(), ended: ended.clone() };
+    let mut outer = cluster_of(&[OuterServer::new(forwarder)]).await;
     let client = outer.configuration();
     World { inner, test: tests[0].clone(), outer, client, errors, ended }
 }
@@ -98,8 +89,7 @@ async fn world() -> World {
 async fn the_deadline_is_inherited() {
     let world = world().await;
     let started = Instant::now();
-    let error =
-        world.client.quorum_call(&OUTER, text("release,hang")).timeout(3 * SECOND).all().await.unwrap_err();
+    let error = world.client.call(text("release,hang")).timeout(3 * SECOND).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     world.ended.notified().await;
     assert!(started.elapsed() >= 3 * SECOND && started.elapsed() < 4 * SECOND, "{:?}", started.elapsed());
@@ -107,7 +97,7 @@ async fn the_deadline_is_inherited() {
     assert!(remaining > 2 * SECOND && remaining <= 3 * SECOND, "{remaining:?}");
     assert_eq!(*world.errors.lock().unwrap(), [QuorumErrorKind::DeadlineExceeded]);
     // A shorter deadline of its own stays.
-    world.client.quorum_call(&OUTER, text("x")).timeout(100 * SECOND).all().await.unwrap();
+    world.client.call(text("x")).timeout(100 * SECOND).all().await.unwrap();
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining <= 60 * SECOND, "{remaining:?}");
     world.finish().await;
@@ -120,7 +110,7 @@ async fn cancellation_is_inherited() {
     for command in ["hang", "release,hang", "never"] {
         let calls_before = world.test.seen.texts.lock().unwrap().len();
         let numbers_before = world.test.seen.numbers.lock().unwrap().len();
-        let call = world.client.quorum_call(&OUTER, text(command)).timeout(50 * SECOND).send();
+        let call = world.client.call(text(command)).timeout(50 * SECOND).send();
         let seen = || {
             let (texts, numbers) = (&world.test.seen.texts, &world.test.seen.numbers);
             texts.lock().unwrap().len() > calls_before || numbers.lock().unwrap().len() > numbers_before
@@ -145,7 +135,7 @@ async fn cancellation_is_inherited() {
 #[tokio::test(start_paused = true)]
 async fn doubt_is_passed_on() {
     let mut world = world().await;
-    let call = world.client.quorum_call(&OUTER, text("release,hang")).retry(Retry::up_to(3));
+    let call = world.client.call(text("release,hang")).retry(Retry::up_to(3));
     let call = tokio::spawn(call.timeout(50 * SECOND).all().into_future());
     while world.test.seen.texts.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
@@ -156,7 +146,7 @@ async fn doubt_is_passed_on() {
     assert!(error.is_transient() && error.is_ambiguous(), "{error}");
     assert_eq!(world.errors.lock().unwrap().len(), 1, "it was asked again");
     // What was never sent has done nothing.
-    let call = world.client.quorum_call(&OUTER, text("x")).retry(Retry::up_to(3));
+    let call = world.client.call(text("x")).retry(Retry::up_to(3));
     let error = call.timeout(50 * SECOND).all().await.unwrap_err();
     assert!(error.is_transient() && !error.is_ambiguous(), "{error}");
     assert_eq!(world.errors.lock().unwrap().len(), 1 + 3);
@@ -168,11 +158,11 @@ async fn doubt_is_passed_on() {
 #[tokio::test(start_paused = true)]
 async fn what_nobody_waits_for_inherits_nothing() {
     let world = world().await;
-    world.client.multicast(&OUTER_NOTE, text("x")).timeout(SECOND).all().await.unwrap();
+    world.client.note(text("x")).timeout(SECOND).all().await.unwrap();
     world.ended.notified().await;
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining > 50 * SECOND, "{remaining:?}");
-    let error = world.client.quorum_call(&OUTER, text("detach")).timeout(SECOND).all().await.unwrap_err();
+    let error = world.client.call(text("detach")).timeout(SECOND).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     world.ended.notified().await;
     assert!(world.errors.lock().unwrap().is_empty());
@@ -321,19 +311,16 @@ impl Writer {
 async fn a_write_that_has_succeeded_outlives_the_caller() {
     for with_grace in [false, true] {
         let (mut inner, tests) = faulty(Transport::Memory, 3).await;
-        let nodes = inner.configuration();
-        nodes.wait_connected().await.unwrap();
+        let nodes = connect(&mut inner).await;
         inner.stop(3).await;
         let (results, mut ended) = mpsc::unbounded_channel();
-        let service = move |_| {
-            let writer = Writer { nodes: nodes.clone(), with_grace, results: results.clone() };
-            Server::builder().add_service(answering(&OUTER, writer, |writer, ctx, request| async move {
-                writer.write(&ctx, request).await
-            }))
-        };
-        let mut outer = Cluster::in_memory(1, service).await;
+        let writer = Writer { nodes, with_grace, results };
+        let service = answering(&OuterMethods::CALL, writer, async |writer, ctx, request| {
+            writer.write(&ctx, request).await
+        });
+        let mut outer = cluster_of(&[service]).await;
         let client = outer.configuration();
-        let call = client.quorum_call(&OUTER, text("x")).timeout(50 * SECOND).send();
+        let call = client.call(text("x")).timeout(50 * SECOND).send();
         tokio::time::sleep(SECOND).await;
         assert!(tests[..2].iter().all(|test| *test.seen.texts.lock().unwrap() == ["x"]));
         drop(call);
@@ -348,40 +335,32 @@ async fn a_write_that_has_succeeded_outlives_the_caller() {
 }
 
 /// A handler that calls other nodes, and sends a message to its own.
-struct CallsOthers {
-    others: Configuration,
-    own: std::sync::OnceLock<Configuration>,
+fn calls_others(others: Configuration, own: Arc<std::sync::OnceLock<Configuration>>) -> impl Service {
+    let state = Arc::new((others, own));
+    service_fn(move |methods| {
+        methods.two_way(&ECHO, &state, |state, ctx, request| async move {
+            let (others, own) = &*state;
+            let reply = others.quorum_call(&ECHO, request).all().await?;
+            own.get().unwrap().multicast(&NOTE, text("x")).all().await?;
+            drop(ctx);
+            Ok(reply)
+        });
+        methods.one_way(&NOTE, &state, |_, _, _| async {});
+    })
 }
 
 /// Only a call that waits for the turn of its own handler is one that waits for itself.
 #[tokio::test(start_paused = true)]
 async fn a_local_handler_that_keeps_its_turn_may_call_others() {
-    struct Shared(Arc<CallsOthers>);
-
-    impl Service for Shared {
-        const NAME: &'static str = "test.Test";
-
-        fn register(self, methods: &mut Methods) {
-            let this = Arc::new(self);
-            methods.two_way(&ECHO, &this, |this, ctx, request| async move {
-                let reply = this.0.others.quorum_call(&ECHO, request).all().await?;
-                this.0.own.get().unwrap().multicast(&NOTE, text("x")).all().await?;
-                drop(ctx);
-                Ok(reply)
-            });
-            methods.one_way(&NOTE, &this, |_, _, _| async {});
-        }
-    }
-
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
-    let service =
-        Arc::new(CallsOthers { others: cluster.configuration(), own: std::sync::OnceLock::default() });
-    let own = Configuration::builder().local_node(1, Shared(service.clone())).connect_lazy().unwrap();
-    service.own.set(own.clone()).ok().unwrap();
+    let known = Arc::new(std::sync::OnceLock::new());
+    let service = calls_others(cluster.configuration(), known.clone());
+    let own = Configuration::builder().local_node(1, service).connect_lazy().unwrap();
+    known.set(own.clone()).ok().unwrap();
     for _ in 0..3 {
         assert_eq!(own.quorum_call(&ECHO, text("x")).all().await.unwrap().text, "x");
     }
     own.close().await;
-    drop((own, service));
+    drop((own, known));
     cluster.finish().await;
 }

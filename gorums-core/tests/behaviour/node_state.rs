@@ -3,7 +3,7 @@
 use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, Transport, faulty, text, within};
 use futures_util::{Stream, StreamExt};
 use gorums_core::testing::{Cluster, Traffic};
-use gorums_core::{NodeId, NodeState, Server};
+use gorums_core::{NodeId, NodeState};
 
 #[tokio::test(start_paused = true)]
 async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() {
@@ -75,8 +75,7 @@ async fn a_member_hears_of_connections_to_the_others_only() {
 }
 
 async fn one_node() -> Cluster {
-    let test = crate::common::Test::new(1);
-    Cluster::in_memory(1, move |_| Server::builder().add_service(test.clone())).await
+    crate::common::cluster_of(&[crate::common::Test::new(1)]).await
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,39 +11,30 @@ mod spans;
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use crate::common::{ECHO, OnConfiguration, Text};
+use crate::common::{ECHO, OnConfiguration, ServiceFn, Text, answering, servers};
 use gorums_core::testing::Cluster;
-use gorums_core::{Configuration, Methods, Server, ServerBuilder, Service};
+use gorums_core::{Configuration, Server, ServerBuilder};
 
 /// A service that asks other nodes, if there are any, and answers with the `traceparent` that came with the request at
 /// the end of the line.
-#[derive(Clone, Default)]
-struct Relay {
-    next: Arc<OnceLock<Configuration>>,
+fn relaying(next: Arc<OnceLock<Configuration>>) -> ServiceFn {
+    answering(&ECHO, next, |next, ctx, request| async move {
+        if let Some(next) = next.get() {
+            ctx.release();
+            return Ok(next.quorum_call(&ECHO, request).all().await?);
+        }
+        let trace = ctx.metadata().get("traceparent").map(|value| value.to_str().unwrap().to_owned());
+        Ok(Text { text: trace.unwrap_or_default(), number: request.number })
+    })
 }
 
-impl Service for Relay {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        let inner = Arc::new(self);
-        methods.two_way(&ECHO, &inner, |inner, ctx, request: Text| async move {
-            if let Some(next) = inner.next.get() {
-                ctx.release();
-                return Ok(next.quorum_call(&ECHO, request).all().await?);
-            }
-            let trace = ctx.metadata().get("traceparent").map(|value| value.to_str().unwrap().to_owned());
-            Ok(Text { text: trace.unwrap_or_default(), number: request.number })
-        });
-    }
-}
-
-/// Two nodes in memory, the first of which asks the second.
-async fn relay(server: impl Fn() -> ServerBuilder + Send + Sync + 'static) -> (Cluster, Relay) {
-    let (first, last) = (Relay::default(), Relay::default());
-    let relays = [first.clone(), last];
-    let start = move |id: gorums_core::NodeId| server().add_service(relays[id.get() as usize - 1].clone());
-    (Cluster::in_memory(2, start).await, first)
+/// Two nodes in memory, and the nodes that the first one asks, once they are set.
+async fn relay(
+    server: impl Fn() -> ServerBuilder + Send + Sync + 'static,
+) -> (Cluster, Arc<OnceLock<Configuration>>) {
+    let next = Arc::new(OnceLock::new());
+    let services = [next.clone(), Arc::default()].map(relaying);
+    (Cluster::in_memory(2, servers(server, &services)).await, next)
 }
 
 /// To be called before a test takes spans. While there is one subscriber alone, the crate tracing asks the thread that comes

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::{ECHO, MS, SAFE, SECOND, Text};
+use crate::common::{ECHO, MS, SAFE, SECOND, Text, cluster_of};
 use gorums_core::testing::Cluster;
-use gorums_core::{Methods, NodeId, Server, ServerBuilder, Service, Status};
+use gorums_core::{Methods, Server, Service, Status};
 use tokio::sync::Notify;
 
 /// A service that fails the first so many times that it is called.
@@ -78,11 +78,7 @@ impl Service for Flaky {
 /// Flaky nodes in memory.
 async fn flaky(size: u32) -> (Cluster, Vec<Flaky>) {
     let nodes: Vec<_> = (1..=u64::from(size)).map(|id| Flaky { id, ..Flaky::default() }).collect();
-    let services = nodes.clone();
-    let server = move |id: NodeId| -> ServerBuilder {
-        Server::builder().add_service(services[id.get() as usize - 1].clone())
-    };
-    (Cluster::in_memory(size, server).await, nodes)
+    (cluster_of(&nodes).await, nodes)
 }
 
 fn asked(nodes: &[Flaky]) -> Vec<usize> {

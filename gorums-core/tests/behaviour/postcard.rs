@@ -7,18 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::{OnConfiguration, OnNode};
+use crate::common::{OnConfiguration, OnNode, cluster_of};
 use futures_util::StreamExt;
 use gorums_core::testing::Cluster;
-use gorums_core::{Code, Configuration, Methods, Next, NodeId, Reply, Server, ServerCall, Stage, Status};
+use gorums_core::{Code, Configuration, Methods, Next, Reply, Server, ServerCall, Stage, Status};
 use service::{ECHO, Entry, Kind, NOTE, RPC, TELL, Tests, WATCH, entry};
 
 /// Nodes on a network in memory, and one in this process.
 async fn nodes() -> (Cluster, Configuration, Vec<Tests>) {
     let tests: Vec<_> = (0..3).map(|_| Tests::default()).collect();
-    let nodes = tests.clone();
-    let server = move |id: NodeId| Server::builder().add_service(nodes[id.get() as usize - 1].clone());
-    let mut cluster = Cluster::in_memory(2, server).await;
+    let mut cluster = cluster_of(&tests[..2]).await;
     let own = tests[2].clone();
     let configuration = cluster.configure(|builder| builder.local_node(3, own)).unwrap();
     (cluster, configuration, tests)

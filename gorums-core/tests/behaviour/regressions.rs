@@ -17,20 +17,16 @@ async fn graceful_shutdown_lets_running_handlers_reply() {
 }
 
 /// Says what it was asked, and then nothing until it is told to end.
-struct Watched;
-
-impl Service for Watched {
-    const NAME: &'static str = "test.Watched";
-
-    fn register(self, methods: &mut Methods) {
-        methods.streaming(&COUNT, &Arc::new(self), |_, ctx, request: Text, mut updates| async move {
+fn watched() -> ServiceFn {
+    service_fn(|methods| {
+        methods.streaming(&COUNT, &Arc::new(()), |_, ctx, request: Text, mut updates| async move {
             ctx.release();
             let result = if request.text == "fail" { Err(Status::cancelled("told to end")) } else { Ok(()) };
             updates.send(request).await?;
             ctx.cancelled().await;
             result
         });
-    }
+    })
 }
 
 /// Watches nodes, and gives how that ends when `close` is done.
@@ -53,7 +49,7 @@ async fn watch(nodes: &Configuration, close: impl Future<Output = ()>) -> Vec<No
 #[tokio::test(start_paused = true)]
 async fn streams_without_end_do_not_hold_up_a_shutdown() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let server = |_| Server::builder().add_service(Watched).drain_timeout(HOUR);
+    let server = |_| Server::builder().add_service(watched()).drain_timeout(HOUR);
     let mut cluster = gorums_core::testing::Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
     let ends = watch(&configuration, cluster.stop(1)).await;
@@ -61,11 +57,11 @@ async fn streams_without_end_do_not_hold_up_a_shutdown() {
 
     // The same for those of a client that its server calls back, and of a node in this process.
     cluster.start(1).await;
-    let client = cluster.configure(|builder| builder.serve_callbacks(Watched).drain_timeout(HOUR)).unwrap();
+    let client = cluster.configure(|builder| builder.serve_callbacks(watched()).drain_timeout(HOUR)).unwrap();
     client.wait_connected().await.unwrap();
     let clients = cluster.server(1).unwrap().wait_for_clients(|clients| clients.len() == 1).await.unwrap();
     watch(&clients, client.close()).await;
-    let local = Configuration::builder().local_node(1, Watched).drain_timeout(HOUR).connect_lazy().unwrap();
+    let local = Configuration::builder().local_node(1, watched()).drain_timeout(HOUR).connect_lazy().unwrap();
     let ends = watch(&local, local.close()).await;
     assert!(matches!(ends[..], [NodeErrorKind::Closed, NodeErrorKind::Closed]), "{ends:?}");
 }

@@ -8,22 +8,25 @@ use std::sync::Arc;
 
 use crate::common::{ECHO, NOTE, OnConfiguration, Test, Text, number, text, within};
 use futures_util::StreamExt;
-use gorums_core::{
-    BoundSystem, CallType, Configuration, Method, Methods, ServerContext, Service, Status, System,
-};
+use gorums_core::{BoundSystem, Configuration, ServerContext, Status, System};
 
-/// Asks all peers, clients, or members for an echo, and answers with how many have answered.
-const ASK: Method<Text, Text> = Method::prost("test.Asks.Ask", CallType::QuorumCall);
-/// Has all peers or clients note a number.
-const TELL: Method<Text, Text> = Method::prost("test.Asks.Tell", CallType::QuorumCall);
+#[gorums_macros::service(package = "test", crate = "::gorums_core")]
+trait Asks {
+    /// Asks all peers, clients, or members for an echo, and answers with how many have answered.
+    #[quorumcall]
+    async fn ask(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status>;
+    /// Has all peers or clients note a number.
+    #[quorumcall]
+    async fn tell(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status>;
+}
 
 /// A service that makes calls on the nodes around it.
-struct Asks {
+struct Asker {
     members: Option<Configuration>,
     _alive: Arc<()>,
 }
 
-impl Asks {
+impl Asker {
     fn whom(&self, ctx: &ServerContext, text: &str) -> Result<Configuration, Status> {
         match text {
             "peers" => Ok(ctx.peers()),
@@ -34,22 +37,18 @@ impl Asks {
     }
 }
 
-impl Service for Asks {
-    const NAME: &'static str = "test.Asks";
+impl Asks for Asker {
+    async fn ask(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status> {
+        let whom = self.whom(ctx, &request.text)?;
+        let replies = whom.quorum_call(&ECHO, text("")).send();
+        let answered = replies.filter(|reply| std::future::ready(reply.result.is_ok())).count().await;
+        Ok(number(answered as u64))
+    }
 
-    fn register(self, methods: &mut Methods) {
-        let asks = Arc::new(self);
-        methods.two_way(&ASK, &asks, |asks, ctx, request| async move {
-            let whom = asks.whom(&ctx, &request.text)?;
-            let replies = whom.quorum_call(&ECHO, text("")).send();
-            let answered = replies.filter(|reply| std::future::ready(reply.result.is_ok())).count().await;
-            Ok(number(answered as u64))
-        });
-        methods.two_way(&TELL, &asks, |asks, ctx, request| async move {
-            let whom = asks.whom(&ctx, &request.text)?;
-            whom.multicast(&NOTE, number(request.number)).all().await?;
-            Ok(number(whom.len() as u64))
-        });
+    async fn tell(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status> {
+        let whom = self.whom(ctx, &request.text)?;
+        whom.multicast(&NOTE, number(request.number)).all().await?;
+        Ok(number(whom.len() as u64))
     }
 }
 
@@ -63,7 +62,7 @@ fn serve(bound: BoundSystem) -> Member {
     let test = Test::new(bound.id().get().into());
     let alive = Arc::new(());
     let weak = Arc::downgrade(&alive);
-    let asks = Asks { members: Some(bound.configuration().clone()), _alive: alive };
+    let asks = AsksServer::new(Asker { members: Some(bound.configuration().clone()), _alive: alive });
     let system = bound.add_service(test.clone()).add_service(asks).serve();
     Member { system, test, alive: weak }
 }

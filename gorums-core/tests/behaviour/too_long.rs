@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{
-    COUNT, ECHO, KIB, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, number, soon, text,
+    COUNT, ECHO, KIB, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, number, service_fn, soon,
+    text,
 };
 use gorums_core::testing::{Cluster, Direction, Traffic};
-use gorums_core::{Code, MetadataMap, Methods, NodeErrorKind, Server, Service};
+use gorums_core::{Code, MetadataMap, NodeErrorKind, Server, Service};
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_the_node_does_not_take() {
@@ -116,13 +117,9 @@ async fn a_reply_that_the_caller_does_not_take() {
 }
 
 /// Sends an update that is too long, and has no end of its own.
-struct Endless;
-
-impl Service for Endless {
-    const NAME: &'static str = "test.Endless";
-
-    fn register(self, methods: &mut Methods) {
-        methods.streaming(&COUNT, &Arc::new(self), |_, ctx, request: Text, mut updates| async move {
+fn endless() -> impl Service {
+    service_fn(|methods| {
+        methods.streaming(&COUNT, &Arc::new(()), |_, ctx, request: Text, mut updates| async move {
             let sent = updates.send(text(&"x".repeat(2 * KIB))).await;
             if request.text == "sends" {
                 sent?;
@@ -131,13 +128,13 @@ impl Service for Endless {
             ctx.cancelled().await;
             Ok(())
         });
-    }
+    })
 }
 
 /// The caller has got an error, and does not tell the node to stop.
 #[tokio::test(start_paused = true)]
 async fn an_update_that_is_too_long_ends_its_handler() {
-    let server = |_| Server::builder().max_message_size(KIB).add_service(Endless);
+    let server = |_| Server::builder().max_message_size(KIB).add_service(endless());
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
     for how in ["sends", "listens"] {

@@ -6,6 +6,8 @@ extern crate gorums_core as gorums;
 mod arguments;
 mod calls;
 mod forwarding;
+#[path = "../common/kit.rs"]
+mod kit;
 mod law;
 #[path = "../common/log.rs"]
 #[allow(unreachable_pub, reason = "other tests export it")]

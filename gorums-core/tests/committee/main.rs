@@ -6,6 +6,8 @@ extern crate gorums_core as gorums;
 mod bans;
 mod changes;
 mod formats;
+#[path = "../common/kit.rs"]
+mod kit;
 mod limits;
 mod metrics;
 mod openssl;
@@ -19,11 +21,7 @@ mod seeds;
 mod service;
 mod world;
 
-use std::time::Duration;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const MIB: usize = 1 << 20;
+use kit::{MIB, MS, SECOND};
 
 #[track_caller]
 fn assert_says(error: impl std::fmt::Display, text: &str) {

@@ -16,6 +16,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 
+use crate::kit::for_tonic;
 use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
 use crate::world::{World, address, claiming, id, key, members_only, public, settle};
 use crate::{SECOND, assert_says};
@@ -87,7 +88,7 @@ async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_u
         tokio::spawn(
             host(&first, &second)
                 .add_service(service)
-                .serve_with_incoming(world.listen_for_tonic(&address(1))),
+                .serve_with_incoming(for_tonic(world.network.listen(address(1)))),
         );
         let anonymous = claiming(2, world.dialler().tls(ClientTls::from_ca_pem(first.pem()).unwrap()));
         if is_served {
@@ -154,7 +155,9 @@ async fn with_pinned_keys_the_names_in_a_certificate_do_not_count() {
     let tls = ServerTls::pinned(&key(1), &PinnedKeys::new([(2, public(2))]).unwrap());
     let mounted = members_only(&journal).tls(tls).allow_anonymous_clients().mount().unwrap();
     tokio::spawn(
-        host(&first, &stranger).add_service(mounted).serve_with_incoming(world.listen_for_tonic(&address(1))),
+        host(&first, &stranger)
+            .add_service(mounted)
+            .serve_with_incoming(for_tonic(world.network.listen(address(1)))),
     );
     let nodes = claiming(0, world.dialler().tls(client(&first.pem(), &stranger)));
     assert_says(nodes.nodes()[0].who(0).await.unwrap_err(), "only: no names");

@@ -1,16 +1,12 @@
 //! Members with pinned keys on a network in memory.
 
-use std::io;
-
-use futures_util::{Stream, TryStreamExt};
 use gorums::testing::Network;
 use gorums::{
     Committee, Configuration, ConfigurationBuilder, MembersOnly, Node, NodeId, PrivateKey, PublicKey, Server,
     ServerBuilder, System,
 };
-use tokio::io::{DuplexStream, copy_bidirectional, duplex};
 
-use crate::SECOND;
+use crate::kit::{SECOND, for_tonic};
 use crate::service::{CallsServer, Journal};
 
 pub fn id(number: u32) -> NodeId {
@@ -71,7 +67,7 @@ impl World {
         let address = committee.address(committee.node_id(&key.public_key()).unwrap()).unwrap();
         let builder = System::builder().committee(committee).server(server).configuration(self.dialler());
         let bound = if self.is_mounted {
-            let incoming = key.tls_incoming(self.listen_for_tonic(address));
+            let incoming = key.tls_incoming(for_tonic(self.network.listen(address)));
             let (bound, mounted) = builder.key(key).mount().unwrap();
             tokio::spawn(
                 tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(incoming),
@@ -82,14 +78,6 @@ impl World {
         };
         let journal = Journal::default();
         Member { system: bound.add_service(CallsServer::new(journal.clone())).serve(), journal }
-    }
-
-    pub fn listen_for_tonic(&self, address: &str) -> impl Stream<Item = io::Result<DuplexStream>> + use<> {
-        self.network.listen(address).map_ok(|incoming| {
-            let (mut near, far) = duplex(64 << 10);
-            tokio::spawn(async move { copy_bidirectional(&mut incoming.into_io(), &mut near).await });
-            far
-        })
     }
 }
 

@@ -1,11 +1,17 @@
 //! Units, servers and small services that many tests need.
+#![allow(dead_code, unreachable_pub, reason = "each test program uses a part")]
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gorums_core::testing::Network;
-use gorums_core::{Method, Methods, ServerBuilder, ServerContext, ServerHandle, Service, Status};
+use futures_util::{Stream, TryStreamExt};
+use gorums_core::testing::{Cluster, Listener, Network};
+use gorums_core::{
+    Configuration, Method, Methods, NodeId, Server, ServerBuilder, ServerContext, ServerHandle, Service,
+    Status,
+};
+use tokio::io::{DuplexStream, copy_bidirectional, duplex};
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -30,24 +36,65 @@ pub fn spawn_at(server: ServerBuilder, network: &Network, address: &str) -> Serv
     handle
 }
 
+/// Relays the connections of a listener, because tonic's server takes only byte streams that it knows.
+pub fn for_tonic(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStream>> {
+    listener.map_ok(|connection| {
+        let (near, mut far) = duplex(64 * KIB);
+        tokio::spawn(async move { copy_bidirectional(&mut connection.into_io(), &mut far).await });
+        near
+    })
+}
+
+/// Starts a cluster in memory with one node for each service.
+pub async fn cluster_of(services: &[impl Service + Clone + Send + Sync + 'static]) -> Cluster {
+    Cluster::in_memory(services.len() as u32, servers(Server::builder, services)).await
+}
+
+/// Builds the server of each node of a cluster. The box lets all tests share one compiled copy of the cluster's start.
+pub type Servers = Box<dyn Fn(NodeId) -> ServerBuilder + Send + Sync>;
+
+/// Node 1 offers a clone of the first service, and so on, also after a restart.
+pub fn servers(
+    builder: impl Fn() -> ServerBuilder + Send + Sync + 'static,
+    services: &[impl Service + Clone + Send + Sync + 'static],
+) -> Servers {
+    let services = services.to_vec();
+    Box::new(move |id| builder().add_service(services[id.get() as usize - 1].clone()))
+}
+
+/// Creates a configuration with the default options, and waits until it is connected to all nodes.
+pub async fn connect(cluster: &mut Cluster) -> Configuration {
+    let configuration = cluster.configuration();
+    configuration.wait_connected().await.unwrap();
+    configuration
+}
+
+/// The service of [`service_fn`]. Clones share the state that the closure has captured.
+#[derive(Clone)]
+pub struct ServiceFn(Arc<dyn Fn(&mut Methods) + Send + Sync>);
+
+impl Service for ServiceFn {
+    const NAME: &'static str = "test.Test";
+
+    fn register(self, methods: &mut Methods) {
+        self.0(methods);
+    }
+}
+
+/// A service whose handlers a closure adds.
+pub fn service_fn(register: impl Fn(&mut Methods) + Send + Sync + 'static) -> ServiceFn {
+    ServiceFn(Arc::new(register))
+}
+
 /// A service of one method that has a reply. Its handler gets `state`.
 pub fn answering<S: Send + Sync + 'static, Req: Send + 'static, Resp: Send + 'static, Fut>(
     method: &'static Method<Req, Resp>,
     state: S,
     handler: impl Fn(Arc<S>, ServerContext, Req) -> Fut + Clone + Send + Sync + 'static,
-) -> impl Service
+) -> ServiceFn
 where
     Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
 {
-    struct Registers<F>(F);
-
-    impl<F: FnOnce(&mut Methods)> Service for Registers<F> {
-        const NAME: &'static str = "test.Test";
-
-        fn register(self, methods: &mut Methods) {
-            self.0(methods);
-        }
-    }
-
-    Registers(move |methods: &mut Methods| methods.two_way(method, &Arc::new(state), handler))
+    let state = Arc::new(state);
+    service_fn(move |methods| methods.two_way(method, &state, handler.clone()))
 }

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums_core::{
-    CallType, Configuration, Method, Methods, Multicast, NodeId, NodeTarget, QuorumCall, QuorumTarget, Rpc,
-    Server, ServerContext, ServerHandle, Service, Status, StreamingCall, Unicast, Updates, Versioned,
+    CallType, Configuration, Method, Methods, Multicast, NodeTarget, QuorumCall, QuorumTarget, Rpc, Server,
+    ServerContext, ServerHandle, Service, Status, StreamingCall, Unicast, Updates, Versioned,
 };
 
 #[allow(unused_imports)]
@@ -245,16 +245,19 @@ pub enum Transport {
     Tcp,
 }
 
+impl Transport {
+    async fn cluster(self, size: u32, server: Servers) -> gorums_core::testing::Cluster {
+        match self {
+            Self::Memory => gorums_core::testing::Cluster::in_memory(size, server).await,
+            Self::Tcp => gorums_core::testing::Cluster::over_tcp(size, server).await,
+        }
+    }
+}
+
 /// Servers behind faulty links, and their services. What the services have seen outlives a restart.
 pub async fn faulty(transport: Transport, size: u32) -> (gorums_core::testing::Cluster, Vec<Test>) {
     let nodes: Vec<_> = (1..=u64::from(size)).map(Test::new).collect();
-    let services = nodes.clone();
-    let server = move |id: NodeId| Server::builder().add_service(services[id.get() as usize - 1].clone());
-    let cluster = match transport {
-        Transport::Memory => gorums_core::testing::Cluster::in_memory(size, server).await,
-        Transport::Tcp => gorums_core::testing::Cluster::over_tcp(size, server).await,
-    };
-    (cluster, nodes)
+    (transport.cluster(size, servers(Server::builder, &nodes)).await, nodes)
 }
 
 /// How often each test is run: `GORUMS_REPEAT`, or once.

@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use gorums_core::testing::{Cluster, Traffic};
-use gorums_core::{Configuration, Methods, Server, Service};
+use gorums_core::Configuration;
+use gorums_core::testing::Traffic;
 use tokio::time::{Instant, advance, sleep};
 
+use crate::kit::{ServiceFn, answering, cluster_of};
 use crate::world::{Log, MS, SECOND, SERIAL, World, call};
 
 #[tokio::test(start_paused = true)]
@@ -33,28 +34,21 @@ async fn a_request_that_waited_or_is_sent_again_has_the_time_that_is_left() {
 }
 
 /// Computes for 10 ms without awaiting, and counts the handlers that start too late.
-#[derive(Clone, Default)]
-struct Computes(Arc<AtomicUsize>);
-
-impl Service for Computes {
-    const NAME: &'static str = "load.Node";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&SERIAL, &self.0, |late, ctx, _| async move {
-            late.fetch_add(usize::from(Some(Instant::now()) >= ctx.deadline()), Relaxed);
-            // Moves the clock at its first poll.
-            advance(10 * MS).now_or_never();
-            Ok(0)
-        });
-    }
+fn computes(late: Arc<AtomicUsize>) -> ServiceFn {
+    answering(&SERIAL, late, |late, ctx, _| async move {
+        late.fetch_add(usize::from(Some(Instant::now()) >= ctx.deadline()), Relaxed);
+        // Moves the clock at its first poll.
+        advance(10 * MS).now_or_never();
+        Ok(0)
+    })
 }
 
 #[tokio::test(start_paused = true)]
 async fn handlers_that_never_await_let_their_replies_out() {
-    let service = Computes::default();
+    let late = Arc::new(AtomicUsize::new(0));
+    let service = computes(late.clone());
     let local = Configuration::builder().local_node(1, service.clone()).connect_lazy().unwrap();
-    let late = service.0.clone();
-    let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(service.clone())).await;
+    let mut cluster = cluster_of(&[service]).await;
     for nodes in [cluster.configuration(), local] {
         let log = Log::new();
         join_all((0..1_000).map(|_| tokio::spawn(log.clone().run(call(&nodes, &SERIAL, 0, 0))))).await;

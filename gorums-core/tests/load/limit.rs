@@ -4,9 +4,10 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use gorums_core::testing::Cluster;
-use gorums_core::{CallType, Method, Methods, Next, NodeTarget, Server, ServerCall, Service};
+use gorums_core::{CallType, Method, Next, NodeTarget, Server, ServerCall};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::kit::{ServiceFn, service_fn};
 use crate::world::{MS, SECOND};
 
 /// All take a second.
@@ -15,30 +16,27 @@ static FREE: Method<u64, ()> = Method::prost("limit.Node.Free", CallType::Rpc).c
 static NOTE: Method<u64, ()> = Method::prost("limit.Node.Note", CallType::Unicast).concurrent();
 
 /// The requests whose handlers have started.
-#[derive(Clone, Default)]
-struct Started(Arc<Mutex<Vec<u64>>>);
+type Started = Arc<Mutex<Vec<u64>>>;
 
-impl Service for Started {
-    const NAME: &'static str = "limit.Node";
-
-    fn register(self, methods: &mut Methods) {
+fn service(started: Started) -> ServiceFn {
+    service_fn(move |methods| {
         for method in [&LIMITED, &FREE] {
-            methods.two_way(method, &self.0, async |started, _context, number| {
+            methods.two_way(method, &started, async |started, _context, number| {
                 started.lock().unwrap().push(number);
                 sleep(SECOND).await;
                 Ok(())
             });
         }
-        methods.one_way(&NOTE, &self.0, async |started, _context, number| {
+        methods.one_way(&NOTE, &started, async |started, _context, number| {
             started.lock().unwrap().push(number);
             sleep(SECOND).await;
         });
-    }
+    })
 }
 
 async fn start(is_intercepted: bool) -> (Cluster, Started) {
     let started = Started::default();
-    let service = started.clone();
+    let service = service(started.clone());
     let cluster = Cluster::in_memory(1, move |_| {
         let server =
             Server::builder().max_concurrent_handlers(LIMITED.name(), 2).add_service(service.clone());
@@ -64,7 +62,7 @@ async fn requests_of_all_clients_wait_in_one_line() {
             begin.elapsed().as_secs()
         };
         assert_eq!(join_all((0..7).map(call)).await, [1, 1, 2, 2, 3, 3, 1]);
-        assert_eq!(*started.0.lock().unwrap(), [0, 1, 6, 2, 3, 4, 5]);
+        assert_eq!(*started.lock().unwrap(), [0, 1, 6, 2, 3, 4, 5]);
     }
 }
 
@@ -83,7 +81,7 @@ async fn requests_that_nobody_waits_for_are_dropped() {
         );
         let ends = tokio::join!(first, second, expired, cancelled, last);
         assert!(matches!(ends, (Ok(()), Ok(()), Err(_), Err(_), Ok(()))), "{ends:?}");
-        assert_eq!(*started.0.lock().unwrap(), [0, 1, 4]);
+        assert_eq!(*started.lock().unwrap(), [0, 1, 4]);
     }
 }
 
@@ -97,5 +95,5 @@ async fn one_way_messages_still_run_after_their_sender_has_gone() {
     sleep(10 * MS).await;
     cluster.faults(1).reset();
     sleep(3 * SECOND).await;
-    assert_eq!(*started.0.lock().unwrap(), [0, 1, 2]);
+    assert_eq!(*started.lock().unwrap(), [0, 1, 2]);
 }

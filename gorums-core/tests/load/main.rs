@@ -9,6 +9,8 @@
 
 mod deadlines;
 mod distance;
+#[path = "../common/kit.rs"]
+mod kit;
 mod limit;
 mod operations;
 mod overload;

@@ -8,33 +8,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use gorums_core::codegen::prost;
 use gorums_core::quorum::matching;
 use gorums_core::testing::Network;
-use gorums_core::{
-    CallType, Configuration, Method, Methods, NodeTarget, QuorumCall, QuorumTarget, Server, Service,
-    UploadMethod,
-};
+use gorums_core::{Configuration, Requests, Server, ServerContext, Status};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::seeds::seeds;
 use crate::world::{self, Log, MS, Outcome, SECOND, World};
 
-static WRITE: Method<Bytes, ()> = Method::prost("load.Disk.Write", CallType::QuorumCall);
-static PUT: UploadMethod<Bytes, ()> =
-    UploadMethod::with_codecs("load.Disk.Put", CallType::QuorumUpload, prost(), prost());
+#[gorums_macros::service(package = "load", crate = "::gorums_core")]
+trait Disk {
+    #[quorumcall]
+    async fn write(&self, ctx: &ServerContext, block: Bytes) -> Result<(), Status>;
+    #[quorumcall(upload)]
+    async fn put(&self, blocks: Requests<Bytes>) -> Result<(), Status>;
+}
 
 /// Writes one block after the other, or any number at once.
-struct Disk {
+struct Drive {
     micros_per_block: AtomicU64,
     is_concurrent: bool,
     idle_at: std::sync::Mutex<Instant>,
     completed: AtomicU64,
 }
 
-impl Disk {
-    async fn write(&self) {
+impl Drive {
+    async fn write_block(&self) {
         let time = Duration::from_micros(self.micros_per_block.load(Relaxed));
         if self.is_concurrent {
             return sleep(time).await;
@@ -49,27 +49,22 @@ impl Disk {
     }
 }
 
-struct Served(Arc<Disk>);
+impl Disk for Drive {
+    async fn write(&self, ctx: &ServerContext, _: Bytes) -> Result<(), Status> {
+        if self.is_concurrent {
+            ctx.release();
+        }
+        self.write_block().await;
+        self.completed.fetch_add(1, Relaxed);
+        Ok(())
+    }
 
-impl Service for Served {
-    const NAME: &'static str = "load.Disk";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&WRITE, &self.0, async |disk, ctx, _| {
-            if disk.is_concurrent {
-                ctx.release();
-            }
-            disk.write().await;
-            disk.completed.fetch_add(1, Relaxed);
-            Ok(())
-        });
-        methods.upload(&PUT, &self.0, async |disk, _ctx, mut blocks| {
-            while blocks.message().await?.is_some() {
-                disk.write().await;
-            }
-            disk.completed.fetch_add(1, Relaxed);
-            Ok(())
-        });
+    async fn put(&self, mut blocks: Requests<Bytes>) -> Result<(), Status> {
+        while blocks.message().await?.is_some() {
+            self.write_block().await;
+        }
+        self.completed.fetch_add(1, Relaxed);
+        Ok(())
     }
 }
 
@@ -144,18 +139,16 @@ impl Scenario {
 
     async fn write(self, nodes: &Configuration, block: Bytes) {
         let (needed, timeout) = (self.nodes / 2 + 1, 60 * SECOND);
-        let quorum_call = |block| -> QuorumCall<_, _> { QuorumTarget::quorum_call(nodes, &WRITE, block) };
         match self.kind {
-            Kind::Call => quorum_call(block).majority().await,
-            Kind::Matching => quorum_call(block).decide(matching(needed)).await.map(drop),
+            Kind::Call => nodes.write(block).majority().await,
+            Kind::Matching => nodes.write(block).decide(matching(needed)).await.map(drop),
             Kind::Each => {
-                let write = |node| NodeTarget::rpc(&node, &WRITE, block.clone());
-                nodes.each(write).max_stragglers(((16 << 20) / self.len).min(1_024)).majority().await
+                let each = nodes.each(|node| node.write(block.clone()));
+                each.max_stragglers(((16 << 20) / self.len).min(1_024)).majority().await
             }
             Kind::Upload(count) => {
                 let blocks = stream::iter(std::iter::repeat_n(block, count));
-                let upload: gorums_core::QuorumUpload<_> = QuorumTarget::quorum_upload(nodes, &PUT, blocks);
-                upload.timeout(timeout).decide(matching(needed)).await.map(drop)
+                nodes.put(blocks).timeout(timeout).decide(matching(needed)).await.map(drop)
             }
         }
         .unwrap_or_else(|error| panic!("{self:?}: {error:#}"));
@@ -170,12 +163,11 @@ impl Scenario {
             // Concurrent disks take as long as the callers need to reach the same pace.
             let time = if is_concurrent { self.block_time * self.callers as u32 } else { self.block_time };
             let (micros_per_block, idle_at) = ((time.as_micros() as u64).into(), Instant::now().into());
-            disks.push(Arc::new(Disk { micros_per_block, is_concurrent, idle_at, completed: 0.into() }));
+            disks.push(Arc::new(Drive { micros_per_block, is_concurrent, idle_at, completed: 0.into() }));
             let listener = network.listen(index.to_string());
             links.push(listener.faults());
-            servers.spawn(
-                Server::builder().add_service(Served(disks[index].clone())).serve_with_incoming(listener),
-            );
+            let service = DiskServer::from_arc(disks[index].clone());
+            servers.spawn(Server::builder().add_service(service).serve_with_incoming(listener));
         }
         let builder = Configuration::builder().nodes(0..self.nodes).connector(network);
         let builder =

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gorums_core::testing::{Faults, Network};
-use gorums_core::{CallType, Configuration, Method, Methods, QuorumCall, QuorumTarget, Server, Service};
+use gorums_core::{CallType, Configuration, Method, QuorumCall, QuorumTarget, Server, Service};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-pub const MS: Duration = Duration::from_millis(1);
-pub const SECOND: Duration = Duration::from_secs(1);
+use crate::kit::service_fn;
+pub use crate::kit::{MS, SECOND};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Work {
@@ -39,16 +39,12 @@ pub struct Node {
     pub handled: AtomicUsize,
 }
 
-struct Served(Arc<Node>);
-
-impl Service for Served {
-    const NAME: &'static str = "load.Node";
-
-    fn register(self, methods: &mut Methods) {
+fn service(node: Arc<Node>) -> impl Service {
+    service_fn(move |methods| {
         for (method, releases, workers) in
             [(&SERIAL, false, 0), (&SHARED, true, 1), (&PARALLEL, true, 0), (&IDEMPOTENT, true, 0)]
         {
-            methods.two_way(method, &self.0, move |node, ctx, work| async move {
+            methods.two_way(method, &node, move |node, ctx, work| async move {
                 let left = ctx.remaining().unwrap().as_millis() as u64;
                 if releases {
                     ctx.release();
@@ -61,7 +57,7 @@ impl Service for Served {
                 Ok(left)
             });
         }
-    }
+    })
 }
 
 pub struct World {
@@ -81,7 +77,7 @@ impl World {
             let node = Arc::new(Node { workers: Semaphore::new(4), slowdown: 1.into(), handled: 0.into() });
             let listener = world.network.listen(index.to_string());
             world.links.push(listener.faults());
-            tokio::spawn(Server::builder().add_service(Served(node.clone())).serve_with_incoming(listener));
+            tokio::spawn(Server::builder().add_service(service(node.clone())).serve_with_incoming(listener));
             world.nodes.push(node);
         }
         world

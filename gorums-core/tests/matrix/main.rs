@@ -5,6 +5,8 @@
 
 mod calls;
 mod hung_backend;
+#[path = "../common/kit.rs"]
+mod kit;
 mod route;
 mod service;
 mod world;

@@ -7,17 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{FutureExt, TryStreamExt};
+use futures_util::FutureExt;
 use gorums_core::testing::{Listener, Network, Traffic};
 use gorums_core::{BoxedIo, Connector, ServerBuilder, ServerHandle, wire};
 use h2::client::SendRequest;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional, duplex, split};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+
+use crate::kit::for_tonic;
 
 /// Between the front and the server, in each direction.
 const LATENCY: Duration = Duration::from_millis(4);
@@ -49,12 +51,7 @@ impl Route {
         }
         let mounted = server.mount().unwrap();
         let handle = mounted.handle();
-        // tonic takes only byte streams that it knows.
-        let connections = listener.map_ok(|connection| {
-            let (near, mut far) = duplex(64 << 10);
-            tokio::spawn(async move { copy_bidirectional(&mut connection.into_io(), &mut far).await });
-            near
-        });
+        let connections = for_tonic(listener);
         let watcher = handle.clone();
         let shuts_down = async move { drop(watcher.wait_for_clients(|_| false).await) };
         let host = tonic::transport::Server::builder().add_service(mounted);

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use gorums_core::testing::{Cluster, Faults, Traffic};
+use gorums_core::testing::{Faults, Traffic};
 use gorums_core::{Configuration, Node, NodeErrorKind, NodeState, QuorumErrorKind, Server};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::common::{OnConfiguration, OnNode, within};
+use crate::common::{OnConfiguration, OnNode, cluster_of, within};
 use crate::namespaces::{self, Role, SERVERS, Servers};
 use crate::tools::*;
 
@@ -208,10 +208,7 @@ async fn closed_after(node: &Node, start: Instant) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn a_black_hole_is_noticed_whenever_it_begins_and_left_when_it_ends() {
     let nodes: Vec<_> = (1..=3).map(|_| Soak::default()).collect();
-    let services = nodes.clone();
-    let server =
-        move |id: gorums_core::NodeId| Server::builder().add_service(services[id.get() as usize - 1].clone());
-    let mut cluster = Cluster::in_memory(3, server).await;
+    let mut cluster = cluster_of(&nodes).await;
     let mut slowest = Duration::ZERO;
     for phase in 0..40_u32 {
         let configuration = cluster.configuration();

@@ -8,13 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::common::{NOTE, OnConfiguration, OnNode, SAFE, Test, text, within};
+use crate::common::{NOTE, OnConfiguration, OnNode, SAFE, Test, service_fn, text, within};
 use crate::tools::{MS, SECOND, is_soak, length, report, resident_bytes};
 use futures_util::stream::select;
 use gorums_core::testing::{Faults, Network, Proxy, Traffic};
-use gorums_core::{
-    Configuration, Methods, NodeErrorKind, Replies, Server, ServerHandle, ServerStats, Service,
-};
+use gorums_core::{Configuration, NodeErrorKind, Replies, Server, ServerHandle, ServerStats, Service};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -24,25 +22,17 @@ const KEEPALIVE: Duration = Duration::from_secs(13);
 const MARGIN: Duration = Duration::from_millis(100);
 
 /// What a client offers: it counts notes, and never answers a call.
-#[derive(Clone, Default)]
-struct Callee {
-    notes: Arc<AtomicU64>,
-}
-
-impl Service for Callee {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        let inner = Arc::new(self);
-        methods.one_way(&NOTE, &inner, |inner, _, _| async move {
-            inner.notes.fetch_add(1, Relaxed);
+fn callee(notes: Arc<AtomicU64>) -> impl Service {
+    service_fn(move |methods| {
+        methods.one_way(&NOTE, &notes, |notes, _, _| async move {
+            notes.fetch_add(1, Relaxed);
         });
-        methods.two_way(&crate::common::ECHO, &inner, |_, ctx, request| async move {
+        methods.two_way(&crate::common::ECHO, &notes, |_, ctx, request| async move {
             ctx.release();
             ctx.cancelled().await;
             Ok(request)
         });
-    }
+    })
 }
 
 /// A server that is reached over two links: those who come over the second one can be made to vanish.
@@ -50,7 +40,7 @@ struct World {
     server: ServerHandle,
     serving: JoinHandle<()>,
     links: Links,
-    callee: Callee,
+    notes: Arc<AtomicU64>,
 }
 
 enum Links {
@@ -68,7 +58,7 @@ impl World {
         let server = Server::builder().add_service(Test::new(1)).with_incoming(select(near, far));
         let handle = server.handle();
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
-        Self { server: handle, serving, links: Links::Memory { network, faults }, callee: Callee::default() }
+        Self { server: handle, serving, links: Links::Memory { network, faults }, notes: Arc::default() }
     }
 
     async fn over_tcp() -> Self {
@@ -76,7 +66,7 @@ impl World {
         let proxy = async || Proxy::start(server.local_addr()).await.unwrap();
         let (links, handle) = (Links::Tcp([proxy().await, proxy().await]), server.handle());
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
-        Self { server: handle, serving, links, callee: Callee::default() }
+        Self { server: handle, serving, links, notes: Arc::default() }
     }
 
     /// The faults of the second link.
@@ -89,7 +79,8 @@ impl World {
 
     /// A client with callbacks, over one of the links.
     fn client(&self, link: usize) -> Configuration {
-        let builder = Configuration::builder().serve_callbacks(self.callee.clone()).drain_timeout(10 * MS);
+        let builder =
+            Configuration::builder().serve_callbacks(callee(self.notes.clone())).drain_timeout(10 * MS);
         match &self.links {
             Links::Memory { network, .. } => {
                 builder.connector(network.clone()).nodes([ADDRESSES[link]]).connect_lazy()
@@ -132,7 +123,7 @@ async fn half_vanish(world: World, count: usize) -> Duration {
     let everybody = server.clients();
     assert_eq!(server.stats(), with_clients(count, 0));
     everybody.multicast(&NOTE, text("to all")).all().await.unwrap();
-    let notes = world.callee.notes.clone();
+    let notes = world.notes.clone();
     crate::common::soon("the multicast", 10 * SECOND, || notes.load(Relaxed) == count as u64).await;
     // One call to all, and one to each: none is answered.
     let replies = everybody.quorum_call(&crate::common::ECHO, text("hang")).timeout(1_000 * SECOND).send();

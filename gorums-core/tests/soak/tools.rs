@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use gorums_core::testing::Cluster;
 use gorums_core::{
-    CallType, Configuration, Method, Methods, NodeId, Server, ServerBuilder, ServerContext, Service, Status,
+    CallType, Configuration, Method, Methods, Server, ServerBuilder, ServerContext, Service, Status,
 };
 
 pub use crate::common::{MS, SECOND};
@@ -155,10 +155,7 @@ pub async fn over_tcp_with(
     options: impl Fn() -> ServerBuilder + Send + Sync + 'static,
 ) -> (Cluster, Vec<Soak>) {
     let nodes: Vec<_> = (0..size).map(|_| Soak::default()).collect();
-    let services = nodes.clone();
-    let server = move |id: NodeId| options().add_service(services[id.get() as usize - 1].clone());
-    let cluster = Cluster::over_tcp(size, server);
-    (cluster.await, nodes)
+    (Cluster::over_tcp(size, crate::common::servers(options, &nodes)).await, nodes)
 }
 
 /// G6: what was offered went somewhere, on every node.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use gorums_core::codegen::prost;
-use gorums_core::testing::{Cluster, Traffic};
+use gorums_core::testing::Traffic;
 use gorums_core::{
-    CallType, Code, MailboxOverflow, Method, Methods, NodeError, NodeErrorKind, NodeTarget, QuorumTarget,
-    Server, Service, UploadMethod,
+    CallType, Code, MailboxOverflow, Method, NodeError, NodeErrorKind, NodeTarget, QuorumTarget, UploadMethod,
 };
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use crate::kit::{ServiceFn, cluster_of, connect, service_fn};
 use crate::world::{MIB, PING, Part, REMOTE, SECOND, WAYS, Way, World, part, parts};
 
 /// Takes the lock for a moment, in its turn.
@@ -35,56 +35,52 @@ static RESTORE: UploadMethod<Part, u64> =
 /// The default of `max_concurrent_requests`.
 const HANDLERS: usize = 1024;
 
-#[derive(Clone, Default)]
-struct Store(Arc<Mutex<()>>);
-
-impl Service for Store {
-    const NAME: &'static str = "test.Store";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&WRITE, &self.0, async |lock, _context, _| {
+fn store() -> ServiceFn {
+    let lock = Arc::new(Mutex::new(()));
+    service_fn(move |methods| {
+        methods.two_way(&WRITE, &lock, async |lock, _context, _| {
             drop(lock.lock().await);
             Ok(())
         });
-        methods.two_way(&HOLD, &self.0, async |_, context, ()| {
+        methods.two_way(&HOLD, &lock, async |_, context, ()| {
             context.cancelled().await;
             Ok(())
         });
-        methods.two_way(&NAP, &self.0, async |_, context, ()| {
+        methods.two_way(&NAP, &lock, async |_, context, ()| {
             if timeout(SECOND / 10, context.cancelled()).await.is_ok() {
                 return Err(gorums_core::Status::cancelled("woken"));
             }
             Ok(())
         });
-        methods.two_way(&ASK, &self.0, async |_, context, ()| {
+        methods.two_way(&ASK, &lock, async |_, context, ()| {
             sleep(SECOND).await;
             NodeTarget::rpc(context.caller().unwrap(), &PING, ()).await?;
             Ok(())
         });
-        methods.streaming(&DUMP, &self.0, async |lock, _context, count, mut updates| {
+        methods.streaming(&DUMP, &lock, async |lock, _context, count, mut updates| {
             let _locked = lock.lock().await;
             for number in 0..count {
                 updates.send(part(number, MIB)).await?;
             }
             Ok(())
         });
-        methods.streaming(&WATCH, &self.0, async |_, context, (), _updates| {
+        methods.streaming(&WATCH, &lock, async |_, context, (), _updates| {
             context.release();
             context.cancelled().await;
             Ok(())
         });
-        methods.upload(&RESTORE, &self.0, async |lock, _context, mut parts| {
+        methods.upload(&RESTORE, &lock, async |lock, _context, mut parts| {
             let (_locked, mut count) = (lock.lock().await, 0);
             while let Ok(Some(_)) = parts.message().await {
                 count += 1;
             }
             Ok(count)
         });
-    }
+    })
 }
 
 async fn start(way: Way) -> World {
-    World::with_service(way, Some(Store::default())).await
+    World::with_service(way, Some(store())).await
 }
 
 /// Runs `work` while three windows of writes wait behind it. None of them has a deadline, and all have to end.
@@ -213,9 +209,8 @@ async fn an_ok_after_the_deadline_is_no_regular_end() {
 /// The stream of a new order key carries requests before the node has said that it understands cancellations.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cancelled() {
-    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Store::default())).await;
-    let nodes = cluster.configuration();
-    nodes.wait_connected().await.unwrap();
+    let mut cluster = cluster_of(&[store()]).await;
+    let nodes = connect(&mut cluster).await;
     let node = nodes.nodes()[0].with_order_key(1);
     cluster.faults(1).set_both(Traffic::Hold);
     timeout(SECOND, NodeTarget::rpc(&node, &HOLD, ()).timeout(600 * SECOND)).await.unwrap_err();
@@ -227,9 +222,8 @@ async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cance
 /// All attempts of a call have the same id.
 #[tokio::test(start_paused = true)]
 async fn a_cancellation_that_waits_for_headers_spares_the_next_attempt() {
-    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Store::default())).await;
-    let nodes = cluster.configuration();
-    nodes.wait_connected().await.unwrap();
+    let mut cluster = cluster_of(&[store()]).await;
+    let nodes = connect(&mut cluster).await;
     let node = nodes.nodes()[0].with_order_key(1);
     cluster.faults(1).set_both(Traffic::Hold);
     let retry = gorums_core::Retry::up_to(2).attempt_timeout(SECOND);

@@ -6,37 +6,35 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use gorums_core::codegen::prost;
 use gorums_core::testing::Cluster;
-use gorums_core::{
-    CallType, Configuration, ConfigurationBuilder, Method, Methods, NodeTarget, QuorumCall, QuorumTarget,
-    QuorumUpload, Server, Service, UploadMethod,
-};
+use gorums_core::{Configuration, ConfigurationBuilder, Requests, Status};
 use tokio::time::{Instant, sleep};
 
-use crate::world::{MIB, SECOND};
+use crate::kit::{MIB, MS, SECOND, answering, cluster_of};
 
-const MS: Duration = Duration::from_millis(1);
 const HANGS: Duration = Duration::from_secs(3_600);
 /// What a healthy disk needs for a block.
 const HEALTHY: Duration = Duration::from_millis(6);
 
-static WRITE: Method<Bytes, ()> = Method::prost("test.Disk.Write", CallType::QuorumCall);
-static PUT: UploadMethod<Bytes, ()> =
-    UploadMethod::with_codecs("test.Disk.Put", CallType::QuorumUpload, prost(), prost());
+#[gorums_macros::service(package = "test", crate = "::gorums_core")]
+trait Disk {
+    #[quorumcall]
+    async fn write(&self, block: Bytes) -> Result<(), Status>;
+    #[quorumcall(upload)]
+    async fn put(&self, blocks: Requests<Bytes>) -> Result<(), Status>;
+}
 
 /// The time that a disk needs for a block, by the number of the block in its file, or of the write.
 type Speed = Box<dyn Fn(u64) -> Duration + Send>;
 
-#[derive(Clone)]
-struct Disk {
-    speed: Arc<Mutex<Speed>>,
-    stored: Arc<AtomicU64>,
+struct Drive {
+    speed: Mutex<Speed>,
+    stored: AtomicU64,
 }
 
-impl Disk {
-    fn healthy() -> Self {
-        Self { speed: Arc::new(Mutex::new(Box::new(|_| HEALTHY))), stored: Arc::default() }
+impl Drive {
+    fn healthy() -> Arc<Self> {
+        Arc::new(Self { speed: Mutex::new(Box::new(|_| HEALTHY)), stored: AtomicU64::new(0) })
     }
 
     fn set_speed(&self, speed: impl Fn(u64) -> Duration + Send + 'static) {
@@ -47,7 +45,7 @@ impl Disk {
         self.set_speed(move |block| if blocks.contains(&block) { pause } else { HEALTHY });
     }
 
-    async fn write(&self, number: u64) {
+    async fn write_block(&self, number: u64) {
         let time = self.speed.lock().unwrap()(number);
         sleep(time).await;
     }
@@ -59,37 +57,31 @@ impl Disk {
     }
 }
 
-impl Service for Disk {
-    const NAME: &'static str = "test.Disk";
+impl Disk for Drive {
+    async fn write(&self, _: Bytes) -> Result<(), Status> {
+        self.write_block(self.stored.load(SeqCst)).await;
+        self.stored.fetch_add(1, SeqCst);
+        Ok(())
+    }
 
-    fn register(self, methods: &mut Methods) {
-        let disk = Arc::new(self);
-        methods.two_way(&WRITE, &disk, async |disk, _context, _| {
-            disk.write(disk.stored.load(SeqCst)).await;
-            disk.stored.fetch_add(1, SeqCst);
-            Ok(())
-        });
-        methods.upload(&PUT, &disk, async |disk, _context, mut blocks| {
-            let mut number = 0;
-            while blocks.message().await?.is_some() {
-                disk.write(number).await;
-                number += 1;
-            }
-            disk.stored.fetch_add(1, SeqCst);
-            Ok(())
-        });
+    async fn put(&self, mut blocks: Requests<Bytes>) -> Result<(), Status> {
+        let mut number = 0;
+        while blocks.message().await?.is_some() {
+            self.write_block(number).await;
+            number += 1;
+        }
+        self.stored.fetch_add(1, SeqCst);
+        Ok(())
     }
 }
 
 /// Two healthy replicas, and the disk of a third.
 async fn replicas(
     configure: impl FnOnce(ConfigurationBuilder) -> ConfigurationBuilder,
-) -> (Cluster, Configuration, Disk) {
-    let third = Disk::healthy();
-    let disk = third.clone();
-    let server =
-        move |id| Server::builder().add_service(if id == 3 { disk.clone() } else { Disk::healthy() });
-    let mut cluster = Cluster::in_memory(3, server).await;
+) -> (Cluster, Configuration, Arc<Drive>) {
+    let third = Drive::healthy();
+    let disks = [Drive::healthy(), Drive::healthy(), third.clone()];
+    let mut cluster = cluster_of(&disks.map(DiskServer::from_arc)).await;
     let nodes = cluster.configure(configure).unwrap();
     nodes.wait_connected().await.unwrap();
     (cluster, nodes, third)
@@ -109,14 +101,9 @@ fn file_of_unknown_length(blocks: usize) -> BoxStream<'static, Bytes> {
 
 /// Uploads to a majority. Returns how long that took.
 async fn put(nodes: &Configuration, file: BoxStream<'static, Bytes>, timeout: Duration) -> Duration {
-    let (start, upload): (_, QuorumUpload<_>) =
-        (Instant::now(), QuorumTarget::quorum_upload(nodes, &PUT, file));
-    upload.timeout(timeout).majority().await.unwrap();
+    let start = Instant::now();
+    nodes.put(file).timeout(timeout).majority().await.unwrap();
     start.elapsed()
-}
-
-fn write(nodes: &Configuration) -> QuorumCall<Bytes, ()> {
-    QuorumTarget::quorum_call(nodes, &WRITE, block())
 }
 
 #[tokio::test(start_paused = true)]
@@ -143,10 +130,10 @@ async fn a_replica_with_half_the_speed_has_every_write() {
         disk.set_speed(|_| 2 * HEALTHY);
         for _ in 0..400 {
             if is_each {
-                let each = nodes.each(|node| NodeTarget::rpc(&node, &WRITE, Bytes::new()));
+                let each = nodes.each(|node| node.write(Bytes::new()));
                 each.max_stragglers(64).majority().await.unwrap();
             } else {
-                write(&nodes).majority().await.unwrap();
+                nodes.write(block()).majority().await.unwrap();
             }
         }
         assert_eq!(disk.stored().await, 400, "each: {is_each}");
@@ -160,7 +147,7 @@ async fn calls_wait_a_tenth_of_a_second_at_a_full_queue() {
     let mut longest = Duration::ZERO;
     for _ in 0..100 {
         let start = Instant::now();
-        write(&nodes).majority().await.unwrap();
+        nodes.write(block()).majority().await.unwrap();
         longest = longest.max(start.elapsed());
     }
     assert!((100 * MS..170 * MS).contains(&longest), "{longest:?}");
@@ -200,37 +187,27 @@ async fn no_upload_fails_for_having_waited() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_waits_for_a_replica_still_replies_in_time() {
-    struct Coordinator(Configuration, bool);
-
-    impl Service for Coordinator {
-        const NAME: &'static str = "test.Disk";
-
-        fn register(self, methods: &mut Methods) {
-            methods.two_way(&WRITE, &Arc::new(self), async |coordinator, _context, _| {
-                let Self(nodes, is_each) = &*coordinator;
-                if *is_each {
-                    let each = nodes.each(async |node| {
-                        sleep(if node.id() == 3 { HANGS } else { HEALTHY }).await;
-                        Ok::<_, gorums_core::Status>(())
-                    });
-                    each.max_stragglers(1).majority().await?;
-                } else {
-                    write(nodes).majority().await?;
-                }
-                sleep(HEALTHY).await;
-                Ok(())
-            });
-        }
-    }
-
     for is_each in [false, true] {
         let (_cluster, nodes, disk) = replicas(|builder| builder.queue_limit(MIB)).await;
         disk.set_speed(|_| HANGS);
-        let client =
-            Configuration::builder().local_node(9, Coordinator(nodes, is_each)).connect().await.unwrap();
+        let coordinator = answering(&DiskMethods::WRITE, nodes, move |nodes, context, _| async move {
+            let _keeps_turn = context;
+            if is_each {
+                let each = nodes.each(async |node| {
+                    sleep(if node.id() == 3 { HANGS } else { HEALTHY }).await;
+                    Ok::<_, Status>(())
+                });
+                each.max_stragglers(1).majority().await?;
+            } else {
+                nodes.write(block()).majority().await?;
+            }
+            sleep(HEALTHY).await;
+            Ok(())
+        });
+        let client = Configuration::builder().local_node(9, coordinator).connect().await.unwrap();
         // Stragglers with distant deadlines fill the backlog.
         for timeout in [5 * SECOND, 60 * MS, 60 * MS].repeat(25) {
-            write(&client).timeout(timeout).all().await.unwrap();
+            client.write(block()).timeout(timeout).all().await.unwrap();
         }
     }
 }
@@ -244,7 +221,7 @@ async fn short_pauses_leave_a_replica_behind_sooner() {
     disk.set_speed(|_| 2 * HEALTHY);
     let start = Instant::now();
     for _ in 0..400 {
-        let each = nodes.each(|node| NodeTarget::rpc(&node, &WRITE, Bytes::new()));
+        let each = nodes.each(|node| node.write(Bytes::new()));
         each.max_stragglers(64).majority().await.unwrap();
     }
     assert!(start.elapsed() < 500 * HEALTHY, "{:?}", start.elapsed());

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use gorums_core::testing::Network;
 use gorums_core::wire::{self, Entry, Envelope, Messages};
 use gorums_core::{BoxedIo, Code, Configuration, NodeErrorKind, Server, ServerBuilder};
+use gorums_core::{CallType, Method, Status, testing::Network};
 use h2::{RecvStream, SendStream};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
+use crate::kit::service_fn;
 use crate::world::{Blobs, GET, MIB, PING, PUT, SECOND, get, part};
 
 const OPENING: &[u8] = b"\x07gorums.Upload";
@@ -257,26 +258,18 @@ async fn closing_waits_for_the_replies_of_a_node_without_features() {
 
 #[tokio::test(start_paused = true)]
 async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
-    use gorums_core::{CallType, Method, Methods, Service};
-
     static WATCH: Method<(), ()> = Method::prost("test.Watches.Watch", CallType::StreamingQuorumCall);
 
-    struct Watches;
-
-    impl Service for Watches {
-        const NAME: &'static str = "test.Watches";
-
-        fn register(self, methods: &mut Methods) {
-            methods.streaming(&WATCH, &std::sync::Arc::new(()), async |_, context, (), _updates| {
-                context.release();
-                context.cancelled().await;
-                Ok(())
-            });
-        }
-    }
+    let watches = service_fn(|methods| {
+        methods.streaming(&WATCH, &std::sync::Arc::new(()), async |_, context, (), _updates| {
+            context.release();
+            context.cancelled().await;
+            Ok(())
+        });
+    });
 
     for (features, answered) in [("", &[1, 2, 9][..]), ("cancel", &[])] {
-        let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(Watches));
+        let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(watches.clone()));
         let mut peer = Peer::open(&network, wire::FEATURES, features).await.unwrap();
         (1..=4).for_each(|id| peer.send(id, WATCH.name(), ""));
         sleep(8 * SECOND).await;
@@ -290,31 +283,23 @@ async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
 /// Later requests get the memory of the watches.
 #[tokio::test(start_paused = true)]
 async fn errors_are_answered_after_watches_were_ended_without_noticing() {
-    use gorums_core::{CallType, Method, Methods, Service, Status};
-
     static WATCH: Method<(), ()> = Method::prost("test.Deaf.Watch", CallType::StreamingQuorumCall);
     static FAIL: Method<(), ()> = Method::prost("test.Deaf.Fail", CallType::Rpc);
 
-    struct Deaf;
+    let deaf = service_fn(|methods| {
+        let service = std::sync::Arc::new(());
+        methods.streaming(&WATCH, &service, async |_, context, (), _updates| {
+            context.release();
+            sleep(7 * SECOND).await;
+            Ok(())
+        });
+        methods.two_way(&FAIL, &service, async |_, _, ()| {
+            tokio::task::yield_now().await;
+            Err(Status::not_found("nothing"))
+        });
+    });
 
-    impl Service for Deaf {
-        const NAME: &'static str = "test.Deaf";
-
-        fn register(self, methods: &mut Methods) {
-            let service = std::sync::Arc::new(());
-            methods.streaming(&WATCH, &service, async |_, context, (), _updates| {
-                context.release();
-                sleep(7 * SECOND).await;
-                Ok(())
-            });
-            methods.two_way(&FAIL, &service, async |_, _, ()| {
-                tokio::task::yield_now().await;
-                Err(Status::not_found("nothing"))
-            });
-        }
-    }
-
-    let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(Deaf));
+    let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(deaf));
     let mut peer = Peer::open(&network, wire::FEATURES, "").await.unwrap();
     (1..=4).for_each(|id| peer.send(id, WATCH.name(), ""));
     sleep(6 * SECOND).await;

@@ -6,13 +6,14 @@ use std::task::{Context, Wake, Waker};
 
 use gorums_core::testing::Cluster;
 use gorums_core::{
-    CallType, Configuration, Method, Methods, Next, Node, NodeTarget, Server, ServerCall, Service, Status,
+    CallType, Configuration, Method, Next, Node, NodeTarget, Server, ServerCall, Service, Status,
 };
 use tokio::sync::Notify;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 use tracing::Level;
 
+use crate::kit::{ServiceFn, service_fn};
 use crate::log::Log;
 use crate::world::{SECOND, WAYS, World};
 
@@ -21,25 +22,20 @@ static UNDECODABLE: Method<String, ()> = Method::prost(NOTE.name(), CallType::Un
 static UNKNOWN: Method<String, ()> = Method::prost("test.Notes.Unknown", CallType::Unicast);
 static FAIL_LATE: Method<(), ()> = Method::prost("test.Notes.FailLate", CallType::Rpc);
 
-#[derive(Clone)]
-struct Notes;
-
-impl Service for Notes {
-    const NAME: &'static str = "test.Notes";
-
-    fn register(self, methods: &mut Methods) {
+fn notes() -> ServiceFn {
+    service_fn(|methods| {
         methods.one_way(&NOTE, &Arc::new(()), async |_, _, _| {});
         methods.two_way(&FAIL_LATE, &Arc::new(()), async |_, _context, ()| {
             sleep(SECOND).await;
             Err(Status::not_found("nothing"))
         });
-    }
+    })
 }
 
 #[tokio::test(start_paused = true)]
 async fn refused_messages_are_missed_and_warned_of_at_a_limited_rate() {
     for &way in WAYS {
-        let World { node, .. } = &World::with_service(way, Some(Notes)).await;
+        let World { node, .. } = &World::with_service(way, Some(notes())).await;
         let (log, _guard) = Log::capture(Level::WARN);
         for (method, missed) in [(&UNDECODABLE, 200), (&UNKNOWN, 400)] {
             // The refusals wait behind this call, whose own late error is no miss.
@@ -66,7 +62,7 @@ async fn a_message_that_an_interceptor_or_a_limit_keeps_from_its_handler_is_miss
             }
             Err(Status::permission_denied("no token"))
         };
-        Server::builder().max_message_size(1_000).interceptor(interceptor).add_service(Notes)
+        Server::builder().max_message_size(1_000).interceptor(interceptor).add_service(notes())
     })
     .await;
     let node = cluster.configuration().node(1).unwrap().clone();
@@ -99,18 +95,14 @@ async fn a_request_to_the_own_node_that_is_reported_as_not_run_never_runs() {
         }
     }
 
-    struct Own(Arc<Scene>);
-
-    impl Service for Own {
-        const NAME: &'static str = "test.Own";
-
-        fn register(self, methods: &mut Methods) {
-            Notes.register(methods);
-            methods.two_way(&INNER, &self.0, async |scene, _, ()| {
+    fn own_service(scene: Arc<Scene>) -> ServiceFn {
+        service_fn(move |methods| {
+            notes().register(methods);
+            methods.two_way(&INNER, &scene, async |scene, _, ()| {
                 scene.has_inner_run.store(true, SeqCst);
                 Ok(())
             });
-            methods.two_way(&OUTER, &self.0, async |scene, context, ()| {
+            methods.two_way(&OUTER, &scene, async |scene, context, ()| {
                 let own = scene.own.get().unwrap();
                 let inner = NodeTarget::rpc(own, &INNER, ()).no_timeout().send();
                 NodeTarget::unicast(own, &NOTE, 0).no_timeout().await?;
@@ -121,12 +113,12 @@ async fn a_request_to_the_own_node_that_is_reported_as_not_run_never_runs() {
                 block_in_place(|| scene.step.wait());
                 Ok(error.is_ambiguous())
             });
-        }
+        })
     }
 
     let (own, inner_is_sent, has_inner_run) = Default::default();
     let scene = Arc::new(Scene { own, inner_is_sent, step: Barrier::new(2), has_inner_run });
-    let nodes = Configuration::builder().local_node(1, Own(scene.clone())).connect().await.unwrap();
+    let nodes = Configuration::builder().local_node(1, own_service(scene.clone())).connect().await.unwrap();
     let own = scene.own.get_or_init(|| nodes.nodes()[0].clone());
     let outer = NodeTarget::rpc(own, &OUTER, ()).no_timeout().send();
     scene.inner_is_sent.notified().await;

@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 use futures_util::future::join_all;
 use gorums_core::testing::{Cluster, Network};
 use gorums_core::{
-    Backoff, CallType, Configuration, Connector, Method, Methods, Node, NodeError, NodeTarget, Server,
-    ServerBuilder, Service,
+    Backoff, CallType, Configuration, Connector, Method, Node, NodeError, NodeTarget, Server, ServerBuilder,
 };
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
+use crate::kit::{ServiceFn, service_fn};
 use crate::log::Log;
 use crate::world::{Blobs, PING, SECOND, WAYS, World};
 
@@ -22,34 +22,29 @@ static HANG_BESIDE: Method<(), ()> = Method::prost("test.Stalls.HangBeside", Cal
 static NEST: Method<u32, ()> = Method::prost("test.Stalls.Nest", CallType::Rpc);
 static NEST_BESIDE: Method<u32, ()> = Method::prost("test.Stalls.NestBeside", CallType::Rpc).concurrent();
 
-#[derive(Clone, Default)]
-struct Stalls(Arc<OnceLock<Node>>);
-
-impl Service for Stalls {
-    const NAME: &'static str = "test.Stalls";
-
-    fn register(self, methods: &mut Methods) {
+fn stalls(node: Arc<OnceLock<Node>>) -> ServiceFn {
+    service_fn(move |methods| {
         for method in [&HANG, &HANG_BESIDE] {
-            methods.two_way(method, &self.0, async |_, _context, ()| pending().await);
+            methods.two_way(method, &node, async |_, _context, ()| pending().await);
         }
         for method in [&NEST, &NEST_BESIDE] {
-            methods.two_way(method, &self.0, async |node, context, key| {
+            methods.two_way(method, &node, async |node, context, key| {
                 context.release();
                 NodeTarget::rpc(node.get().unwrap(), &PING, ()).order_key(key as u8).await?;
                 Ok(())
             });
         }
-    }
+    })
 }
 
 async fn node(server: fn() -> ServerBuilder) -> (Cluster, Node) {
-    let stalls = Stalls::default();
-    let service = stalls.clone();
+    let own = Arc::new(OnceLock::new());
+    let service = stalls(own.clone());
     let server = move |_| server().add_service(service.clone()).add_service(Blobs::default());
     let mut cluster = Cluster::in_memory(1, server).await;
     // With a delay, the caller's timer fires before the node's answer arrives.
     cluster.faults(1).set_link(SECOND / 100, 1_000_000_000);
-    let node = stalls.0.get_or_init(|| cluster.configuration().nodes()[0].clone()).clone();
+    let node = own.get_or_init(|| cluster.configuration().nodes()[0].clone()).clone();
     (cluster, node)
 }
 
@@ -62,7 +57,7 @@ fn assert_names(error: &NodeError, words: &[&str]) {
 #[tokio::test(start_paused = true)]
 async fn a_timeout_behind_a_turn_names_the_handler_and_the_node_warns_of_it() {
     for &way in WAYS {
-        let World { node, .. } = &World::with_service(way, Some(Stalls::default())).await;
+        let World { node, .. } = &World::with_service(way, Some(stalls(Arc::default()))).await;
         let (log, _guard) = Log::capture(Level::WARN);
         let own_fault = NodeTarget::rpc(node, &HANG, ()).await.unwrap_err();
         assert!(!format!("{own_fault:#}").contains("release"));

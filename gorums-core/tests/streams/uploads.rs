@@ -7,12 +7,12 @@ use futures_util::stream::{self, StreamExt};
 use gorums_core::codegen::prost;
 use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{
-    CallType, Code, Method, Methods, NodeErrorKind, NodeTarget, QuorumError, Server, Service, Status,
-    UploadMethod,
+    CallType, Code, Method, NodeErrorKind, NodeTarget, QuorumError, Server, Status, UploadMethod,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::kit::{cluster_of, service_fn};
 use crate::world::{
     Blobs, DIALLED, MIB, PING, PUT, Part, REMOTE, SECOND, WAYS, World, cluster, part, parts, ping, put,
 };
@@ -251,24 +251,17 @@ async fn an_upload_that_a_node_does_not_finish_after_the_quorum_is_missed_once()
 
 #[tokio::test(start_paused = true)]
 async fn any_error_is_ambiguous_once_the_node_has_got_a_chunk() {
-    /// Reads this many parts, and then refuses the upload with a status that usually denies any effect.
-    struct Refuses(u64);
-
-    impl Service for Refuses {
-        const NAME: &'static str = "test.Blobs";
-
-        fn register(self, methods: &mut Methods) {
-            methods.upload(&PUT, &Arc::new(self.0), async |count, _context, mut parts| {
+    for read in [0, 2] {
+        // Reads this many parts, and then refuses the upload with a status that usually denies any effect.
+        let refuses = service_fn(move |methods| {
+            methods.upload(&PUT, &Arc::new(read), async |count, _context, mut parts| {
                 for _ in 0..*count {
                     parts.message().await?;
                 }
                 Err(Status::out_of_range("too much"))
             });
-        }
-    }
-
-    for read in [0, 2] {
-        let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(Refuses(read))).await;
+        });
+        let mut cluster = cluster_of(&[refuses]).await;
         let error = put(&cluster.configuration(), parts(5, 10)).all().await.unwrap_err();
         assert_eq!(
             (error.is_ambiguous(), error.nodes()[0].status().unwrap().code()),

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
@@ -14,10 +13,9 @@ use gorums_core::{
 };
 use tokio::sync::watch;
 
+pub use crate::kit::{MIB, SECOND};
+use crate::kit::{ServiceFn, cluster_of, connect};
 use crate::route::{Front, Route};
-
-pub const MIB: usize = 1 << 20;
-pub const SECOND: Duration = Duration::from_secs(1);
 
 /// Replies with `number` parts that have the data of the request. Never releases its turn itself.
 pub static GET: Method<Part, Part> = Method::prost("test.Blobs.Get", CallType::StreamingQuorumCall);
@@ -117,13 +115,8 @@ impl Service for Blobs {
 
 pub async fn cluster<const N: usize>() -> (Cluster, Configuration, [Blobs; N]) {
     let blobs: [Blobs; N] = std::array::from_fn(|_| Blobs::default());
-    let services = blobs.clone();
-    let mut cluster = Cluster::in_memory(N as u32, move |id| {
-        Server::builder().add_service(services[id.get() as usize - 1].clone())
-    })
-    .await;
-    let nodes = cluster.configuration();
-    nodes.wait_connected().await.unwrap();
+    let mut cluster = cluster_of(&blobs).await;
+    let nodes = connect(&mut cluster).await;
     (cluster, nodes, blobs)
 }
 
@@ -156,11 +149,11 @@ pub struct World {
 
 impl World {
     pub async fn start(way: Way) -> Self {
-        Self::with_service(way, None::<Blobs>).await
+        Self::with_service(way, None).await
     }
 
     /// With a further service, both ends offer it beside the blobs.
-    pub async fn with_service(way: Way, service: Option<impl Service + Clone>) -> Self {
+    pub async fn with_service(way: Way, service: Option<ServiceFn>) -> Self {
         eprintln!("{way:?}");
         let (network, blobs) = (Network::new(), Blobs::default());
         let methods = || service.iter().cloned().fold(Methods::from(blobs.clone()), Methods::add_service);

@@ -10,9 +10,9 @@ use gorums_core::{Code, Configuration, MailboxOverflow, Replies, RpcFuture};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::common::rng::TestRng;
 use crate::common::talk::{ASK, BAD, COUNT, Line, STUBBORN, Talks, is_late, line, talking};
 use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, within};
+use crate::common::{connect, rng::TestRng};
 
 on_each_transport!(
     a_reply_is_preferred_to_the_deadline,
@@ -24,8 +24,7 @@ on_each_transport!(
 
 async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
     let (mut cluster, nodes) = talking(transport, 1).await;
-    let configuration = cluster.configuration();
-    configuration.wait_connected().await.unwrap();
+    let configuration = connect(&mut cluster).await;
     let [node] = nodes.try_into().unwrap_or_else(|_| panic!("one node"));
     (cluster, node, configuration)
 }

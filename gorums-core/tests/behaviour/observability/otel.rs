@@ -83,11 +83,11 @@ async fn calls_and_handlers_of_all_processes_are_one_trace() {
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let guard = tracing::subscriber::set_default(exporting(&provider));
     let handlers = || Server::builder().interceptor(TraceHandlers::new().propagator(propagator()));
-    let (mut cluster, relay) = relay(handlers).await;
+    let (mut cluster, next) = relay(handlers).await;
     let configuration = cluster.configure(|builder| builder.propagator(propagator())).unwrap();
-    relay.next.set(configuration.only([2])).unwrap();
+    next.set(configuration.only([2])).unwrap();
     let trace = configuration.only([1]).quorum_call(&ECHO, text("x")).all().await.unwrap().text;
-    drop((configuration, relay));
+    drop((configuration, next));
     cluster.finish().await;
     let spans = exporter.get_finished_spans().unwrap();
     let (calls, handlers) = (of_kind(&spans, &SpanKind::Client), of_kind(&spans, &SpanKind::Server));

@@ -27,22 +27,22 @@ impl Propagator for Knows {
 
 #[tokio::test(start_paused = true)]
 async fn a_propagator_is_asked_although_nobody_takes_spans() {
-    let (mut cluster, relay) = relay(plain).await;
+    let (mut cluster, next) = relay(plain).await;
     let configuration = cluster.configure(|builder| builder.propagator(Knows)).unwrap();
     let call = configuration.only([2]).quorum_call(&ECHO, text("x"));
     assert_eq!(call.all().await.unwrap().text, PARENT);
-    drop((configuration, relay));
+    drop((configuration, next));
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_trace_goes_on_through_handlers() {
-    let (mut cluster, relay) = relay(plain).await;
+    let (mut cluster, next) = relay(plain).await;
     let configuration = cluster.configuration();
-    relay.next.set(configuration.only([2])).unwrap();
+    next.set(configuration.only([2])).unwrap();
     let call = || configuration.only([1]).quorum_call(&ECHO, text("x"));
     assert_eq!(call().metadata(traced()).all().await.unwrap().text, PARENT);
     assert_eq!(call().all().await.unwrap().text, "", "a call that is not traced stays so");
-    drop((configuration, relay));
+    drop((configuration, next));
     cluster.finish().await;
 }

@@ -5,13 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums_core::testing::Cluster;
-use gorums_core::{
-    CallType, Code, Configuration, Method, Methods, QuorumCall, QuorumTarget, Server, ServerContext, Service,
-    Status,
-};
+use gorums_core::{CallType, Code, Configuration, Method, QuorumCall, QuorumTarget, ServerContext, Status};
 use tokio::time::Instant;
 
-pub const MS: Duration = Duration::from_millis(1);
+pub use crate::common::MS;
+use crate::common::{ServiceFn, answering, cluster_of, connect};
+
 pub const READ: Method<String, u64> = Method::prost("test.Staged.Read", CallType::QuorumCall);
 
 /// What a node does with a request.
@@ -49,6 +48,10 @@ impl Peer {
         Self { id, does, asked: Arc::default(), told: Arc::default() }
     }
 
+    fn into_service(self) -> ServiceFn {
+        answering(&READ, self, async |peer, ctx, request| peer.read(ctx, request).await)
+    }
+
     async fn read(&self, ctx: ServerContext, request: String) -> Result<u64, Status> {
         ctx.release();
         let trace = ctx.metadata().get("x-trace").map(|value| value.to_str().unwrap().to_owned());
@@ -74,18 +77,6 @@ impl Peer {
     }
 }
 
-impl Service for Peer {
-    const NAME: &'static str = "test.Staged";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(
-            &READ,
-            &Arc::new(self),
-            |peer, ctx, request| async move { peer.read(ctx, request).await },
-        );
-    }
-}
-
 pub struct Nodes {
     pub cluster: Cluster,
     pub configuration: Configuration,
@@ -96,13 +87,9 @@ impl Nodes {
     /// Connected nodes that nobody has called yet. Node `n` answers after `n` milliseconds.
     pub async fn unmeasured(size: u32) -> Self {
         let peers: Vec<_> = (1..=u64::from(size)).map(Peer::new).collect();
-        let services = peers.clone();
-        let server = move |id: gorums_core::NodeId| {
-            Server::builder().add_service(services[id.get() as usize - 1].clone())
-        };
-        let mut cluster = Cluster::in_memory(size, server).await;
-        let configuration = cluster.configuration();
-        configuration.wait_connected().await.unwrap();
+        let services: Vec<_> = peers.iter().cloned().map(Peer::into_service).collect();
+        let mut cluster = cluster_of(&services).await;
+        let configuration = connect(&mut cluster).await;
         Self { cluster, configuration, peers }
     }
 

@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use gorums_core::{Code, Configuration, Node};
 
 use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, UNKNOWN, number, text, within};
-use crate::system::{ASK, TELL, client_of, cluster, stop};
+use crate::system::{AsksClient, client_of, cluster, stop};
 
 /// `TestSystemSymmetricConfigurationConnectsAllPeers`
 #[tokio::test]
@@ -68,12 +68,12 @@ async fn handlers_call_peers_members_and_clients() {
         within("clients", member.system.wait_for_clients(|clients| clients.len() == 2)).await.unwrap();
     }
     for (whom, count) in [("peers", 3), ("members", 3), ("clients", 2)] {
-        let replies: Vec<_> = client.quorum_call(&ASK, text(whom)).send().collect().await;
+        let replies: Vec<_> = client.ask(text(whom)).send().collect().await;
         for reply in replies {
             assert_eq!(reply.result.unwrap().number, count, "{whom}");
         }
         let told = Text { text: whom.into(), number: 1000 + count };
-        client.quorum_call(&TELL, told).all().await.unwrap();
+        client.tell(told).all().await.unwrap();
     }
     // Each of three members has told two clients; a call behind it sees what was noted.
     for member in &members {
@@ -100,7 +100,7 @@ async fn nested_calls_to_all_never_deadlock() {
             let mut calls = 0_u64;
             while std::time::Instant::now() < ends {
                 let whom = if (caller + calls).is_multiple_of(2) { "peers" } else { "members" };
-                let replies: Vec<_> = client.quorum_call(&ASK, text(whom)).send().collect().await;
+                let replies: Vec<_> = client.ask(text(whom)).send().collect().await;
                 assert_eq!(replies.len(), 3);
                 for reply in replies {
                     assert_eq!(reply.result.unwrap().number, 3, "incomplete");

@@ -9,8 +9,8 @@ use futures_util::StreamExt;
 use gorums_core::{Backoff, BoundServer, ConfigError, Configuration, NodeState, Server, System, SystemError};
 use tokio::net::TcpListener;
 
-use crate::common::{ECHO, OnConfiguration, OnNode, Test, text, within};
-use crate::system::{ASK, Member, cluster, serve, stop};
+use crate::common::{ECHO, OnNode, Test, text, within};
+use crate::system::{AsksClient, Member, cluster, serve, stop};
 
 async fn can_be_bound(address: SocketAddr) -> bool {
     TcpListener::bind(address).await.is_ok()
@@ -68,7 +68,7 @@ async fn stopping_closes_what_belongs_to_the_system() {
             Err("not this one")
         });
     let Member { system, alive, .. } = serve(bound);
-    system.configuration().quorum_call(&ASK, text("peers")).all().await.unwrap();
+    system.configuration().ask(text("peers")).all().await.unwrap();
     assert!(alive.upgrade().is_some());
     let error = within("stop", system.stop()).await.unwrap_err();
     assert_eq!(format!("{error:#}"), "the system did not stop cleanly: the disk is full");
@@ -213,7 +213,7 @@ async fn a_member_that_returns_takes_its_place() {
         let peers = within("return", member.system.wait_for_peers(|peers| peers.len() == 3)).await.unwrap();
         let reply = peers.node(3).unwrap().rpc(&ECHO, text("x")).await.unwrap();
         assert_eq!(reply.number, 3);
-        let replies: Vec<_> = peers.quorum_call(&ASK, text("members")).send().collect().await;
+        let replies: Vec<_> = peers.ask(text("members")).send().collect().await;
         assert_eq!(replies.len(), 3);
     }
     members.push(back);

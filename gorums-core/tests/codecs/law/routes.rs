@@ -10,7 +10,8 @@ use gorums::{
     QuorumCall, QuorumError, QuorumTarget, QuorumUpload, Server, ServerContext, Service, Status,
     UploadMethod,
 };
-use tokio::io::{copy_bidirectional, duplex};
+
+use crate::kit::{for_tonic, spawn_at};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Route {
@@ -77,13 +78,8 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
             (Network::new(), Echo { api, next: None, seen: Arc::default(), error: Arc::default() });
         let builder = || Configuration::builder().connector(network.clone()).metadata(connection.clone());
         let dial = |address| builder().nodes([address]).connect_lazy().unwrap();
-        let serve = |address: &str, echo| {
-            let server =
-                Server::builder().add_service(echo).plain_grpc(true).with_incoming(network.listen(address));
-            let handle = server.handle();
-            tokio::spawn(server.serve());
-            handle
-        };
+        let serve =
+            |address, echo| spawn_at(Server::builder().add_service(echo).plain_grpc(true), &network, address);
         let (server, mut client) = (serve("back:1", echo.clone()), None);
         let nodes = match route {
             Route::Remote => dial("back:1"),
@@ -94,14 +90,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
                 server.wait_for_clients(|clients| clients.len() == 1).await.unwrap()
             }
             Route::Mounted => {
-                // tonic takes only byte streams that it knows.
-                let connections = network.listen("host:1").map_ok(|connection| {
-                    let (near, mut far) = duplex(64 << 10);
-                    tokio::spawn(
-                        async move { copy_bidirectional(&mut connection.into_io(), &mut far).await },
-                    );
-                    near
-                });
+                let connections = for_tonic(network.listen("host:1"));
                 let mounted = Server::builder().add_service(echo.clone()).plain_grpc(true).mount().unwrap();
                 tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(mounted, connections));
                 dial("host:1")

@@ -6,12 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums_core::testing::Cluster;
-use gorums_core::{
-    CallType, Method, Methods, NodeId, Server, ServerBuilder, ServerContext, Service, Status, Updates,
-};
+use gorums_core::{CallType, Method, Methods, Server, ServerContext, Service, Status, Updates};
 use tokio::sync::{mpsc, watch};
 
-use crate::common::Transport;
+use crate::common::{Transport, servers};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Line {
@@ -222,18 +220,9 @@ impl Service for Talks {
     }
 }
 
-pub fn server(talks: Talks) -> ServerBuilder {
-    Server::builder().add_service(talks).drain_timeout(DRAIN)
-}
-
 /// Nodes with talks behind faulty links.
 pub async fn talking(transport: Transport, size: u32) -> (Cluster, Vec<Talks>) {
     let nodes: Vec<_> = (0..size).map(|_| Talks::default()).collect();
-    let services = nodes.clone();
-    let of_node = move |id: NodeId| server(services[id.get() as usize - 1].clone());
-    let cluster = match transport {
-        Transport::Memory => Cluster::in_memory(size, of_node).await,
-        Transport::Tcp => Cluster::over_tcp(size, of_node).await,
-    };
-    (cluster, nodes)
+    let server = || Server::builder().drain_timeout(DRAIN);
+    (transport.cluster(size, servers(server, &nodes)).await, nodes)
 }

@@ -10,15 +10,15 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use gorums_core::testing::Network;
 use gorums_core::{
-    CallType, Configuration, Method, Methods, NodeTarget, QuorumError, QuorumTarget, Retry, Server,
-    ServerContext, Service, Status,
+    CallType, Configuration, Method, NodeTarget, QuorumError, QuorumTarget, Retry, Server, ServerContext,
+    Status,
 };
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::shape::{Arrivals, Operation, Queue, Shape};
-use crate::world::MS;
+use crate::kit::{MS, service_fn};
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Job {
@@ -76,17 +76,6 @@ struct Replica {
     index: usize,
     scene: Arc<Scene>,
     workers: Semaphore,
-}
-
-impl Service for Replica {
-    const NAME: &'static str = "shapes.Node";
-
-    fn register(self, methods: &mut Methods) {
-        let replica = Arc::new(self);
-        for method in METHODS.iter().chain(&ORDERED) {
-            methods.two_way(method, &replica, async |replica, ctx, job| replica.work(&ctx, job).await);
-        }
-    }
 }
 
 impl Replica {
@@ -163,8 +152,13 @@ impl Scene {
     }
 
     fn serve(self: &Arc<Self>, index: usize) {
-        let replica = Replica { index, scene: self.clone(), workers: Semaphore::new(self.shape.workers) };
-        let mut server = Server::builder().add_service(replica);
+        let replica =
+            Arc::new(Replica { index, scene: self.clone(), workers: Semaphore::new(self.shape.workers) });
+        let mut server = Server::builder().add_service(service_fn(move |methods| {
+            for method in METHODS.iter().chain(&ORDERED) {
+                methods.two_way(method, &replica, async |replica, ctx, job| replica.work(&ctx, job).await);
+            }
+        }));
         if self.shape.queue == Queue::Limit {
             server = server.max_concurrent_handlers(METHODS[0].name(), self.shape.workers);
         }

@@ -2,17 +2,13 @@
 //! no request or view crosses to the other cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use futures_util::stream::select_all;
 use gorums::membership::{Change, Member, Members, Memory, Storage, View};
-use gorums::quorum::gather;
 use gorums::testing::sim::{self, Sim, Simulation};
 use gorums::testing::{Network, Traffic};
-use gorums::{
-    Backoff, CallType, Configuration, ConfigurationBuilder, Method, Methods, NodeTarget, Quorum,
-    QuorumTarget, Server, ServerHandle, Service,
-};
+use gorums::{Backoff, Configuration, ConfigurationBuilder, Quorum, Server, ServerHandle};
+use gorums::{Status, quorum::gather};
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -26,25 +22,25 @@ const STEPS: usize = 14;
 /// Stands for the cluster of a caller that has none.
 const ANY: u32 = u32::MAX;
 
-/// Takes the cluster of the caller, and returns the id of the node. For `ANY`, it adds ten times its cluster.
-static WHO: Method<u32, u32> = Method::prost("Clusters.Who", CallType::QuorumCall).idempotent();
+#[gorums_macros::service]
+trait Clusters {
+    /// Takes the cluster of the caller, and returns the id of the node. For `ANY`, it adds ten times its cluster.
+    #[quorumcall(idempotent)]
+    async fn who(&self, caller: u32) -> Result<u32, Status>;
+}
 
 struct Who {
     cluster: u32,
     id: u32,
 }
 
-impl Service for Who {
-    const NAME: &'static str = "Clusters";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&WHO, &Arc::new(self), |this, _, caller| async move {
-            if caller == ANY {
-                return Ok(10 * this.cluster + this.id);
-            }
-            assert_eq!(caller, this.cluster, "node {} handled a request of another cluster", this.id);
-            Ok(this.id)
-        });
+impl Clusters for Who {
+    async fn who(&self, caller: u32) -> Result<u32, Status> {
+        if caller == ANY {
+            return Ok(10 * self.cluster + self.id);
+        }
+        assert_eq!(caller, self.cluster, "node {} handled a request of another cluster", self.id);
+        Ok(self.id)
     }
 }
 
@@ -206,7 +202,7 @@ impl World {
             listener.faults().set_both(Traffic::Delay(MS * ((self.seed as u32 / 4 + place) % 3)));
             listener
         });
-        let who = Who { cluster: host.cluster, id: host.id };
+        let who = ClustersServer::new(Who { cluster: host.cluster, id: host.id });
         let server =
             Server::builder().add_service(who).add_service(member).with_incoming(select_all(listeners));
         (host.places, host.server) = (places, Some(server.handle()));
@@ -214,7 +210,7 @@ impl World {
     }
 
     async fn call(&self, cluster: u32, client: &Members) {
-        let call = client.call(|nodes| QuorumTarget::quorum_call(nodes, &WHO, cluster));
+        let call = client.call(|nodes| nodes.who(cluster));
         match call.decide(|view| gather(view.quorums(Quorum::Majority))).await {
             Ok(replies) => {
                 expect(replies.iter().all(|(node, id)| node == id), "each reply counts for its own node");
@@ -223,7 +219,7 @@ impl World {
             Err(_) => sim::reached("no quorum"),
         }
         if let Some(node) = client.configuration().node(3)
-            && let Ok(id) = NodeTarget::rpc(node, &WHO, cluster).options(client.cluster_options()).await
+            && let Ok(id) = node.who(cluster).options(client.cluster_options()).await
         {
             expect(id == 3, "the node that was called answers");
         }
@@ -231,7 +227,7 @@ impl World {
 
     /// Only the checks of streams guard this client, which knows nothing but addresses.
     async fn call_without_view(&self, nodes: &Configuration) {
-        let replies = QuorumTarget::quorum_call(nodes, &WHO, ANY).timeout(50 * MS).send().into_map().await;
+        let replies = nodes.who(ANY).timeout(50 * MS).send().into_map().await;
         let hosts: Vec<_> = replies.into_values().flatten().collect();
         expect(BTreeSet::from_iter(&hosts).len() == hosts.len(), "no server replies twice");
         if hosts.len() > 1 {
@@ -250,7 +246,7 @@ impl World {
         // Servers learn the id that was just saved.
         sleep(MS).await;
         let nodes = self.builder().node_map((1_u32..).zip(home.map(address))).cluster_id(*id);
-        let call = QuorumTarget::quorum_call(&nodes.connect_lazy().unwrap(), &WHO, ANY).timeout(50 * MS);
+        let call = nodes.connect_lazy().unwrap().who(ANY).timeout(50 * MS);
         for (node, host) in call.send().into_map().await {
             let Ok(host) = host else { continue };
             let is_foreign = named.iter().any(|(other, _)| *other == host && host / 10 != cluster);
