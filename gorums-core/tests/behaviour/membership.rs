@@ -61,12 +61,16 @@ impl World {
 
     fn found(first: View, options: impl Fn(Member) -> Member) -> Self {
         let mut world = Self { network: Network::new(), first, hosts: BTreeMap::new() };
-        (1..=3).for_each(|id| world.run(id, &address(id), &options));
+        (1..=3).for_each(|id| world.run_with(id, &address(id), &options));
         world
     }
 
     /// Starts a node, for the first time or again with its disk.
-    fn run(&mut self, id: u32, address: &str, options: impl Fn(Member) -> Member) {
+    fn run(&mut self, id: u32, address: &str) {
+        self.run_with(id, address, &|member| member);
+    }
+
+    fn run_with(&mut self, id: u32, address: &str, options: &dyn Fn(Member) -> Member) {
         let disk = self.hosts.get(&id).map(|host| host.disk.clone()).unwrap_or_default();
         let first = if id <= 3 { self.first.clone() } else { View::default() };
         let members = self.members();
@@ -81,7 +85,7 @@ impl World {
     }
 
     fn join(&mut self, id: u32) -> Change {
-        self.run(id, &address(id), |member| member);
+        self.run(id, &address(id));
         Change::join(id, address(id))
     }
 
@@ -156,7 +160,7 @@ async fn a_reply_counts_after_the_members_have_changed() {
         world.crash(3);
         let join = world.join(4);
         operator.change(join, SECOND).await.unwrap();
-        world.run(3, &address(3), |member| member);
+        world.run(3, &address(3));
         caller.configuration().only([3]).wait_connected().await.unwrap();
         let call = caller.call(|nodes| nodes.quorum_call(method, text("once")));
         let all = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap();
@@ -239,7 +243,7 @@ async fn callers_teach_nodes_that_are_behind() {
     world.crash(3);
     let join = world.join(4);
     members.change(join, SECOND).await.unwrap();
-    world.run(3, &address(3), |member| member);
+    world.run(3, &address(3));
     members.configuration().only([3]).wait_connected().await.unwrap();
     // Lessons do not wait for calls with other order keys.
     let _slow = members.configuration().node(3).unwrap().rpc(&ECHO, text("sleep:900")).send();
@@ -261,7 +265,7 @@ async fn a_node_that_is_behind_asks_the_others() {
     members.change(join, SECOND).await.unwrap();
     // The members do not try to teach it any longer.
     sleep(9 * SECOND).await;
-    world.run(3, &address(3), |member| member);
+    world.run(3, &address(3));
     let node = members.configuration().only([3]);
     node.wait_connected().await.unwrap();
     let refused = node.quorum_call(&ECHO, text("refused")).all().await.unwrap_err();
@@ -382,7 +386,7 @@ async fn a_patient_change_waits_for_members_until_its_timeout() {
         assert!(error.nodes().len() == 3 && !error.is_ambiguous(), "{error:#}");
         let restart = async {
             sleep(SECOND).await;
-            (2..=3).for_each(|id| world.run(id, &address(id), |member| member));
+            (2..=3).for_each(|id| world.run(id, &address(id)));
         };
         assert_eq!(ids(&tokio::join!(operator.change(join, 60 * SECOND), restart).0.unwrap()), [1, 2, 3, 4]);
     }
@@ -519,7 +523,7 @@ async fn a_member_can_move_to_a_new_address() {
     let (caller, operator) = (world.members(), world.members());
     caller.refresh().await.unwrap();
     world.crash(2);
-    world.run(2, "elsewhere:1", |member| member);
+    world.run(2, "elsewhere:1");
     let view = operator.change(Change::join(2, "elsewhere:1"), SECOND).await.unwrap();
     assert_eq!((view.epoch(), ids(&view)), (2, vec![1, 2, 3]));
     let all = caller.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
@@ -531,7 +535,7 @@ async fn a_node_can_take_the_address_of_one_that_has_gone() {
     let mut world = World::start();
     let members = world.members();
     world.crash(2);
-    world.run(4, &address(2), |member| member);
+    world.run(4, &address(2));
     let view = members.change(Change::replace(2, 4, address(2)), SECOND).await.unwrap();
     assert_eq!(ids(&view), [1, 3, 4]);
     let join = world.join(5);
@@ -544,7 +548,7 @@ async fn a_node_does_not_answer_for_the_member_that_had_its_address() {
     let mut world = World::start();
     let members = world.members();
     world.crash(2);
-    world.run(5, &address(2), |member| member);
+    world.run(5, &address(2));
     let join = world.join(4);
     members.change(join, SECOND).await.unwrap();
     let call = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
@@ -585,7 +589,7 @@ async fn a_founder_knows_that_it_was_one() {
     let mut world = World::start();
     world.first = View::default();
     world.crash(1);
-    world.run(1, &address(1), |member| member);
+    world.run(1, &address(1));
     let members = world.members();
     let all = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     assert_eq!(all.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap().len(), 3);
@@ -601,7 +605,7 @@ async fn a_node_without_its_storage_does_not_come_back() {
     members.change(join, SECOND).await.unwrap();
     world.crash(4);
     world.hosts.remove(&4);
-    world.run(4, "node4:2", |member| member);
+    world.run(4, "node4:2");
     let error = members.change(Change::join(4, "node4:2"), SECOND).await.unwrap_err().to_string();
     assert!(error.contains("its storage is empty"), "{error}");
     let all = members

@@ -36,6 +36,11 @@ pub(crate) struct Scene {
 impl Scene {
     /// A node with a service of gorums, `test.Test`, and one of gRPC, `test.Echo`.
     pub(crate) fn new(options: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
+        Self::start(Box::new(options))
+    }
+
+    /// It is not generic, so that it is compiled once.
+    fn start(options: Box<dyn FnOnce(ServerBuilder) -> ServerBuilder + '_>) -> Self {
         let tasks_before = alive_tasks();
         let (echo, seen) = Echo::new();
         let network = Network::new();
@@ -55,7 +60,7 @@ impl Scene {
         self.channel_with(|endpoint| endpoint)
     }
 
-    pub(crate) fn channel_with(&self, options: impl FnOnce(Endpoint) -> Endpoint) -> Channel {
+    pub(crate) fn channel_with(&self, options: fn(Endpoint) -> Endpoint) -> Channel {
         let network = self.network.clone();
         let connector = tower::service_fn(move |_| {
             let connecting = network.connect(ADDRESS.into());

@@ -57,7 +57,7 @@ async fn wrong_ca_of_the_server() {
     let told = "the certificate of the server is not from a CA that this client trusts";
     scene
         .refuses(
-            |builder| builder.tls(other.client()),
+            &|builder| builder.tls(other.client()),
             told,
             "the client does not trust the CA of this server's certificate",
         )
@@ -71,7 +71,7 @@ async fn wrong_ca_of_the_client() {
     let client = ca.client_as(&other.issue(&["client"]));
     scene
         .refuses(
-            |builder| builder.tls(client.clone()),
+            &|builder| builder.tls(client.clone()),
             "the server does not trust the CA of this client's certificate",
             "the certificate of the client is not from a CA that this server trusts",
         )
@@ -87,7 +87,7 @@ async fn expired_certificate_of_the_server() {
     server.replace_pem(&expired.certificate, &expired.key).unwrap();
     scene
         .refuses(
-            |builder| builder.tls(ca.client()),
+            &|builder| builder.tls(ca.client()),
             "the certificate of the server is not valid: certificate expired",
             "the client says that this server's certificate has expired",
         )
@@ -101,7 +101,7 @@ async fn expired_certificate_of_the_client() {
     let client = ca.client_as(&ca.issue_expired(&["client"]));
     scene
         .refuses(
-            |builder| builder.tls(client.clone()),
+            &|builder| builder.tls(client.clone()),
             "the server says that this client's certificate has expired",
             "the certificate of the client is not valid: certificate expired",
         )
@@ -115,7 +115,7 @@ async fn certificate_of_another_host() {
     let scene = Scene::with_tls(ca.server(&["elsewhere"]), healthy).await;
     scene
         .refuses(
-            |builder| builder.tls(ca.client()),
+            &|builder| builder.tls(ca.client()),
             "certificate not valid for name \"node1\"",
             "the client rejected this server's certificate",
         )
@@ -131,7 +131,7 @@ async fn certificate_of_another_node() {
     server.replace_pem(&other.certificate, &other.key).unwrap();
     scene
         .refuses(
-            |builder| builder.tls(ca.client()),
+            &|builder| builder.tls(ca.client()),
             "does not name node 1 by gorums://node/1, but has: gorums://node/2, node1",
             "the client rejected this server's certificate",
         )
@@ -144,7 +144,7 @@ async fn certificate_of_no_node_where_one_is_required() {
     let scene = Scene::with_tls(ca.server(&["node1"]), ca.client()).await;
     scene
         .refuses(
-            |builder| builder.tls(ca.client().require_node_id()),
+            &|builder| builder.tls(ca.client().require_node_id()),
             "does not name node 1 by gorums://node/1, but has: node1",
             "the client rejected this server's certificate",
         )
@@ -157,7 +157,7 @@ async fn client_without_a_certificate() {
     let scene = Scene::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
     scene
         .refuses(
-            |builder| builder.tls(ca.client()),
+            &|builder| builder.tls(ca.client()),
             "the server requires a certificate from this client",
             "the client sent no certificate, but needs one",
         )
@@ -169,7 +169,7 @@ async fn plain_client_to_a_server_with_tls() {
     let ca = Ca::new("ca");
     let scene = Scene::with_tls(ca.server(&["node1"]), ca.client()).await;
     let told = "the peer speaks TLS and this end does not: set `.tls(..)`";
-    scene.refuses(|builder| builder, told, "the client does not use TLS").await;
+    scene.refuses(&|builder| builder, told, "the client does not use TLS").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,7 +178,7 @@ async fn client_with_tls_to_a_plain_server() {
     let scene = Scene::new(|builder| builder, |builder| builder).await;
     scene
         .refuses(
-            |builder| builder.tls(ca.client()),
+            &|builder| builder.tls(ca.client()),
             "the server does not use TLS",
             "the peer speaks TLS and this end does not",
         )

@@ -39,7 +39,7 @@ async fn scene() -> Scene {
 #[tokio::test(start_paused = true)]
 async fn a_hook_refuses_with_a_status() {
     let what = "Unauthenticated: no good mood";
-    scene().await.refuses(|builder| builder, what, what).await;
+    scene().await.refuses(&|builder| builder, what, what).await;
 }
 
 #[tokio::test(start_paused = true)]

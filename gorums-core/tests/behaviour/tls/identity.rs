@@ -50,7 +50,7 @@ async fn a_member_with_the_certificate_of_another_is_refused() {
     let two = ca.client_named(&["gorums://node/2", "host2"]);
     let what = "PermissionDenied: the client claims to be node 3, but its certificate does not have the name \
                 gorums://node/3, only: gorums://node/2, host2";
-    scene.refuses(|builder| claims(builder, 3, &two), what, what).await;
+    scene.refuses(&|builder| claims(builder, 3, &two), what, what).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,7 +60,7 @@ async fn a_member_with_the_certificate_of_no_node_is_refused() {
     let plain = ca.client_named(&["client"]);
     let what =
         "claims to be node 2, but its certificate does not have the name gorums://node/2, only: client";
-    scene.refuses(|builder| claims(builder, 2, &plain), what, what).await;
+    scene.refuses(&|builder| claims(builder, 2, &plain), what, what).await;
 }
 
 /// The true member does not lose its place to one that is refused.
@@ -92,7 +92,7 @@ async fn a_function_may_tell_who_is_who() {
     peers(&scene, 2).await;
     let misnamed = ca.client_named(&["gorums://node/2", "host-3"]);
     let what = "claims to be node 2, but its certificate does not have the name";
-    scene.refuses(|builder| claims(builder, 2, &misnamed), what, what).await;
+    scene.refuses(&|builder| claims(builder, 2, &misnamed), what, what).await;
 }
 
 /// As documented: without client certificates, who connects is believed.

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 use tracing::Level;
 use tracing::subscriber::DefaultGuard;
 
-use crate::common::log::Log;
 use crate::common::{ECHO, OnNode, Test, text};
+use crate::common::{Servers, log::Log};
 
 /// In which a client has to learn that it is refused.
 const BOUND: Duration = Duration::from_secs(2);
@@ -35,8 +35,8 @@ impl Scene {
     ) -> Self {
         let (log, capturing) = Log::capture(Level::WARN);
         let test = Test::new(1);
-        let mut cluster =
-            Cluster::in_memory(1, move |_| server(Server::builder().add_service(test.clone()))).await;
+        let server: Servers = Box::new(move |_| server(Server::builder().add_service(test.clone())));
+        let mut cluster = Cluster::in_memory(1, server).await;
         let healthy = cluster.configure(healthy).unwrap();
         healthy.wait_connected().await.unwrap();
         Self { cluster, log, healthy, _capturing: capturing }
@@ -81,11 +81,11 @@ impl Scene {
     /// line with `logged` in the server's log for each attempt, while others are undisturbed.
     pub(crate) async fn refuses(
         mut self,
-        options: impl Fn(ConfigurationBuilder) -> ConfigurationBuilder,
+        options: &dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder,
         told: &str,
         logged: &str,
     ) {
-        let refused = self.configure(&options);
+        let refused = self.configure(options);
         let node = refused.node(1).unwrap();
         for _ in 0..10 {
             let error = self.undisturbed(failure(node)).await;
