@@ -51,9 +51,9 @@ async fn a_broadcast_without_a_timeout_reaches_a_node_once_after_an_hour() {
     let retry = Retry::until_deadline().attempt_timeout(SECOND);
     let nodes = cluster.configuration().with_options(CallOptions::new().no_timeout().retry(retry));
     let (_, rest) = nodes.quorum_call(&ECHO, text("x")).majority().with_stragglers().await.unwrap();
-    let rest = tokio::spawn(rest.into_map());
+    let rest = spawn(rest.into_map());
     let message =
-        tokio::spawn(nodes.multicast(&NOTE, text("x")).wait_for_ready(true).no_timeout().all().into_future());
+        spawn(nodes.multicast(&NOTE, text("x")).wait_for_ready(true).no_timeout().all().into_future());
     sleep(3_600 * SECOND).await;
     assert!(!rest.is_finished() && nodes.nodes()[2].stats().queue.queued <= 2);
     cluster.faults(3).set_both(Traffic::Forward);

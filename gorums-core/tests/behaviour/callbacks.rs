@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::common::{
     COUNT, ECHO, NOTE, OnConfiguration, OnNode, SAFE, SECOND, ServiceFn, Test, Transport, answering,
-    cluster_of, eventually, faulty, number, service_fn, text, within,
+    cluster_of, eventually, faulty, number, service_fn, spawn, text, within,
 };
 use futures_util::StreamExt;
 use gorums_core::testing::Cluster;
@@ -92,7 +92,7 @@ async fn only_what_is_offered_can_be_called() {
     let test = Test::new(1);
     let elsewhere = Server::builder().add_service(test.clone()).bind("127.0.0.1:0").await.unwrap();
     let handle = elsewhere.handle();
-    let serving = tokio::spawn(elsewhere.serve());
+    let serving = spawn(elsewhere.serve());
     let offered = offers_safe(test.clone());
     let configuration = cluster.configure(|builder| builder.serve_callbacks(offered)).unwrap();
     configuration.wait_connected().await.unwrap();
@@ -241,7 +241,7 @@ async fn a_handler_that_calls_back_finishes_although_the_server_shuts_down() {
 async fn calls_to_clients_end_although_the_server_is_aborted() {
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
     let (address, handle) = (server.local_addr().to_string(), server.handle());
-    let serving = tokio::spawn(server.serve());
+    let serving = spawn(server.serve());
     let test = Test::new(1);
     let configuration =
         Configuration::builder().nodes([address]).serve_callbacks(test.clone()).connect_lazy().unwrap();

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::{
-    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, UNKNOWN, eventually, number, text, within,
+    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, UNKNOWN, eventually, number, spawn, text, within,
 };
 use futures_util::StreamExt;
 use gorums_core::{
@@ -340,7 +340,7 @@ async fn a_server_whose_task_is_aborted_is_gone() {
     let server = gorums_core::Server::builder().add_service(crate::common::Test::new(1));
     let server = server.bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
-    let serving = tokio::spawn(server.serve());
+    let serving = spawn(server.serve());
     let configuration = Configuration::builder().nodes([address]).connect().await.unwrap();
     let node = configuration.node(1).unwrap();
     let hanging = node.rpc(&ECHO, text("hang")).send();

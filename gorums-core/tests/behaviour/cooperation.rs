@@ -6,7 +6,7 @@ use futures_util::{FutureExt, StreamExt};
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Server};
 
-use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, text};
+use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, spawn, text};
 
 /// A node where nobody listens yet, so that calls fail at once.
 async fn down(network: &Network) -> Configuration {
@@ -19,7 +19,7 @@ async fn down(network: &Network) -> Configuration {
 
 /// Whether another task on this thread gets to run while `fails` is repeated.
 async fn gives_way(fails: impl AsyncFn() -> bool) -> bool {
-    let other = tokio::spawn(async {});
+    let other = spawn(async {});
     for _ in 0..1_000 {
         assert!(fails().await);
     }
@@ -56,7 +56,7 @@ async fn a_caller_that_never_pauses_reaches_a_node_that_comes_up() {
     let network = Network::new();
     let configuration = down(&network).await;
     let server = Server::builder().add_service(Test::new(1)).with_incoming(network.listen("node:1"));
-    let serving = tokio::spawn(server.serve());
+    let serving = spawn(server.serve());
     // No timer could end a loop that never gives way.
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while configuration.quorum_call(&ECHO, text("x")).majority().await.is_err() {

@@ -35,7 +35,7 @@ async fn counted(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
 #[tokio::test(start_paused = true)]
 async fn terminals_and_grace_wait_no_longer_than_they_need() {
     let (clients, start) = (clients([30, 10, 20]), Instant::now());
-    assert_eq!(tokio::spawn(clients.each(answer).majority()).await.unwrap().unwrap(), 10);
+    assert_eq!(spawn(clients.each(answer).majority()).await.unwrap().unwrap(), 10);
     assert_eq!(start.elapsed(), 20 * MS);
     for (grace, timeout, replies, took) in [(5, 99, 2, 25), (50, 99, 3, 30), (50, 22, 2, 22)] {
         let start = Instant::now();

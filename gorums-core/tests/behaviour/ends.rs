@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, ECHO, NOTE, OnConfiguration, OnNode, SECOND, eventually, soon, text, within};
+use crate::common::{
+    Cluster, ECHO, NOTE, OnConfiguration, OnNode, SECOND, eventually, soon, spawn, text, within,
+};
 use futures_util::FutureExt;
 use gorums_core::testing::Traffic;
 use gorums_core::{Backoff, CallOptions, Configuration, NodeErrorKind, Overflow, QuorumErrorKind, Retry};
@@ -313,7 +315,7 @@ async fn a_call_that_is_refused_as_overloaded_and_then_detached_is_missed() {
     let call = || configuration.quorum_call(&ECHO, text("sleep:5"));
     // Five times what the node can handle.
     for _ in 0..3_000 {
-        tokio::spawn(call().all());
+        spawn(call().all());
         tokio::time::sleep(SECOND / 1_000).await;
     }
     let before = node.stats();

@@ -3,7 +3,7 @@
 use gorums_core::testing::{Network, Traffic};
 use gorums_core::{ConfigError, Configuration, Server};
 
-use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, eventually, number, text};
+use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, eventually, number, spawn, text};
 
 /// Nodes that are never called.
 fn idle(nodes: &[(u32, &str)]) -> Configuration {
@@ -62,7 +62,7 @@ async fn a_node_that_moves_gets_each_request_once() {
     let [faults, _] = ["old:1", "new:1"].map(|address| {
         let listener = network.listen(address);
         let faults = listener.faults();
-        tokio::spawn(Server::builder().add_service(test.clone()).serve_with_incoming(listener));
+        spawn(Server::builder().add_service(test.clone()).serve_with_incoming(listener));
         faults
     });
     let seen = || test.seen.numbers.lock().unwrap().clone();

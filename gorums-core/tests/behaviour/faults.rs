@@ -4,7 +4,7 @@ use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Transport, faulty, text};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Transport, faulty, spawn, text};
 use futures_util::future::BoxFuture;
 use gorums_core::testing::{Direction, Traffic};
 use gorums_core::{BoxedIo, Configuration, NodeErrorKind};
@@ -94,7 +94,7 @@ async fn a_node_that_resets_its_streams_is_dialled_with_a_back_off() {
     let connector = move |_: Arc<str>| {
         counted.fetch_add(1, Ordering::Relaxed);
         let (client, server) = tokio::io::duplex(1 << 20);
-        tokio::spawn(async move {
+        spawn(async move {
             let mut connection = h2::server::handshake(server).await.unwrap();
             while let Some(Ok((_, mut respond))) = connection.accept().await {
                 // Meanwhile, it answers the ping.
@@ -120,8 +120,8 @@ async fn an_abort_ends_calls_at_once() {
     let configuration = cluster.configure(|builder| builder.drain_timeout(60 * SECOND)).unwrap();
     configuration.quorum_call(&ECHO, text("warm up")).all().await.unwrap();
     let start = Instant::now();
-    let call = tokio::spawn(configuration.quorum_call(&ECHO, text("sleep:3000")).all().into_future());
-    let closing = tokio::spawn({
+    let call = spawn(configuration.quorum_call(&ECHO, text("sleep:3000")).all().into_future());
+    let closing = spawn({
         let configuration = configuration.clone();
         async move { configuration.close().await }
     });

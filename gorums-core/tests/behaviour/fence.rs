@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{ECHO, NOTE, OnNode, SAFE, Test, number, text, within};
+use crate::common::{ECHO, NOTE, OnNode, SAFE, Test, number, spawn, text, within};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gorums_core::testing::{Cluster, Direction, Traffic};
@@ -74,12 +74,12 @@ fn client(test: &Test) -> (Configuration, mpsc::UnboundedReceiver<HalfOpen>) {
         let (close, on_close) = oneshot::channel();
         let (deliver, on_deliver) = oneshot::channel();
         let signals = Signals { hold: on_hold, holds: on_holds, close: on_close, deliver: on_deliver };
-        tokio::spawn(carry(near, far, signals));
+        spawn(carry(near, far, signals));
         accept.send(server).unwrap();
         connect.send(HalfOpen { hold, holds, close, deliver }).unwrap();
         async { Ok(Box::new(client) as BoxedIo) }.boxed()
     };
-    tokio::spawn(Server::builder().add_service(test.clone()).serve_with_incoming(incoming));
+    spawn(Server::builder().add_service(test.clone()).serve_with_incoming(incoming));
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
     (configuration, connections)

@@ -10,7 +10,7 @@ use gorums_core::testing::Network;
 use gorums_core::{Configuration, Quorum, QuorumError, Requests, Server, ServerHandle, Status};
 use tokio::time::sleep;
 
-use crate::common::{SECOND, spawn_at};
+use crate::common::{SECOND, spawn, spawn_at};
 
 #[gorums_macros::service(package = "test", crate = "::gorums_core")]
 trait Register {
@@ -138,13 +138,13 @@ async fn uploads_and_functions_on_the_members_continue_in_the_new_view() {
     runner.refresh().await.unwrap();
     world.replace_two().await;
     let upload = async move { uploader.call(|nodes| nodes.put(stream::iter([1, 2]))).majority().await };
-    tokio::spawn(upload).await.unwrap().unwrap();
+    spawn(upload).await.unwrap().unwrap();
     assert!(world.holders(3) >= 2);
     let functions = async move {
         let value = 4;
         runner.call(|nodes| nodes.each(|node| node.write(value))).majority().await
     };
-    tokio::spawn(functions).await.unwrap().unwrap();
+    spawn(functions).await.unwrap().unwrap();
     assert!(world.holders(4) >= 2);
     let call = fresh.call(|nodes| nodes.each(|node| node.write(5)));
     let (_, stragglers) =

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::{
-    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, within,
+    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, spawn, within,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -314,7 +314,7 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
         };
         // Polled once, it has its place in the order.
         if (&mut ending).now_or_never().is_none() {
-            calls.push(tokio::spawn(ending));
+            calls.push(spawn(ending));
         }
     }
     if slow.is_none() {

@@ -11,7 +11,7 @@ use gorums_core::{Configuration, Server, Status, Updates};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::common::soon;
+use crate::common::{soon, spawn};
 
 const CALLS: usize = 48;
 /// More than the queue of one of Tokio's threads holds.
@@ -77,7 +77,7 @@ impl Ledger for Node {
     async fn verify_with_actor(&self, lead: u64) -> Result<(), Status> {
         let start_actor = || {
             let (actor, mut questions) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
-            tokio::spawn(async move {
+            spawn(async move {
                 while let Some(answer) = questions.recv().await {
                     answer.send(()).unwrap();
                 }

@@ -6,15 +6,15 @@ use std::sync::Mutex;
 use gorums_core::{Configuration, Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 
-use crate::common::{ECHO, OnNode, Test, text};
+use crate::common::{ECHO, OnNode, Test, spawn, text};
 
 /// The types of the long frames that a server sends, while it echoes more than the windows of two order keys hold.
 async fn frames_with_replies(server: gorums_core::ServerBuilder) -> BTreeSet<u8> {
     let ((client, near), (far, accepted)) = (duplex(64 << 10), duplex(64 << 10));
     let incoming = futures_util::stream::iter([Ok(accepted)]);
-    tokio::spawn(server.add_service(Test::new(1)).serve_with_incoming(incoming));
+    spawn(server.add_service(Test::new(1)).serve_with_incoming(incoming));
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (split(near), split(far));
-    tokio::spawn(async move { copy(&mut from_client, &mut to_server).await });
+    spawn(async move { copy(&mut from_client, &mut to_server).await });
     let mut kinds = BTreeSet::new();
     let listen = async {
         while let Ok(head) = from_server.read_u32().await {

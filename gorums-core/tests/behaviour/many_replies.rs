@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use gorums_core::Server;
 use gorums_core::testing::{Cluster, Direction, Traffic};
 
-use crate::common::{ECHO, OnNode, Test, text};
+use crate::common::{ECHO, OnNode, Test, spawn, text};
 
 const CALLS: usize = 500;
 
@@ -19,7 +19,7 @@ async fn callers_run_between_portions_and_no_reply_is_lost_with_the_connection()
     faults.set(Direction::ToClient, Traffic::Hold);
     let callers = (0..CALLS).map(|_| {
         let (node, faults) = (configuration.nodes()[0].clone(), faults.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             node.rpc(&ECHO, text("x")).await.unwrap();
             // All replies have arrived with the first.
             faults.reset();

@@ -15,7 +15,7 @@ use gorums_core::{
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, MS, OnConfiguration, OnNode, SAFE, SECOND, Test, Text, answering, text};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SAFE, SECOND, Test, Text, answering, spawn, text};
 
 const COORDINATE: Method<Text, Text> = Method::prost("test.Coordinator.Coordinate", CallType::QuorumCall);
 
@@ -80,7 +80,7 @@ impl World {
         let server = services.add_service(member);
         let incoming = self.network.listen(address);
         let link = incoming.faults();
-        let running = tokio::spawn(server.serve_with_incoming(incoming)).abort_handle();
+        let running = spawn(server.serve_with_incoming(incoming)).abort_handle();
         self.hosts.insert(id, Host { test, disk, link, running });
     }
 
@@ -365,7 +365,7 @@ async fn a_member_that_answers_but_never_begins_does_not_hold_up_a_change() {
             }
             next.run(call).await
         });
-        tokio::spawn(server.add_service(member).serve_with_incoming(world.network.listen(address(stuck))));
+        spawn(server.add_service(member).serve_with_incoming(world.network.listen(address(stuck))));
         let operator = operator_with(&world, CallOptions::new()).await;
         world.join(4);
         let view = operator.change(Change::replace(stuck, 4, address(4)), 5 * SECOND).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Text, number, text};
+use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Text, number, spawn, text};
 use futures_util::{FutureExt, StreamExt};
 use gorums_core::testing::{Direction, Held, MockMethod, MockNodes, MockOneWay, MockStream, Traffic};
 use gorums_core::{Code, Methods, NodeErrorKind, QuorumErrorKind, Service, Status};
@@ -306,7 +306,7 @@ async fn dropping_them_ends_them() {
 
 /// The panic of a future.
 async fn panic_of(future: impl Future<Output = ()> + Send + 'static) -> String {
-    let panic = tokio::spawn(future).await.unwrap_err().into_panic();
+    let panic = spawn(future).await.unwrap_err().into_panic();
     *panic.downcast().unwrap()
 }
 

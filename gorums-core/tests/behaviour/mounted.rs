@@ -21,7 +21,7 @@ use tonic::transport::server::{Router, TcpIncoming};
 use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 use tower::ServiceExt;
 
-use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, answering, text, within};
+use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, answering, spawn, text, within};
 use crate::tls::pki::Ca;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ fn in_memory(host: Router) -> (ConfigurationBuilder, oneshot::Sender<()>, JoinHa
         let sent = connect.try_send(far).map_err(|_| std::io::ErrorKind::ConnectionRefused.into());
         std::future::ready(sent.map(|()| Box::new(near) as BoxedIo))
     };
-    (Configuration::builder().nodes(["host:1"]).connector(connector), stop, tokio::spawn(serving))
+    (Configuration::builder().nodes(["host:1"]).connector(connector), stop, spawn(serving))
 }
 
 fn host(mounted: MountedServer) -> Router {
@@ -80,7 +80,7 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
             .identity(Identity::from_pem(own.certificate, own.key))
             .client_ca_root(Certificate::from_pem(&ca.pem));
         let mut host = transport::Server::builder().tls_config(tls).unwrap();
-        tokio::spawn(host.add_service(mounted).serve_with_incoming(incoming));
+        spawn(host.add_service(mounted).serve_with_incoming(incoming));
         systems.push(bound.add_service(MembersOnly(who())).serve());
     }
     let second = systems[0].configuration().node(2).unwrap();
@@ -179,7 +179,7 @@ async fn a_busy_handler_stops_its_sender_and_learns_when_that_is_gone() {
     let hung = node.rpc(&ECHO, text("hang")).no_timeout().send();
     for _ in 0..100 {
         let large = Text { text: "x".repeat(100 << 10), number: 0 };
-        tokio::spawn(node.unicast(&NOTE, large).timeout(60 * SECOND).into_future());
+        spawn(node.unicast(&NOTE, large).timeout(60 * SECOND).into_future());
     }
     sleep(SECOND).await;
     // 4 MiB wait at the node, 1 MiB in its host, and at most a batch at the sender's end of the stream.

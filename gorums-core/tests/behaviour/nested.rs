@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::common::{
     ECHO, NOTE, OnConfiguration, OnNode, SECOND, Test, Text, Transport, answering, cluster_of, connect,
-    eventually, faulty, service_fn, text, within,
+    eventually, faulty, service_fn, spawn, text, within,
 };
 use gorums_core::testing::Cluster;
 use gorums_core::{
@@ -136,7 +136,7 @@ async fn cancellation_is_inherited() {
 async fn doubt_is_passed_on() {
     let mut world = world().await;
     let call = world.client.call(text("release,hang")).retry(Retry::up_to(3));
-    let call = tokio::spawn(call.timeout(50 * SECOND).all().into_future());
+    let call = spawn(call.timeout(50 * SECOND).all().into_future());
     while world.test.seen.texts.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
     }

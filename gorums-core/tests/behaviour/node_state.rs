@@ -1,6 +1,6 @@
 //! What can be watched of a node's connection, and what a cluster of a test finds left behind.
 
-use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, Transport, faulty, text, within};
+use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, Transport, faulty, spawn, text, within};
 use futures_util::{Stream, StreamExt};
 use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{NodeId, NodeState};
@@ -102,7 +102,7 @@ async fn a_handler_that_does_not_end_is_found() {
 #[should_panic(expected = "1 tasks of the runtime")]
 async fn a_task_that_does_not_end_is_found() {
     let cluster = one_node().await;
-    tokio::spawn(std::future::pending::<()>());
+    spawn(std::future::pending::<()>());
     cluster.finish().await;
 }
 

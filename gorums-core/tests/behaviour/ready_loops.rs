@@ -8,6 +8,8 @@ use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, Node, Requests, Server, ServerContext, Status, Updates};
 use tokio::time::sleep;
 
+use crate::common::spawn;
+
 /// Several times the budget that Tokio gives a task.
 const ROUNDS: usize = 600;
 
@@ -40,7 +42,7 @@ impl Feed for () {
 
     async fn read_on(&self, mut chunks: Requests<u64>) -> Result<bool, Status> {
         chunks.message().await?;
-        let other = tokio::spawn(async {});
+        let other = spawn(async {});
         for _ in 0..ROUNDS {
             chunks.message().await?;
         }
@@ -50,7 +52,7 @@ impl Feed for () {
 
 /// Whether another task on this thread gets to run during `work`.
 async fn gives_way<T>(work: impl IntoFuture<Output = T>) -> bool {
-    let other = tokio::spawn(async {});
+    let other = spawn(async {});
     work.await;
     other.is_finished()
 }

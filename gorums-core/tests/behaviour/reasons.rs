@@ -11,7 +11,7 @@ use http::{HeaderMap, Request, Response};
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::sleep;
 
-use crate::common::{ECHO, OnNode, SAFE, Test, spawn_at, text};
+use crate::common::{ECHO, OnNode, SAFE, Test, spawn, spawn_at, text};
 
 fn with_leader(mut status: Status, leader: &str) -> Status {
     status.metadata_mut().insert("leader", leader.parse().unwrap());
@@ -58,10 +58,10 @@ where
 {
     let connect = move |_: Arc<str>| async move {
         let (near, far) = duplex(1 << 16);
-        tokio::spawn(async move {
+        spawn(async move {
             let mut connection = h2::server::handshake(far).await.unwrap();
             while let Some(Ok((request, respond))) = connection.accept().await {
-                tokio::spawn(serve(request.into_body(), respond));
+                spawn(serve(request.into_body(), respond));
             }
         });
         Ok::<DuplexStream, _>(near)
@@ -113,9 +113,9 @@ async fn a_node_that_is_silent_until_its_first_message_is_found() {
 #[tokio::test(start_paused = true)]
 async fn a_request_that_is_not_grpc_gets_415() {
     let (near, far) = duplex(1 << 16);
-    tokio::spawn(Server::builder().serve_with_incoming(futures_util::stream::iter([Ok(far)])));
+    spawn(Server::builder().serve_with_incoming(futures_util::stream::iter([Ok(far)])));
     let (mut client, connection) = h2::client::handshake(near).await.unwrap();
-    tokio::spawn(connection);
+    spawn(connection);
     let json =
         Request::post("http://node/stream.Gorums/NodeStream").header("content-type", "application/json");
     let web = Request::post("http://node/a.B/C").header("content-type", "application/grpc-web");

@@ -239,7 +239,7 @@ async fn a_streaming_call_ends_with_its_connection() {
     cluster.handles[0].abort().await;
     let test = Test::new(1);
     let server = Server::builder().add_service(test).bind(address).await.unwrap();
-    tokio::spawn(server.serve());
+    spawn(server.serve());
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(3) {
         match tokio::time::timeout(1000 * MS, replies.next())

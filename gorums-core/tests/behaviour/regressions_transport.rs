@@ -28,7 +28,7 @@ async fn a_reply_right_before_the_close_counts() {
             io.map(|io| Box::new(io) as BoxedIo).ok_or_else(|| std::io::ErrorKind::ConnectionRefused.into())
         })
     };
-    tokio::spawn(async move {
+    spawn(async move {
         // With the settings of a Go node, so that the first message is the request.
         let mut connection =
             h2::server::Builder::new().max_frame_size(16_384).handshake(server).await.unwrap();
@@ -72,7 +72,7 @@ async fn an_idle_stream_takes_no_room_from_another_one() {
     let cluster = Cluster::start(1).await;
     let io = tokio::net::TcpStream::connect(cluster.addresses[0]).await.unwrap();
     let (client, connection) = h2::client::handshake(io).await.unwrap();
-    tokio::spawn(connection);
+    spawn(connection);
     let mut keep = Vec::new();
     for stream in 1..=2 {
         let mut client = client.clone().ready().await.unwrap();

@@ -8,7 +8,7 @@ use futures_util::{Stream, stream};
 use gorums_core::{Configuration, ConfigurationBuilder, Server, System};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::common::{OnConfiguration, SAFE, Test, text, within};
+use crate::common::{OnConfiguration, SAFE, Test, spawn, text, within};
 
 /// A folder of its own for the sockets of a test.
 struct Sockets(tempfile::TempDir);
@@ -40,7 +40,7 @@ async fn calls_and_reconnects() {
         let server =
             Server::builder().add_service(Test::new(node.into())).with_incoming(sockets.listen(node));
         let handle = server.handle();
-        tokio::spawn(server.serve());
+        spawn(server.serve());
         handle
     };
     let servers = [1, 2, 3].map(serve);

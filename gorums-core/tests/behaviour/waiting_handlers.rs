@@ -12,7 +12,7 @@ use gorums_core::{Configuration, Server, ServerContext, ServerHandle, Service};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, OnConfiguration, Text, answering, number, spawn_at, within};
+use crate::common::{ECHO, OnConfiguration, Text, answering, number, spawn, spawn_at, within};
 
 /// More calls than those beside which a reply is written at once.
 const MANY: u64 = 40;
@@ -199,7 +199,7 @@ async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() 
         async { finished.await.unwrap() }
     }))
     .await;
-    let actor = tokio::spawn(async move {
+    let actor = spawn(async move {
         let mut longest_queue = 0;
         for _ in 0..1_000 {
             inbox.recv().await.unwrap().send(()).unwrap();

@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{FutureExt, Stream, TryStreamExt};
 use gorums_core::testing::{Cluster, Listener, Network};
 use gorums_core::{
     Configuration, Method, Methods, NodeId, Server, ServerBuilder, ServerContext, ServerHandle, Service,
     Status,
 };
 use tokio::io::{DuplexStream, copy_bidirectional, duplex};
+use tokio::task::JoinHandle;
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -20,11 +21,16 @@ pub const HOUR: Duration = Duration::from_secs(60 * 60);
 pub const KIB: usize = 1 << 10;
 pub const MIB: usize = 1 << 20;
 
+/// Spawns a task. Unlike `tokio::spawn`, this compiles Tokio's large task code once for each output, not for each future.
+pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(future.boxed())
+}
+
 /// Runs a server on a free port of the loopback address.
 pub async fn spawn_tcp(server: ServerBuilder) -> (SocketAddr, ServerHandle) {
     let server = server.bind("127.0.0.1:0").await.unwrap();
     let running = (server.local_addr(), server.handle());
-    tokio::spawn(server.serve());
+    spawn(server.serve());
     running
 }
 
@@ -32,7 +38,7 @@ pub async fn spawn_tcp(server: ServerBuilder) -> (SocketAddr, ServerHandle) {
 pub fn spawn_at(server: ServerBuilder, network: &Network, address: &str) -> ServerHandle {
     let server = server.with_incoming(network.listen(address));
     let handle = server.handle();
-    tokio::spawn(server.serve());
+    spawn(server.serve());
     handle
 }
 
@@ -40,7 +46,7 @@ pub fn spawn_at(server: ServerBuilder, network: &Network, address: &str) -> Serv
 pub fn for_tonic(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStream>> {
     listener.map_ok(|connection| {
         let (near, mut far) = duplex(64 * KIB);
-        tokio::spawn(async move { copy_bidirectional(&mut connection.into_io(), &mut far).await });
+        spawn(async move { copy_bidirectional(&mut connection.into_io(), &mut far).await });
         near
     })
 }

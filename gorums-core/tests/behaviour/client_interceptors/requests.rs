@@ -10,7 +10,7 @@ use gorums_core::{
 
 use crate::client_interceptors::{TERMINALS, echo, finish, ids, three};
 use crate::common::{
-    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, Text, eventually, number, text, within,
+    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, Text, eventually, number, spawn, text, within,
 };
 
 /// The text and the node's id.
@@ -229,7 +229,7 @@ async fn a_panic_of_a_mapping_is_the_callers() {
         assert_ne!(node.id(), 2, "told to panic");
         None
     });
-    assert!(tokio::spawn(call.all()).await.unwrap_err().is_panic());
+    assert!(spawn(call.all()).await.unwrap_err().is_panic());
     assert!(tests.iter().all(|test| test.seen.texts.lock().unwrap().is_empty()));
     finish(cluster, configuration).await;
 }

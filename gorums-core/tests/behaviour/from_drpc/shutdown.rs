@@ -10,11 +10,11 @@ use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, NodeError, NodeErrorKind, QuorumErrorKind, RpcFuture};
 use tokio::sync::Barrier;
 
-use crate::common::rng::TestRng;
 use crate::common::talk::{
     ASK, ASK_AGAIN, Busy, DRAIN, Line, STUBBORN, Talk, Talks, line, nobody_talks, talking,
 };
 use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, within};
+use crate::common::{rng::TestRng, spawn};
 
 on_each_transport!(
     close_with_twenty_busy_talks,
@@ -117,7 +117,7 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
     let (rng, start) = (TestRng::new(), Arc::new(Barrier::new(3)));
     let cancel = {
         let (cancels, rng, start) = (busy.cancels.clone(), rng.of_task(1), start.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             start.wait().await;
             for cancel in cancels {
                 rng.pause(30).await;
@@ -127,7 +127,7 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
     };
     let close = {
         let (configuration, rng, start) = (configuration.clone(), rng.of_task(2), start.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             start.wait().await;
             rng.pause(300).await;
             configuration.close().await;
@@ -135,7 +135,7 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
     };
     let kill = {
         let (faults, rng) = (cluster.faults(1).clone(), rng.of_task(3));
-        tokio::spawn(async move {
+        spawn(async move {
             start.wait().await;
             rng.pause(300).await;
             faults.reset();

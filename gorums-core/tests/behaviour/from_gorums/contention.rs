@@ -7,7 +7,7 @@ use gorums_core::{Configuration, QuorumCall, QuorumFuture};
 use tokio::time::Instant;
 
 use crate::common::talk::{ASK, Line, Talks, line, talking};
-use crate::common::{OnConfiguration, Transport, eventually, on_each_transport, repetitions, within};
+use crate::common::{OnConfiguration, Transport, eventually, on_each_transport, repetitions, spawn, within};
 
 on_each_transport!(
     majority_then_all,
@@ -101,7 +101,7 @@ async fn delayed(transport: Transport, local: bool) {
     }
     answered.sort_unstable();
     assert_eq!(answered, [1, 2]);
-    let all = tokio::spawn(configuration.quorum_call(&ASK, line(3, 3)).all());
+    let all = spawn(configuration.quorum_call(&ASK, line(3, 3)).all());
     eventually("the quick nodes have it", || nodes[..2].iter().all(|node| node.asked() == [0, 1, 2, 3]))
         .await;
     assert!(!all.is_finished(), "one node cannot have answered");

@@ -10,7 +10,7 @@ use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-use crate::common::within;
+use crate::common::{spawn, within};
 use crate::go_peer::server::write;
 use crate::go_peer::{FRAME, LIMIT, framed};
 
@@ -62,7 +62,7 @@ impl GoClient {
         }
         let (response, sink) = client.send_request(request.body(()).unwrap(), false).unwrap();
         let (source, messages) = (Source::Awaited(response), Messages::new(LIMIT));
-        Self { client, sink, source, messages, frames: Vec::new(), io: tokio::spawn(connection) }
+        Self { client, sink, source, messages, frames: Vec::new(), io: spawn(connection) }
     }
 
     /// The response headers.

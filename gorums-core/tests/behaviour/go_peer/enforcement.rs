@@ -10,6 +10,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, copy, dupl
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
+use crate::common::spawn;
+
 /// The default of `MinTime`: pings have to be so far apart.
 pub(crate) const MIN_TIME: Duration = Duration::from_secs(5 * 60);
 /// So far if the client has no stream, as `PermitWithoutStream` is off by default.
@@ -71,7 +73,7 @@ impl Pings {
 /// when `hangs` is notified it does nothing more, and keeps the connection.
 pub(crate) fn enforce(client: impl Io, min_time: Duration, hangs: Arc<Notify>) -> DuplexStream {
     let (far, near) = duplex(64 << 10);
-    tokio::spawn(async move {
+    spawn(async move {
         let mut both = (client, near);
         tokio::select! {
             biased;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use gorums_core::{Code, NodeErrorKind, Retry, Server, Status};
 use http::Response;
 
-use crate::common::{ECHO, OnNode, text, within};
+use crate::common::{ECHO, OnNode, spawn, text, within};
 use crate::go_peer::server::GoServer;
 use crate::go_peer::storage::{READ_RPC, WRITE_RPC};
 use crate::go_peer::with_id;
@@ -126,7 +126,7 @@ async fn our_server_refuses_before_it_reads() {
     let server = Server::builder().on_connect(hook).add_service(crate::common::Test::new(1));
     let server = server.bind("127.0.0.1:0").await.unwrap();
     let (address, handle) = (server.local_addr(), server.handle());
-    let serving = tokio::spawn(server.serve());
+    let serving = spawn(server.serve());
     let configuration =
         gorums_core::Configuration::builder().nodes([address.to_string()]).connect_lazy().unwrap();
     let node = configuration.node(1).unwrap();

@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use crate::common::within;
+use crate::common::{spawn, within};
 use crate::go_peer::enforcement::{self, enforce};
 use crate::go_peer::{FRAME, LIMIT, framed};
 
@@ -84,7 +84,7 @@ impl GoStream {
             .unwrap();
         let (request, respond) = connection.accept().await.unwrap().unwrap();
         let (head, body) = request.into_parts();
-        let io = tokio::spawn(async move {
+        let io = spawn(async move {
             let another = connection.accept().await;
             assert!(!matches!(another, Some(Ok(_))), "a second stream on the connection");
         });

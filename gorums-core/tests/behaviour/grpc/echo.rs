@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{IntoRequest, IntoStreamingRequest, Request, Response, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::common::Text;
+use crate::common::{Text, spawn};
 
 /// More than any message here.
 const LIMIT: usize = 64 << 20;
@@ -102,7 +102,7 @@ impl Echo {
                 Ok(text) if text.text == "hang" => pending().await,
                 Ok(text) if text.text == "detach" => {
                     let seen = running.0.clone();
-                    tokio::spawn(async move {
+                    spawn(async move {
                         let end = said.next().await;
                         *seen.detached.lock().unwrap() =
                             end.and_then(Result::err).map(|status| status.code());

@@ -9,7 +9,7 @@ use gorums_core::{Code, ServerStats};
 use tokio::time::sleep;
 use tonic::{IntoStreamingRequest, Request};
 
-use crate::common::{Text, text};
+use crate::common::{Text, spawn, text};
 use crate::grpc::echo::{Seen, chat, count, talk, unary};
 use crate::grpc::scene::Scene;
 
@@ -56,7 +56,7 @@ async fn calls_on_a_connection_that_breaks() {
     let channel = scene.channel();
     let mut open = chat(channel.clone(), CHAT, open(&["one", "hang"])).await.unwrap();
     assert_eq!(open.next().await.unwrap().unwrap(), text("one"));
-    let hangs = tokio::spawn(unary(channel.clone(), UNARY, text("hang")));
+    let hangs = spawn(unary(channel.clone(), UNARY, text("hang")));
     scene.eventually("two calls", |stats, seen| stats.grpc_calls == 2 && seen.running() == 2).await;
     scene.faults.reset();
     scene.eventually("the end", |stats, seen| stats.grpc_calls == 0 && seen.running() == 0).await;
@@ -96,7 +96,7 @@ async fn shutdown_with_calls_that_hang() {
     let mut open = chat(channel.clone(), CHAT, open(&["one", "hang"])).await.unwrap();
     assert_eq!(open.next().await.unwrap().unwrap(), text("one"));
     let unread = count(channel.clone(), Text { text: "x".repeat(1 << 20), number: 1_000 }).await.unwrap();
-    let hangs = tokio::spawn(unary(channel.clone(), UNARY, text("hang")));
+    let hangs = spawn(unary(channel.clone(), UNARY, text("hang")));
     scene.eventually("three calls", |stats, _| stats.grpc_calls == 3).await;
     scene.call().await;
     let took = scene.finish_with(async move {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Streaming};
 
-use crate::common::{Text, text};
+use crate::common::{Text, spawn, text};
 use crate::grpc::echo::{chat, count, unary};
 use crate::grpc::scene::Scene;
 
@@ -144,7 +144,7 @@ async fn by_default_a_connection_has_room_for_a_thousand_calls() {
     let scene = Scene::new(|builder| builder);
     let channel = scene.channel();
     let calls = (0..1000).map(|_| unary(channel.clone(), UNARY, text("hang")));
-    let hanging = tokio::spawn(futures_util::future::join_all(calls));
+    let hanging = spawn(futures_util::future::join_all(calls));
     scene.eventually("all calls run", |stats, _| stats.grpc_calls == 1000).await;
     assert_eq!(unary(channel.clone(), UNARY, text("x")).await.unwrap(), text("x"));
     hanging.abort();

@@ -28,7 +28,8 @@ use tokio::time::sleep;
 use tonic::Request;
 use tonic::transport::Channel;
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::common::{SECOND, spawn};
+
 const ADDRESS: &str = "node:1";
 const ONE: &str = "/plain.Desk/One";
 const NOTE: &str = "/plain.Desk/Note";
@@ -129,11 +130,11 @@ impl World {
             let mounted = builder.mount().unwrap();
             server = mounted.handle();
             let host = tonic::transport::Server::builder().add_service(mounted.plain_service::<Desk>());
-            tokio::spawn(host.serve_with_incoming(relayed(listener)));
+            spawn(host.serve_with_incoming(relayed(listener)));
         } else {
             let bound = builder.with_incoming(listener);
             server = bound.handle();
-            tokio::spawn(bound.serve());
+            spawn(bound.serve());
         }
         Self { channel: tonic_client::channel(network.clone(), ADDRESS), network, faults, desk, server }
     }
@@ -178,7 +179,7 @@ fn relayed(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStrea
     listener.map_ok(|connection| {
         let (near, far) = duplex(64 << 10);
         let ((from_client, to_client), (from_server, to_server)) = (split(connection.into_io()), split(far));
-        tokio::spawn(join(pass_on(from_client, to_server), pass_on(from_server, to_client)));
+        spawn(join(pass_on(from_client, to_server), pass_on(from_server, to_client)));
         near
     })
 }
@@ -191,7 +192,7 @@ async fn open(
 ) -> (ResponseFuture, SendStream<Bytes>) {
     let io = network.connect(ADDRESS.into()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(io).await.unwrap();
-    tokio::spawn(connection);
+    spawn(connection);
     let head = http::Request::post(format!("http://{ADDRESS}{path}"));
     let head = headers.iter().fold(head, |head, (key, value)| head.header(*key, *value));
     client.send_request(head.body(()).unwrap(), false).unwrap()

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::common::{ECHO, OnConfiguration, Test, text};
+use crate::common::{ECHO, OnConfiguration, Test, spawn, text};
 use crate::grpc::echo::{Echo, Seen};
 use crate::grpc::raw::Raw;
 
@@ -49,7 +49,7 @@ impl Scene {
         let builder = options(Server::builder().add_service(Test::new(1))).add_grpc_service(echo);
         let bound = builder.with_incoming(listener);
         let server = bound.handle();
-        let serving = tokio::spawn(bound.serve());
+        let serving = spawn(bound.serve());
         let configuration = Configuration::builder().nodes([ADDRESS]).connector(network.clone());
         let configuration = configuration.connect_lazy().unwrap();
         Self { network, faults, server, serving, seen, configuration, tasks_before }

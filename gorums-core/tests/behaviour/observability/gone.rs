@@ -8,8 +8,8 @@ use metrics_util::debugging::DebuggingRecorder;
 
 use super::measured::{SECOND, read};
 use super::*;
-use crate::common::log::Log;
 use crate::common::{OnNode, Test, Transport, faulty, text};
+use crate::common::{log::Log, spawn};
 
 /// A metric of the first node.
 fn of_node(metric: &str, configuration: &str) -> String {
@@ -175,7 +175,7 @@ async fn a_server_that_is_dropped() {
     let _guard = metrics::set_default_local_recorder(&recorder);
     let network = Network::new();
     let server = Server::builder().metrics("dropped", SECOND).add_service(Test::new(1));
-    let serving = tokio::spawn(server.with_incoming(network.listen("node1:1")).serve());
+    let serving = spawn(server.with_incoming(network.listen("node1:1")).serve());
     let nodes = Configuration::builder().nodes(["node1:1"]).connector(network);
     let configuration = nodes.connect().await.unwrap();
     let hanging = configuration.quorum_call(&ECHO, text("hang")).send();

@@ -7,7 +7,7 @@ use metrics_util::debugging::DebuggingRecorder;
 
 use super::drop_log::Log;
 use super::measured::{SECOND, read};
-use crate::common::{ECHO, OnConfiguration, Transport, faulty, text};
+use crate::common::{ECHO, OnConfiguration, Transport, faulty, spawn, text};
 
 #[tokio::test(start_paused = true)]
 async fn states_metrics_and_the_log_show_a_node_that_lags() {
@@ -27,7 +27,7 @@ async fn metrics_show_refused_calls_and_the_window() {
     let nodes = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
     let mut calls = Vec::new();
     for _ in 0..3_000 {
-        calls.push(tokio::spawn(nodes.quorum_call(&ECHO, text("sleep:5")).all()));
+        calls.push(spawn(nodes.quorum_call(&ECHO, text("sleep:5")).all()));
         tokio::time::sleep(SECOND / 1_000).await;
     }
     let results = futures_util::future::join_all(calls).await.into_iter().map(Result::unwrap);

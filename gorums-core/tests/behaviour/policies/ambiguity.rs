@@ -4,7 +4,7 @@ use gorums_core::{Backoff, Code, NodeError, NodeErrorKind, Retry, Status};
 use tokio::time::sleep;
 
 use super::*;
-use crate::common::{OnConfiguration, OnNode, text};
+use crate::common::{OnConfiguration, OnNode, spawn, text};
 
 /// Breaks the connection to node 1 when a request has reached its handler. The request is sent again, and then refused.
 async fn lose_then_refuse(cluster: &Cluster, node: &Flaky, refusal: Status) {
@@ -92,7 +92,7 @@ async fn a_deadline_between_attempts_forgets_nothing() {
         let pause = if stops { 100 * MS } else { 24 * 3600 * SECOND };
         let retry = Retry::up_to(9).backoff(Backoff { initial: pause, max: pause });
         let call = node.rpc(&SAFE, text("then hang")).retry(retry).wait_for_ready(true).timeout(2 * SECOND);
-        let call = tokio::spawn(call.send());
+        let call = spawn(call.send());
         lose_then_refuse(&cluster, &nodes[0], Status::resource_exhausted("busy")).await;
         while nodes[0].times_asked() < 2 {
             sleep(MS).await;

@@ -4,7 +4,7 @@ use gorums_core::{CallOptions, MetadataMap, NodeErrorKind, QuorumErrorKind, Retr
 use tokio::time::Instant;
 
 use super::*;
-use crate::common::{OnConfiguration, OnNode, text};
+use crate::common::{OnConfiguration, OnNode, spawn, text};
 
 #[tokio::test(start_paused = true)]
 async fn the_nearest_that_says_something_is_what_holds() {
@@ -62,7 +62,7 @@ async fn a_configuration_may_wait_for_nodes_that_are_down() {
     let known = || configuration.quorum_call(&ECHO, text("x")).all();
     while !matches!(known().await.unwrap_err().nodes()[0].kind(), NodeErrorKind::Unavailable) {}
     let call = configuration.with_options(patient).quorum_call(&ECHO, text("x"));
-    let call = tokio::spawn(async move { call.all().await });
+    let call = spawn(async move { call.all().await });
     tokio::time::sleep(SECOND).await;
     cluster.start(1).await;
     assert!(call.await.unwrap().is_ok(), "{error}");

@@ -9,7 +9,7 @@ use gorums_core::{
 };
 
 use super::*;
-use crate::common::{OnConfiguration, OnNode, text};
+use crate::common::{OnConfiguration, OnNode, spawn, text};
 
 type Terminal = fn(QuorumCall<Text, Text>) -> BoxFuture<'static, bool>;
 
@@ -71,7 +71,7 @@ async fn what_may_have_run_is_asked_again_only_if_that_is_safe() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
-    let call = tokio::spawn(node.rpc(&ECHO, text("hang")).retry(Retry::up_to(5)).send());
+    let call = spawn(node.rpc(&ECHO, text("hang")).retry(Retry::up_to(5)).send());
     while nodes[0].times_asked() == 0 {
         tokio::task::yield_now().await;
     }
@@ -173,7 +173,7 @@ async fn an_error_stays_ambiguous() {
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
     node.rpc(&SAFE, text("warm up")).await.unwrap();
-    let call = tokio::spawn(node.rpc(&SAFE, text("hang")).retry(Retry::up_to(3)).send());
+    let call = spawn(node.rpc(&SAFE, text("hang")).retry(Retry::up_to(3)).send());
     while nodes[0].times_asked() == 1 {
         tokio::task::yield_now().await;
     }
@@ -193,7 +193,7 @@ async fn answered_attempts_are_not_sent_again_after_a_reconnect() {
     let node = configuration.node(1).unwrap().clone();
     nodes[0].fail(3, Status::resource_exhausted("busy"));
     let slow = Backoff { initial: 10 * MS, max: 10 * MS };
-    let call = tokio::spawn(node.rpc(&SAFE, text("then hang")).retry(Retry::up_to(5).backoff(slow)).send());
+    let call = spawn(node.rpc(&SAFE, text("then hang")).retry(Retry::up_to(5).backoff(slow)).send());
     while nodes[0].times_asked() < 4 {
         tokio::time::sleep(MS).await;
     }

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::common::{OnConfiguration, OnNode, text};
+use crate::common::{OnConfiguration, OnNode, spawn, text};
 
 const SLOW: Backoff = Backoff { initial: Duration::from_secs(60), max: Duration::from_secs(60) };
 
@@ -87,7 +87,7 @@ async fn a_node_that_comes_back_in_time_makes_the_quorum() {
     let down = plain.nodes().iter().filter(|error| matches!(error.kind(), NodeErrorKind::Unavailable));
     assert_eq!(down.count(), 2, "{plain}");
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(1000)).timeout(60 * SECOND);
-    let call = tokio::spawn(async move { call.majority().await });
+    let call = spawn(async move { call.majority().await });
     sleep(SECOND).await;
     cluster.start(3).await;
     assert!(call.await.unwrap().is_ok());
@@ -131,7 +131,7 @@ async fn a_configuration_that_is_closed_ends_the_waits() {
         node.fail(u32::MAX, Status::unavailable("no leader"));
     }
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::until_deadline().backoff(SLOW));
-    let call = tokio::spawn(call.timeout(3600 * SECOND).all().into_future());
+    let call = spawn(call.timeout(3600 * SECOND).all().into_future());
     while asked(&nodes) != [1, 1] {
         tokio::task::yield_now().await;
     }
@@ -149,7 +149,7 @@ async fn a_configuration_whose_nodes_are_down_can_be_closed_while_a_call_waits_t
     cluster.stop(2).await;
     sleep(SECOND).await;
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::until_deadline().backoff(SLOW));
-    let call = tokio::spawn(call.timeout(3600 * SECOND).all().into_future());
+    let call = spawn(call.timeout(3600 * SECOND).all().into_future());
     // The node is dialled anew meanwhile: whoever does that learns of the end after the call.
     sleep(5 * SECOND).await;
     closing_ends(call, configuration).await;

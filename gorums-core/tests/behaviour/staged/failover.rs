@@ -3,7 +3,7 @@
 use gorums_core::{CallType, Code, Method, NodeError, NodeErrorKind, NodeId, Rpc};
 use tokio::time::{Instant, sleep};
 
-use crate::common::OnNode;
+use crate::common::{OnNode, spawn};
 use crate::staged::cluster::{Does, MS, Nodes, READ};
 
 const SAFE: Method<String, u64> = Method::prost("test.Staged.Read", CallType::Rpc).idempotent();
@@ -74,8 +74,8 @@ async fn what_may_have_taken_effect_is_sent_to_no_other_node() {
     let error = call(&nodes, &READ).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
     assert_eq!(start.elapsed(), 900 * MS);
-    let lost = tokio::spawn(call(&nodes, &READ).send());
-    let safe = tokio::spawn(call(&nodes, &SAFE).send());
+    let lost = spawn(call(&nodes, &READ).send());
+    let safe = spawn(call(&nodes, &SAFE).send());
     sleep(MS).await;
     nodes.cluster.kill(1).await;
     let error = lost.await.unwrap().unwrap_err();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use gorums_core::{Code, Configuration, Node};
 
-use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, UNKNOWN, number, text, within};
+use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, UNKNOWN, number, spawn, text, within};
 use crate::system::{AsksClient, client_of, cluster, stop};
 
 /// `TestSystemSymmetricConfigurationConnectsAllPeers`
@@ -96,7 +96,7 @@ async fn nested_calls_to_all_never_deadlock() {
     let ends = std::time::Instant::now() + limit;
     let callers = (0..64).map(|caller| {
         let client = client.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut calls = 0_u64;
             while std::time::Instant::now() < ends {
                 let whom = if (caller + calls).is_multiple_of(2) { "peers" } else { "members" };

@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use gorums_core::{Backoff, BoundServer, ConfigError, Configuration, NodeState, Server, System, SystemError};
 use tokio::net::TcpListener;
 
-use crate::common::{ECHO, OnNode, Test, text, within};
+use crate::common::{ECHO, OnNode, Test, spawn, text, within};
 use crate::system::{AsksClient, Member, cluster, serve, stop};
 
 async fn can_be_bound(address: SocketAddr) -> bool {
@@ -27,7 +27,7 @@ async fn waiting_for_peers_ends_with_the_system() {
         1
     );
     let mut changes = first.system.peer_changes();
-    let waiting = tokio::spawn(async move { server.wait_for_peers(|peers| peers.len() == 3).await });
+    let waiting = spawn(async move { server.wait_for_peers(|peers| peers.len() == 3).await });
     let second = serve(members[1].take().unwrap());
     within("the second", first.system.wait_for_peers(|peers| peers.contains(2))).await.unwrap();
     assert!(!waiting.is_finished());
@@ -178,7 +178,7 @@ async fn listeners_are_taken_as_they_are() {
     let addresses = addresses.into_iter().chain(servers.each_ref().map(BoundServer::local_addr));
     let all = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
     for server in servers {
-        tokio::spawn(server.serve());
+        spawn(server.serve());
     }
     for node in &all {
         assert_eq!(

@@ -8,7 +8,7 @@ use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{BoundSystem, CallType, Configuration, Method, NodeId, Server, Service, SystemBuilder};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, MS, NOTE, OnConfiguration, OnNode, Test, Text, answering, number, text};
+use crate::common::{ECHO, MS, NOTE, OnConfiguration, OnNode, Test, Text, answering, number, spawn, text};
 
 /// Answers with the members that have answered this one within 100 ms.
 const REACH: Method<Text, Text> = Method::prost("test.Reach.Reach", CallType::QuorumCall);
@@ -138,7 +138,7 @@ async fn course() -> Vec<(Duration, String)> {
             node.states().map(move |state| format!("{id} finds {other} {state:?}"))
         });
         let mut changes = futures_util::stream::select_all(changes);
-        tokio::spawn(async move {
+        spawn(async move {
             while let Some(change) = changes.next().await {
                 seen.lock().unwrap().push((start.elapsed(), change));
             }

@@ -14,8 +14,8 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::Level;
 
-use crate::common::log::Log;
 use crate::common::{ECHO, OnNode, Test, text};
+use crate::common::{log::Log, spawn};
 use crate::tls::pki::Ca;
 
 fn provider() -> Arc<CryptoProvider> {
@@ -30,7 +30,7 @@ async fn a_client_of_another_protocol() {
     let server =
         Server::builder().add_service(Test::new(1)).tls(tls).with_incoming(network.listen("node1:1"));
     let handle = server.handle();
-    let serving = tokio::spawn(async move { server.serve().await.unwrap() });
+    let serving = spawn(async move { server.serve().await.unwrap() });
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap()).unwrap();
     let client =
@@ -70,7 +70,7 @@ async fn a_server_of_another_protocol() {
     let server = server.with_no_client_auth().with_single_cert(vec![certificate], key).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(server));
     let (accept, mut accepted) = tokio::sync::mpsc::channel::<tokio::io::DuplexStream>(1);
-    let serving = tokio::spawn(async move {
+    let serving = spawn(async move {
         while let Some(io) = accepted.recv().await {
             let _ = acceptor.accept(io).await;
         }

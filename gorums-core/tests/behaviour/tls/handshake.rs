@@ -2,7 +2,7 @@
 
 use gorums_core::ClientTls;
 
-use crate::common::{ECHO, OnConfiguration, OnNode, Test, Transport, text};
+use crate::common::{ECHO, OnConfiguration, OnNode, Test, Transport, spawn, text};
 use crate::tls::pki::Ca;
 use crate::tls::scene::Scene;
 
@@ -14,7 +14,7 @@ async fn tls_over_tcp() {
     let server = gorums_core::Server::builder().add_service(test).tls(tls).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
     let handle = server.handle();
-    let serving = tokio::spawn(server.serve());
+    let serving = spawn(server.serve());
     let configuration =
         gorums_core::Configuration::builder().nodes([address]).tls(ca.client()).connect().await.unwrap();
     // Larger than a TLS record, an HTTP/2 frame and a window.
@@ -203,7 +203,7 @@ async fn the_reason_arrives_over_tcp() {
     let server = gorums_core::Server::builder().add_service(test).tls(tls).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
     let handle = server.handle();
-    let serving = tokio::spawn(server.serve());
+    let serving = spawn(server.serve());
     for (client, told) in cases {
         for _ in 0..20 {
             let mut builder = gorums_core::Configuration::builder().nodes([address.clone()]);

@@ -7,7 +7,7 @@ use gorums_core::{Code, Connector, MetadataMap};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, NOTE, OnNode, Test, eventually, number, text};
+use crate::common::{ECHO, NOTE, OnNode, Test, eventually, number, spawn, text};
 use crate::tls::pki::Ca;
 use crate::tls::scene::{Scene, failure};
 
@@ -97,7 +97,7 @@ fn served(
     }
     let server = builder.with_incoming(network.listen("node1:1"));
     let handle = server.handle();
-    let serving = tokio::spawn(async move { server.serve().await.unwrap() });
+    let serving = spawn(async move { server.serve().await.unwrap() });
     (network, handle, serving)
 }
 
@@ -194,7 +194,7 @@ async fn streams_of_a_connection() {
     let network = gorums_core::testing::Network::new();
     let server = gorums_core::Server::builder().max_streams(3).with_incoming(network.listen("node1:1"));
     let handle = server.handle();
-    let serving = tokio::spawn(async move { server.serve().await.unwrap() });
+    let serving = spawn(async move { server.serve().await.unwrap() });
     let (_requests, mut connection) = h2::client::handshake(dial(&network).await).await.unwrap();
     let told = tokio::time::timeout(Duration::from_secs(1), &mut connection).await;
     assert!(told.is_err(), "the connection has ended");
@@ -211,7 +211,7 @@ async fn half_open_connections_disturb_nobody() {
     let builder = gorums_core::Server::builder().add_service(Test::new(1)).tls(ca.server(&["node1"]));
     let server = builder.with_incoming(network.listen("node1:1"));
     let handle = server.handle();
-    let serving = tokio::spawn(async move { server.serve().await.unwrap() });
+    let serving = spawn(async move { server.serve().await.unwrap() });
     let configuration = gorums_core::Configuration::builder()
         .nodes(["node1:1"])
         .connector(network.clone())

@@ -40,7 +40,7 @@ async fn calls_that_are_refused_before_their_requests_arrive_do_not_end_their_co
         World::start(false, &|server| server.on_connect(async |_| Err(Status::unauthenticated("no"))));
     let io = world.network.connect(ADDRESS.into()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(io).await.unwrap();
-    tokio::spawn(connection);
+    spawn(connection);
     for _ in 0..3 {
         world.faults.set(Direction::ToClient, Traffic::Hold);
         let head = || http::Request::post(format!("http://{ADDRESS}{ONE}")).body(()).unwrap();

@@ -62,7 +62,7 @@ async fn only_a_certificate_makes_a_member() {
     }
     let network = Network::new();
     let verified = network.listen(ADDRESS).map_ok(|connection| connection.verified_as(NodeId::new(2)));
-    tokio::spawn(guarded(Server::builder().plain_grpc(true)).serve_with_incoming(verified));
+    spawn(guarded(Server::builder().plain_grpc(true)).serve_with_incoming(verified));
     let channel = tonic_client::channel(network, ADDRESS);
     assert_eq!(tonic_client::call(&channel, ONE, Request::new(vec!["x".to_owned()])).await.unwrap(), ["x"]);
 }

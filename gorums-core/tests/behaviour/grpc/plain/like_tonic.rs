@@ -90,7 +90,7 @@ async fn a_shutdown_waits_for_grpc_calls_for_longer_but_not_for_ever() {
 trait Feed {
     #[rpc(stream)]
     async fn list(&self, _order: String, mut updates: Updates<String>) -> Result<(), Status> {
-        tokio::spawn(async move {
+        spawn(async move {
             for _ in 0..2 {
                 sleep(SECOND).await;
                 let _ = updates.send("late".to_owned()).await;

@@ -116,13 +116,13 @@ fn start(twin: Twin, actor: &Actor, stop: CancellationToken) -> (Network, Faults
     let (faults, connections, stop) = (listener.faults(), relayed(listener), stop.cancelled_owned());
     if twin == Twin::Tonic {
         let server = tonic::transport::Server::builder().add_service(actor.clone());
-        tokio::spawn(server.serve_with_incoming_shutdown(connections, stop));
+        spawn(server.serve_with_incoming_shutdown(connections, stop));
     } else {
         let server = Server::builder()
             .add_service(actor.clone())
             .plain_grpc_like_tonic()
             .on_connect(async |client| check_token(client.metadata().as_ref()));
-        tokio::spawn(server.with_incoming(connections).serve_with_shutdown(stop));
+        spawn(server.with_incoming(connections).serve_with_shutdown(stop));
     }
     (network, faults)
 }

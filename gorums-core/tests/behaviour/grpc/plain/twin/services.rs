@@ -18,7 +18,7 @@ use tonic_prost::ProstCodec;
 use tower::service_fn;
 
 use super::script::{Call, Kind, metadata};
-use crate::common::Text;
+use crate::common::{Text, spawn};
 
 type Replies = BoxStream<'static, Result<Text, Status>>;
 
@@ -108,7 +108,7 @@ impl Service for Actor {
         methods.streaming(&STREAM, actor, async |actor, ctx, request, updates| {
             let sending = send_all(add_headers(&ctx, actor.replies(&request)?)?, updates);
             if actor.call(&request).kind == Kind::SpawnedStream {
-                tokio::spawn(sending);
+                spawn(sending);
                 return Ok(());
             }
             sending.await
@@ -175,7 +175,7 @@ fn spawn_if_told((call, mut replies): (Call, Replies)) -> (Call, impl Stream<Ite
         return (call, replies);
     }
     let (sender, mut receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
+    spawn(async move {
         while let Some(reply) = replies.next().await
             && sender.send(reply).await.is_ok()
         {}
