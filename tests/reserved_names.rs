@@ -21,6 +21,10 @@ fn methods(types: &[&str]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gorums-core/src")) {
         let source = fs::read_to_string(file).expect("a source of gorums-core");
+        // Parsing all sources would take seconds.
+        if !types.iter().any(|name| source.contains(name)) {
+            continue;
+        }
         for item in syn::parse_file(&source).expect("valid Rust").items {
             collect(&item, types, &mut found);
         }
