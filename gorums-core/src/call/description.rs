@@ -45,31 +45,22 @@ impl<Req, Resp> Description<Req, Resp> {
 
     #[inline(always)]
     pub(super) fn start(&mut self, how: Start<'_>) -> Replies<Resp> {
-        let (setup, requests) = self.prepare();
-        Replies { reader: setup.start_call(how, requests), decoder: self.take_decoder() }
+        let (setup, requests, decoder) = self.prepare();
+        Replies { decoder, reader: setup.start_call(how, requests) }
     }
 
-    /// Applies the order key, begins to observe the call, and runs the interceptors of its request.
+    /// Applies the order key, begins to observe the call, and runs the interceptors of its request. The decoder takes the
+    /// interceptors of replies along.
     ///
     /// Must be called before the call is registered, because interceptors are code of the user.
     #[inline]
-    pub(super) fn prepare(&mut self) -> (&mut Setup, Requests<'_>) {
+    pub(super) fn prepare(&mut self) -> (&mut Setup, Requests<'_>, Decoder<Resp>) {
         self.setup.prepare();
-        let requests = match &mut self.interceptors {
+        let (requests, interceptors) = match self.interceptors.take() {
             Some(chain) => chain.intercept_requests(&self.setup.targets, &self.setup.options, &self.request),
-            None => Requests::same_for_all(&self.request),
+            None => (Requests::same_for_all(&self.request), None),
         };
-        (&mut self.setup, requests)
-    }
-
-    /// The decoder for the replies of the started call. It takes the interceptors along.
-    #[inline]
-    pub(super) fn take_decoder(&mut self) -> Decoder<Resp> {
-        let interceptors = match self.interceptors.take() {
-            Some(chain) => chain.into_reply_chain(),
-            None => None,
-        };
-        Decoder::new(self.method.response.open, interceptors)
+        (&mut self.setup, requests, Decoder::new(self.method.response.open, interceptors))
     }
 }
 

@@ -133,16 +133,13 @@ impl<Req, Resp> Default for Chain<Req, Resp> {
 pub(crate) trait Interceptors<Req, Resp>: Send + Sync {
     fn add(&mut self, intercepts_replies: bool, interceptor: Box<dyn CallInterceptor<Req, Resp>>);
 
-    /// Runs the interceptors on the request for each node.
+    /// Runs the interceptors on the request for each node. Also returns the chain for the replies, if an interceptor looks at them.
     fn intercept_requests<'a>(
-        &mut self,
+        self: Box<Self>,
         targets: &Targets,
         options: &CallOptions,
         shared: &'a Typed<Req>,
-    ) -> Requests<'a>;
-
-    /// `None` if no interceptor looks at replies.
-    fn into_reply_chain(self: Box<Self>) -> Option<Box<dyn ReplyChain<Resp>>>;
+    ) -> (Requests<'a>, Option<Box<dyn ReplyChain<Resp>>>);
 }
 
 impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
@@ -152,11 +149,11 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
     }
 
     fn intercept_requests<'a>(
-        &mut self,
+        mut self: Box<Self>,
         targets: &Targets,
         options: &CallOptions,
         shared: &'a Typed<Req>,
-    ) -> Requests<'a> {
+    ) -> (Requests<'a>, Option<Box<dyn ReplyChain<Resp>>>) {
         let mut overrides = Vec::with_capacity(targets.len());
         for node in targets.iter() {
             let node_override = Override { message: None, metadata: None, skipped: false };
@@ -170,11 +167,8 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
             let message = message.map(|message| Typed { message, codec: shared.codec }.into_payload());
             overrides.push(Override { message, metadata, skipped });
         }
-        Requests { shared, overrides, are_replies_intercepted: self.intercepts_replies }
-    }
-
-    fn into_reply_chain(self: Box<Self>) -> Option<Box<dyn ReplyChain<Resp>>> {
-        if self.intercepts_replies { Some(self) } else { None }
+        let requests = Requests { shared, overrides, are_replies_intercepted: self.intercepts_replies };
+        (requests, if self.intercepts_replies { Some(self) } else { None })
     }
 }
 

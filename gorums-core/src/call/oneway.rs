@@ -65,16 +65,16 @@ impl<Req> Description<Req, ()> {
     }
 
     fn offer_unregistered(&mut self) -> OfferedMessage {
-        let (setup, requests) = self.prepare();
+        let (setup, requests, _) = self.prepare();
         setup.offer_unregistered(&requests)
     }
 
     /// Starts a one-way call, and waits until the transports of a quorum have taken the message. If one node fails, the
     /// others still get it.
     async fn hand_to_transports(mut self, quorum: Quorum) -> Result<(), QuorumError> {
-        let handover = {
-            let (setup, requests) = self.prepare();
-            setup.start_handover(quorum, &requests)
+        let (handover, decoder) = {
+            let (setup, requests, decoder) = self.prepare();
+            (setup.start_handover(quorum, &requests), decoder)
         };
         match handover {
             Handover::Settled(result) => {
@@ -82,7 +82,7 @@ impl<Req> Description<Req, ()> {
                 result
             }
             Handover::Waiting { reader, needed } => {
-                let mut replies = Replies { reader, decoder: self.take_decoder() };
+                let mut replies = Replies { reader, decoder };
                 drop(self);
                 wait_for_handover(&mut replies, needed).await
             }

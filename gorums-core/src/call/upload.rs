@@ -211,9 +211,8 @@ impl<Resp> UnstartedUpload<Resp> {
 
     /// Sends the opening requests. The chunks follow while the call is polled.
     fn start(&mut self, patience: Option<Duration>) -> Replies<Resp> {
-        let (setup, opening) = self.description.prepare();
-        let reader = start_upload(setup, &opening, self.chunks.take(), patience);
-        Replies { reader, decoder: self.description.take_decoder() }
+        let (setup, opening, decoder) = self.description.prepare();
+        Replies { decoder, reader: start_upload(setup, &opening, self.chunks.take(), patience) }
     }
 }
 
