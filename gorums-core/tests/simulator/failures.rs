@@ -163,6 +163,16 @@ fn payloads_and_notes_stay_text() {
     assert!(!failure.trace().to_string().lines().any(|line| line.starts_with("    9.999")));
 }
 
+#[test]
+fn notes_cannot_separate_lines_or_turn_the_direction_of_writing() {
+    let failure = failure_of_storing("one\u{2028}two\u{202e}three");
+    let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
+    for text in [failure.trace().to_string(), page] {
+        assert!(text.contains(r"one\u{2028}two\u{202e}three"), "{text}");
+        assert!(!text.contains(['\u{2028}', '\u{202e}']), "{text}");
+    }
+}
+
 /// Runs this test again under the name of an ordinary program, in which it prints its command.
 #[test]
 fn the_command_of_a_program_that_is_no_test_runs_that_program() {

@@ -5,7 +5,8 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use super::payload::shortened;
-use super::trace::{Event, EventKind, HostId, Message, OperationId, Trace, one_line};
+use super::trace::{Event, EventKind, HostId, Message, OperationId, Trace};
+use crate::one_line::OneLine;
 
 /// The events up to the failure that the page shows at once.
 const RECENT_EVENTS: usize = 160;
@@ -190,7 +191,7 @@ impl<'a> Drawing<'a> {
         let _ = writeln!(
             self.arrows,
             "<g><title>{} ({fate})</title><line class=\"{class}\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\"/></g>",
-            escape(&one_line(&label))
+            escape(&OneLine(label).to_string())
         );
     }
 
@@ -203,7 +204,7 @@ impl<'a> Drawing<'a> {
     }
 
     fn label(&mut self, x: usize, class: &str, text: &str) {
-        let (y, text) = (self.y, escape(&one_line(text)));
+        let (y, text) = (self.y, escape(&OneLine(text).to_string()));
         let _ = writeln!(self.labels, "<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>");
     }
 

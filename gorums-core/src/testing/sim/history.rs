@@ -14,9 +14,10 @@ pub use self::check::Model;
 use self::check::{End, Record, Traced, Verdict};
 use super::coverage::{Coverage, UNDECIDED_ADVICE};
 use super::script::Sim;
-use super::trace::{EventKind, OperationId, one_line};
+use super::trace::{EventKind, OperationId};
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, count};
 use crate::error::{NodeError, QuorumError};
+use crate::one_line::OneLine;
 
 /// The operations of all clients, to be checked for linearizability against a [`Model`]. Clones are the same history.
 /// Feature `linearizability`.
@@ -206,7 +207,7 @@ impl<M: Model> Display for Record<M> {
         let Record { op, start, end, .. } = self;
         if let Some(Traced { host, start, end, .. }) = &self.traced {
             let end = end.map_or("…".to_owned(), |end| format!("{:.3}", end.as_secs_f64()));
-            write!(f, "{:.3} to {end} s, {}: ", start.as_secs_f64(), one_line(host))?;
+            write!(f, "{:.3} to {end} s, {}: ", start.as_secs_f64(), OneLine(host))?;
         } else {
             write!(f, "events {start} to {}: ", end.place().map_or("…".to_owned(), |end| end.to_string()))?;
         }

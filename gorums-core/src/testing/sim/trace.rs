@@ -224,20 +224,8 @@ impl Trace {
             EventKind::Note(text) | EventKind::Log(text) => format!("{host}: {text}"),
             EventKind::Fault(text) => format!("** {text}"),
         };
-        format!("{:>9.3}  {}", event.at.as_secs_f64(), one_line(&text))
+        format!("{:>9.3}  {}", event.at.as_secs_f64(), OneLine(text))
     }
-}
-
-/// Escapes control characters, so that a user's text can neither start a line of its own nor steer a terminal.
-pub(super) fn one_line(text: &str) -> String {
-    text.chars().fold(String::new(), |mut line, character| {
-        if character.is_control() {
-            line.extend(character.escape_default());
-        } else {
-            line.push(character);
-        }
-        line
-    })
 }
 
 impl fmt::Display for Trace {
