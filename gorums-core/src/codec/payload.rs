@@ -41,8 +41,14 @@ impl Payload {
     fn into_value_or_bytes(self, wanted: TypeId) -> Opened {
         match self {
             Self::Encoded(bytes) => Opened::Bytes(bytes),
-            Self::Value(value) => Opened::of_value(value, wanted),
+            Self::Value(value) if (&*value as &dyn Any).type_id() == wanted => Opened::Value(value),
+            value @ Self::Value(_) => value.encode_for_other_type(),
         }
+    }
+
+    #[cold]
+    fn encode_for_other_type(self) -> Opened {
+        self.into_bytes().map_or_else(Opened::Unencodable, Opened::Bytes)
     }
 
     pub(crate) fn into_bytes(self) -> Result<Bytes, MessageError> {
@@ -59,15 +65,6 @@ enum Opened {
     /// A value of the receiver's own type.
     Value(Box<dyn Any>),
     Unencodable(MessageError),
-}
-
-impl Opened {
-    fn of_value(value: Box<dyn Value>, wanted: TypeId) -> Self {
-        if (&*value as &dyn Any).type_id() == wanted {
-            return Self::Value(value);
-        }
-        Payload::Value(value).into_bytes().map_or_else(Self::Unencodable, Self::Bytes)
-    }
 }
 
 impl AnyMessage for Payload {

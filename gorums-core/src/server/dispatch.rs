@@ -409,7 +409,9 @@ impl Dispatch for Dispatcher {
         {
             charge.set_bytes(0);
         }
-        self.succession.awaited.retain_mut(|event| event.as_mut().poll(cx).is_pending());
+        if !self.succession.awaited.is_empty() {
+            self.succession.awaited.retain_mut(|event| event.as_mut().poll(cx).is_pending());
+        }
         loop {
             // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
             self.session.set_starting(false);

@@ -126,6 +126,7 @@ impl<'a> Outline<'a> {
     }
 
     /// The length of the message with its prefix, around a payload of this length.
+    #[inline]
     pub(crate) fn encoded_len(&self, payload_len: usize) -> usize {
         let id = if self.id == 0 { 0 } else { 1 + encoded_len_varint(self.id) };
         let timeout =

@@ -38,7 +38,8 @@ impl Buffer {
     /// Takes all messages.
     pub(crate) fn take(&mut self) -> BytesMut {
         self.last_batch_len = self.bytes.len();
-        let messages = self.bytes.split();
+        // A split takes two atomic operations, and batches of long or local requests have no bytes here.
+        let messages = if self.bytes.is_empty() { BytesMut::new() } else { self.bytes.split() };
         if self.last_batch_len.max(self.bytes.capacity() / 2) > MAX_RETAINED_BYTES {
             self.bytes = BytesMut::new();
         }

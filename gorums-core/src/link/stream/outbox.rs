@@ -104,12 +104,12 @@ impl Outbox {
     }
 
     fn check_age(&self, given: &mut GivenWay) -> Option<GiveWay> {
-        let (now, mut state) = (Instant::now(), self.state.lock());
+        let mut state = self.state.lock();
         // A driver that sleeps although there are messages waits for the peer.
         if state.driver_waker.is_some() || state.messages.len() == 0 {
             return None;
         }
-        state.age.next_step(given, now).inspect(|_| self.is_overdue.store(true, Relaxed))
+        state.age.next_step(given, Instant::now()).inspect(|_| self.is_overdue.store(true, Relaxed))
     }
 
     /// Waits until the driver has had its turn at the overdue replies, or for [`MAX_SLEEP`].
