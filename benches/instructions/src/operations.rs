@@ -9,8 +9,9 @@ use bytes::{Bytes, BytesMut};
 use gorums::Configuration;
 use gorums::bench::{Calls, RequestQueue, encode, parse, tally};
 use gorums::wire::Messages;
+use tokio::runtime::{Builder, Runtime};
 
-use crate::common::{EchoClient, EchoNodeClient, Payload, current_thread, in_memory, local};
+use crate::common::{EchoClient, EchoNodeClient, Payload, in_memory, local};
 
 /// One hot path.
 pub(crate) struct Operation {
@@ -63,6 +64,12 @@ pub(crate) const OPERATIONS: &[Operation] = &[
 pub(crate) fn run(name: &str, times: u64) {
     let operation = OPERATIONS.iter().find(|operation| operation.name == name).expect("an operation");
     (operation.run)(times);
+}
+
+/// A runtime whose clock stands still. With the real one, the counts would depend on how fast Valgrind runs, because gorums writes
+/// a batch early when it has waited too long.
+fn paused_runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime")
 }
 
 fn message() -> Bytes {
@@ -129,7 +136,7 @@ fn tallies(times: u64) {
 }
 
 fn local_call(times: u64) {
-    current_thread().block_on(async {
+    paused_runtime().block_on(async {
         let configuration = local();
         for _ in 0..times {
             configuration.echo(Payload::of(16)).all().await.expect("the own node");
@@ -138,7 +145,7 @@ fn local_call(times: u64) {
 }
 
 fn rpc(times: u64) {
-    current_thread().block_on(async {
+    paused_runtime().block_on(async {
         let configuration = in_memory(1).await;
         let node = &configuration.nodes()[0];
         for _ in 0..times {
@@ -148,7 +155,7 @@ fn rpc(times: u64) {
 }
 
 fn quorum_call(times: u64) {
-    current_thread().block_on(async {
+    paused_runtime().block_on(async {
         let configuration = in_memory(3).await;
         for _ in 0..times {
             // All, so that nothing of one call is left for the next.
@@ -158,7 +165,7 @@ fn quorum_call(times: u64) {
 }
 
 fn quorum_calls(times: u64) {
-    current_thread().block_on(async {
+    paused_runtime().block_on(async {
         let configuration = in_memory(3).await;
         for _ in 0..times {
             let calls = (0..BATCH).map(|_| configuration.echo(Payload::of(16)).send());
@@ -170,7 +177,7 @@ fn quorum_calls(times: u64) {
 }
 
 fn multicasts(times: u64) {
-    current_thread().block_on(async {
+    paused_runtime().block_on(async {
         let configuration = in_memory(3).await;
         for _ in 0..times {
             for _ in 0..BATCH {

@@ -10,8 +10,8 @@ use gorums::{
 };
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use super::BATCH;
-use crate::common::{Payload, current_thread};
+use super::{BATCH, paused_runtime};
+use crate::common::Payload;
 
 const TRACE_PARENT: &str = "00-11111111111111111111111111111111-2222222222222222-00";
 
@@ -95,7 +95,7 @@ pub(super) fn forwarded(times: u64) {
 }
 
 pub(super) fn each(times: u64) {
-    current_thread().block_on(async {
+    paused_runtime().block_on(async {
         let nodes = three_nodes(|server| server).await;
         for _ in 0..times {
             let calls = (0..BATCH).map(|_| nodes.each(|node| node.concurrent(Payload::of(16))).all());
@@ -126,7 +126,7 @@ fn batches(
     options: impl Fn(ServerBuilder) -> ServerBuilder,
     call: impl Fn(&Configuration) -> QuorumCall<Payload, Payload>,
 ) {
-    current_thread().block_on(async {
+    paused_runtime().block_on(async {
         let nodes = three_nodes(options).await;
         for _ in 0..times {
             for replies in (0..BATCH).map(|_| call(&nodes).send()).collect::<Vec<_>>() {
