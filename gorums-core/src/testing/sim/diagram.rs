@@ -51,7 +51,7 @@ pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<Op
     let earlier = recent.saturating_sub(EARLIER_EVENTS);
     let width = MARGIN + trace.hosts.len().saturating_sub(1) * COLUMN + LAST_LABELS;
     let draw = |from: usize, to: usize| Drawing::new(trace, width, culprit).draw(&events[from..to]);
-    let (title, summary) = (escape(title), escape(summary));
+    let (title, summary) = (escape(title), summary.lines().map(escape).collect::<Vec<_>>().join("\n"));
     let mut page = format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\
@@ -191,7 +191,7 @@ impl<'a> Drawing<'a> {
         let _ = writeln!(
             self.arrows,
             "<g><title>{} ({fate})</title><line class=\"{class}\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\"/></g>",
-            escape(&OneLine(label).to_string())
+            escape(&label)
         );
     }
 
@@ -204,7 +204,7 @@ impl<'a> Drawing<'a> {
     }
 
     fn label(&mut self, x: usize, class: &str, text: &str) {
-        let (y, text) = (self.y, escape(&OneLine(text).to_string()));
+        let (y, text) = (self.y, escape(text));
         let _ = writeln!(self.labels, "<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>");
     }
 
@@ -226,7 +226,8 @@ fn column(host: Option<HostId>) -> usize {
     host.map_or(MARGIN - 30, |host| MARGIN + host.0 * COLUMN)
 }
 
-/// Keeps text from being read as markup.
+/// Keeps text on one line, and from being read as markup.
 fn escape(text: &str) -> String {
+    let text = OneLine(text).to_string();
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
