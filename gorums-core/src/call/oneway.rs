@@ -11,10 +11,9 @@ use crate::call::description::Description;
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::call::flight::{Kind, Places};
 use crate::call::intercept::request_interceptors;
-use crate::call::observed::CallTelemetry;
 use crate::call::reader::Reader;
 use crate::call::replies::Replies;
-use crate::call::request::{Override, Requests, Timing};
+use crate::call::request::{Requests, Timing};
 use crate::call::stage::NO_RULE;
 use crate::call::start::{Recipients, Setup};
 use crate::cooperation::cooperate;
@@ -36,18 +35,6 @@ struct OfferedMessage {
     /// The errors of the nodes whose queues did not accept the message.
     errors: Vec<NodeError>,
     timing: Timing,
-    telemetry: Option<Box<CallTelemetry>>,
-}
-
-/// A one-way call that has started.
-#[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
-enum Handover {
-    /// All nodes were skipped, so there is nothing to wait for.
-    Settled(Result<(), QuorumError>),
-    Waiting {
-        reader: Reader,
-        needed: usize,
-    },
 }
 
 impl<Req> Description<Req, ()> {
@@ -76,23 +63,19 @@ impl<Req> Description<Req, ()> {
             let (setup, requests, decoder) = self.prepare();
             (setup.start_handover(quorum, &requests), decoder)
         };
-        match handover {
-            Handover::Settled(result) => {
-                cooperate().await;
-                result
-            }
-            Handover::Waiting { reader, needed } => {
-                let mut replies = Replies { reader, decoder };
-                drop(self);
-                wait_for_handover(&mut replies, needed).await
-            }
-        }
+        let Some((reader, needed)) = handover else {
+            cooperate().await;
+            return Ok(());
+        };
+        let mut replies = Replies { reader, decoder };
+        drop(self);
+        wait_for_handover(&mut replies, needed).await
     }
 }
 
 impl Setup {
     /// Offers the message to every node, without registering a call.
-    fn offer_unregistered(&mut self, requests: &Requests<'_>) -> OfferedMessage {
+    fn offer_unregistered(&self, requests: &Requests<'_>) -> OfferedMessage {
         let now = Instant::now();
         let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
         let id = self.targets.pool().map(|pool| pool.pending().next_one_way_id());
@@ -100,17 +83,17 @@ impl Setup {
         let on_refusal = &mut |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
         let places =
             id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
-        OfferedMessage { id, queue_places: places, errors, timing, telemetry: self.telemetry.take() }
+        OfferedMessage { id, queue_places: places, errors, timing }
     }
 
     /// Succeeds if a quorum of the nodes' queues has accepted the message, and then counts a miss for each node that
-    /// refused it. `Quorum::All` excludes skipped nodes.
-    fn check_quorum_queued(&self, quorum: Quorum, offered: OfferedMessage) -> Result<(), QuorumError> {
+    /// refused it.
+    fn check_quorum_queued(&mut self, quorum: Quorum, offered: OfferedMessage) -> Result<(), QuorumError> {
         let (size, errors) = (self.node_count(), offered.errors);
         let skipped = errors.iter().filter(|error| error.is_left_out()).count();
-        let needed = quorum.needed(size) - if quorum == Quorum::All { skipped } else { 0 };
+        let needed = self.needed_nodes(quorum, skipped);
         let queued = size - errors.len();
-        if let Some(mut telemetry) = offered.telemetry {
+        if let Some(mut telemetry) = self.telemetry.take() {
             telemetry.record_one_way_outcome(&errors, queued >= needed);
         }
         if queued < needed {
@@ -124,23 +107,30 @@ impl Setup {
         Ok(())
     }
 
-    fn start_handover(&mut self, quorum: Quorum, requests: &Requests<'_>) -> Handover {
-        let Some(quorum) = quorum_without_skipped_nodes(quorum, &requests.overrides) else {
-            let offered = self.offer_unregistered(requests);
-            return Handover::Settled(self.check_quorum_queued(quorum, offered));
-        };
-        let (needed, tally) = (quorum.needed(self.node_count()), Tally::new(quorum, self.node_count()));
-        Handover::Waiting { reader: self.start(Kind::OneWay, Mode::Handover(tally), requests), needed }
+    /// Returns the call, and how many nodes it needs; `None` if it has succeeded already, because it skips all nodes.
+    fn start_handover(&mut self, quorum: Quorum, requests: &Requests<'_>) -> Option<(Reader, usize)> {
+        let skipped = requests.overrides.iter().filter(|node_override| node_override.skipped).count();
+        let needed = self.needed_nodes(quorum, skipped);
+        if needed == 0 {
+            let result = self.check_quorum_queued(quorum, self.offer_unregistered(requests));
+            debug_assert!(result.is_ok(), "a call that needs no node cannot fail");
+            return None;
+        }
+        let tally = Tally::new(Quorum::Threshold(needed), self.node_count());
+        Some((self.start(Kind::OneWay, Mode::Handover(tally), requests), needed))
+    }
+
+    /// How many nodes have to take the message. `Quorum::All` means all nodes that are not `skipped`.
+    fn needed_nodes(&self, quorum: Quorum, skipped: usize) -> usize {
+        quorum.needed(self.node_count()) - if quorum == Quorum::All { skipped } else { 0 }
     }
 }
 
 async fn wait_for_handover(replies: &mut Replies<()>, needed: usize) -> Result<(), QuorumError> {
     let (mut handed_over, mut errors) = (0, Vec::new());
     while handed_over < needed {
-        match poll_fn(|cx| replies.poll_with(Reader::poll_result, NO_RULE, cx))
-            .await
-            .map(|reply| reply.result)
-        {
+        let reply = poll_fn(|cx| replies.poll_with(Reader::poll_result, NO_RULE, cx)).await;
+        match reply.map(|reply| reply.result) {
             Some(Ok(())) => handed_over += 1,
             Some(Err(error)) => errors.push(error),
             None => return Err(replies.fail(needed, errors)),
@@ -149,16 +139,6 @@ async fn wait_for_handover(replies: &mut Replies<()>, needed: usize) -> Result<(
     poll_fn(|cx| replies.flight_mut().poll_succeed(cx)).await;
     poll_fn(|cx| replies.reader.cooperation.poll_spend(cx)).await;
     Ok(())
-}
-
-/// The quorum of a one-way call that skips nodes: `All` means all nodes that are not skipped. `None` if all are
-/// skipped.
-fn quorum_without_skipped_nodes(quorum: Quorum, overrides: &[Override]) -> Option<Quorum> {
-    match overrides.iter().filter(|node_override| !node_override.skipped).count() {
-        called if called == overrides.len() || quorum != Quorum::All => Some(quorum),
-        0 => None,
-        called => Some(Quorum::Threshold(called)),
-    }
 }
 
 impl OfferedMessage {
@@ -183,12 +163,9 @@ impl OfferedMessage {
         poll_fn(|cx| detaching.poll(cx)).await;
         let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).into_node_error(node);
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        self.errors.extend(
-            detaching
-                .nodes_with_dropped_work
-                .iter()
-                .map(|node| if is_late { late(node) } else { node.unsent_error() }),
-        );
+        for node in &detaching.nodes_with_dropped_work {
+            self.errors.push(if is_late { late(node) } else { node.unsent_error() });
+        }
     }
 }
 
