@@ -135,33 +135,15 @@ impl Reader {
             + self.flight.with_entry(Entry::take_replaced_count).unwrap_or_default()
     }
 
-    /// Like [`poll_reply`](Self::poll_reply), and records the outcome of a call that has ended.
+    /// Polls for the next reply or error for the user, and skips those that an interceptor has filtered out.
     pub(super) fn poll_next(
         &mut self,
         decoder: &mut dyn AnyDecoder,
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeResult<()>>> {
-        let next = ready!(self.poll_reply(decoder, rule, cx));
-        if self.has_call_ended {
-            // Record the outcome now and not on drop, because the caller may keep its `Replies` for a long time.
-            // Terminals record their own outcome.
-            self.flight.record_outcome(CallOutcome::Ended);
-        }
-        Poll::Ready(next)
-    }
-
-    /// Polls for the next reply or error, and skips those that an interceptor has filtered out.
-    pub(super) fn poll_reply(
-        &mut self,
-        decoder: &mut dyn AnyDecoder,
-        rule: WouldDecide<'_>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<NodeResult<()>>> {
-        loop {
-            let Some((node, result)) = ready!(self.poll_result(decoder, rule, cx)) else {
-                return Poll::Ready(None);
-            };
+        let next = loop {
+            let Some((node, result)) = ready!(self.poll_result(decoder, rule, cx)) else { break None };
             match &result {
                 Err(error) => error.clone().replace_in(&mut self.failures),
                 Ok(()) if self.succeeded_nodes.contains(&node) => {}
@@ -169,9 +151,15 @@ impl Reader {
                 Ok(()) => self.succeeded_nodes.push(node),
             }
             if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {
-                return Poll::Ready(Some((node, result)));
+                break Some((node, result));
             }
+        };
+        if self.has_call_ended {
+            // Record the outcome now and not on drop, because the caller may keep its `Replies` for a long time.
+            // Terminals record their own outcome.
+            self.flight.record_outcome(CallOutcome::Ended);
         }
+        Poll::Ready(next)
     }
 
     /// The next reply or error of a node, including those that interceptors have [left out](NodeError::was_left_out).

@@ -132,7 +132,7 @@ impl<Resp> Replies<Resp> {
         let mut successes = Vec::with_capacity(count.min(self.size()));
         while successes.len() < count {
             // Avoid `next()`, which could record the outcome `Ended` before `detach` records the call as a success.
-            let Some(reply) = poll_fn(|cx| self.poll_with(Reader::poll_reply, NO_RULE, cx)).await else {
+            let Some(reply) = poll_fn(|cx| self.poll_with(Reader::poll_result, NO_RULE, cx)).await else {
                 return successes;
             };
             successes.extend(reply.result.ok().map(|value| (reply.node, value)));
@@ -229,12 +229,11 @@ impl<Resp> Replies<Resp> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeReply<Resp>>> {
         let current = Cell::new(None);
-        Poll::Ready(
-            match ready!(poll(&mut self.reader, &mut Decoding(&mut self.decoder, &current), rule, cx)) {
-                Some((node, result)) => Some(NodeReply { node, result: with_reply(result, &current) }),
-                None => None,
-            },
-        )
+        let decoder = &mut Decoding(&mut self.decoder, &current);
+        let Some((node, result)) = ready!(poll(&mut self.reader, decoder, rule, cx)) else {
+            return Poll::Ready(None);
+        };
+        Poll::Ready(Some(NodeReply { node, result: with_reply(result, &current) }))
     }
 }
 
