@@ -18,7 +18,7 @@ use crate::call::detach::{PendingDetach, left_behind};
 use crate::call::expiry::Expiry;
 use crate::call::observed::CallTelemetry;
 use crate::call::stage::Order;
-use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
+use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Progress, Records, ReplyPoll};
 use crate::link::calls::handling;
@@ -360,25 +360,5 @@ impl Flight {
             telemetry.outcome = outcome;
             self.telemetry.clear();
         }
-    }
-
-    /// Builds the error of a failed call from the errors of its nodes, and records the outcome. The rule wanted `needed` replies.
-    pub(crate) fn quorum_error(
-        &mut self,
-        kind: QuorumErrorKind,
-        needed: usize,
-        node_errors: Vec<NodeError>,
-    ) -> QuorumError {
-        self.record_outcome(if self.was_refused_as_overloaded() {
-            CallOutcome::Overloaded
-        } else {
-            kind.into()
-        });
-        QuorumError::new(
-            kind,
-            self.method,
-            (needed, self.result_counts.successes, self.node_count()),
-            node_errors,
-        )
     }
 }

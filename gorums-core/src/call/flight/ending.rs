@@ -145,25 +145,21 @@ impl Flight {
                 // Done under the entry's lock, so that an arriving reply finds its record either in the entry or in the ledger.
                 self.move_stragglers_to_ledgers(id, entry.records(), is_closing);
             }
-            (
-                entry.last_answer_at,
-                Some((Records::from_slice(entry.records()), entry.is_staged(), entry.is_mailbox_overrun())),
-            )
+            let records = Records::from_slice(entry.records());
+            (entry.last_answer_at, Some((records, entry.is_staged(), entry.is_mailbox_overrun())))
         };
         let removed = self.targets.pool().and_then(|pool| pool.pending().end(id, summarize));
         debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
         self.phase = Phase::Finished;
         let Some((answered, unsettled)) = removed else { return };
         let Some((records, is_staged, is_overrun)) = unsettled else {
-            self.unasked_targets
-                .iter()
-                .for_each(|target| self.count_if_missed(*target, Progress::Undelivered));
+            for &target in &self.unasked_targets {
+                self.count_if_missed(target, Progress::Undelivered);
+            }
             return self.report_end_to_admission(answered, true);
         };
-        self.report_end_to_admission(
-            answered,
-            has_succeeded || records.iter().all(|record| !record.progress.is_unfinished()),
-        );
+        let is_complete = has_succeeded || records.iter().all(|record| !record.progress.is_unfinished());
+        self.report_end_to_admission(answered, is_complete);
         let needs_every_node = goes_on && !is_staged;
         for (target, progress) in progress_by_target(&records) {
             let channel = self.node(target).channel();
@@ -254,12 +250,8 @@ impl Flight {
     }
 
     fn detach(&mut self, target: Target, work: UnsentWork) {
-        PendingDetach::detach_or_block(
-            &mut self.pending_detach,
-            self.targets.get(target.index()),
-            work,
-            self.expiry.deadline,
-        );
+        let node = self.targets.get(target.index());
+        PendingDetach::detach_or_block(&mut self.pending_detach, node, work, self.expiry.deadline);
     }
 
     /// Takes an error for each node that had not answered when the call was [closed](Self::close_and_take_unread) for the reason `kind`.

@@ -13,10 +13,8 @@ impl Reader {
         match (&reply.result, self.flight.id()) {
             (Ok(_), _) => self.send_credit(reply.target, Entry::grant_after_read),
             (Err(fault), Some(id)) if matches!(fault.kind, NodeErrorKind::Overrun) => {
-                self.flight
-                    .node(reply.target)
-                    .channel()
-                    .withdraw_or_cancel(id, self.flight.queue_place(reply.target));
+                let channel = self.flight.node(reply.target).channel();
+                channel.withdraw_or_cancel(id, self.flight.queue_place(reply.target));
             }
             (Err(_), _) => {}
         }
@@ -33,9 +31,8 @@ impl Reader {
 
     /// Sends a node the flow-control credit for replies that `take_credit` computes from the call's entry, if any.
     fn send_credit(&self, target: Target, take_credit: fn(&mut Entry, Target) -> Option<u64>) {
-        if let Some((id, credit)) =
-            self.flight.id().zip(self.flight.with_entry(|entry| take_credit(entry, target)).flatten())
-        {
+        let credit = self.flight.with_entry(|entry| take_credit(entry, target)).flatten();
+        if let (Some(id), Some(credit)) = (self.flight.id(), credit) {
             self.flight.node(target).channel().grant_reply_credit(id, credit);
         }
     }

@@ -5,6 +5,7 @@ use crate::call::flight::Kind;
 use crate::call::schedule::Schedule;
 use crate::error::{NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::link::ids::Target;
+use crate::observe::CallOutcome;
 
 impl Reader {
     /// Ends the call. The results that have arrived and were not read become [buffered](Self::take_buffered).
@@ -46,7 +47,11 @@ impl Reader {
                 errors.push(error);
             }
         }
-        let error = self.flight.quorum_error(kind, needed, errors);
+        let flight = &mut self.flight;
+        let outcome = if flight.was_refused_as_overloaded() { CallOutcome::Overloaded } else { kind.into() };
+        flight.record_outcome(outcome);
+        let counts = (needed, flight.result_counts.successes, flight.node_count());
+        let error = QuorumError::new(kind, flight.method, counts, errors);
         #[cfg(feature = "testing")]
         crate::call::blame::report_quorum_error(&error);
         error
