@@ -116,11 +116,9 @@ impl<Req, Resp> Rpc<Req, Resp> {
         F: FnMut(&NodeError) -> Option<NodeId>,
     {
         poll_fn(move |cx| {
-            let RpcFuture { replies, last_failover_error } = self.call.get_or_start(RpcFuture::new);
+            let Replies { reader, decoder } = &mut self.call.get_or_start(RpcFuture::new).replies;
             let current = Cell::new(None);
-            let decoder = &mut Decoding(&mut replies.decoder, &current);
-            let node =
-                ready!(poll_answer_with(&mut replies.reader, decoder, last_failover_error, &mut hint, cx))?;
+            let node = ready!(reader.poll_answer(&mut Decoding(decoder, &current), Some(&mut hint), cx))?;
             Poll::Ready(with_reply(Ok(()), &current).map(|reply| (node, reply)))
         })
     }
@@ -162,8 +160,6 @@ impl<Req: fmt::Debug, Resp> fmt::Debug for Rpc<Req, Resp> {
 #[must_use = "dropping it gives the call up"]
 pub struct RpcFuture<Resp> {
     replies: Replies<Resp>,
-    /// The last error after which another node was tried.
-    last_failover_error: Option<NodeError>,
 }
 
 impl<Resp> RpcFuture<Resp> {
@@ -175,7 +171,7 @@ impl<Resp> RpcFuture<Resp> {
     pub(super) fn from_replies(replies: Replies<Resp>) -> Self {
         #[cfg(feature = "testing")]
         crate::call::blame::FunctionRequests::record_rpc(replies.flight());
-        Self { replies, last_failover_error: None }
+        Self { replies }
     }
 }
 
@@ -183,77 +179,67 @@ impl<Resp> Future for RpcFuture<Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let (Self { replies, last_failover_error }, current) = (&mut *self, Cell::new(None));
-        let decoder = &mut Decoding(&mut replies.decoder, &current);
-        let result = ready!(poll_answer(&mut replies.reader, decoder, last_failover_error, cx));
-        Poll::Ready(with_reply(result, &current))
+        let Replies { reader, decoder } = &mut self.replies;
+        let current = Cell::new(None);
+        let result = ready!(reader.poll_answer(&mut Decoding(decoder, &current), None, cx));
+        Poll::Ready(with_reply(result.map(drop), &current))
     }
 }
 
-/// Drives an rpc to the answer of its node or, with a failover, of the first node that has one.
-fn poll_answer(
-    reader: &mut Reader,
-    decoder: &mut dyn AnyDecoder,
-    last_failover_error: &mut Option<NodeError>,
-    cx: &mut Context<'_>,
-) -> Poll<Result<(), NodeError>> {
-    poll_answer_with(reader, decoder, last_failover_error, &mut |_| None, cx).map_ok(drop)
-}
+/// Names the node that a failover asks after an error.
+type Hint<'a> = &'a mut dyn FnMut(&NodeError) -> Option<NodeId>;
 
-/// Like [`poll_answer`], with the user's hints. Returns the node that has replied.
-#[inline(always)]
-fn poll_answer_with(
-    reader: &mut Reader,
-    decoder: &mut dyn AnyDecoder,
-    last_failover_error: &mut Option<NodeError>,
-    hint: &mut dyn FnMut(&NodeError) -> Option<NodeId>,
-    cx: &mut Context<'_>,
-) -> Poll<Result<NodeId, NodeError>> {
-    let result = loop {
-        match ready!(reader.poll_result(decoder, NO_RULE, cx)) {
-            Some((node, Ok(()))) => break Ok(node),
-            Some((_, Err(error))) => {
-                let hinted = if reader.has_call_ended || error.is_left_out() { None } else { hint(&error) };
-                let error = error.after(last_failover_error.take());
-                let Some(Schedule::Attempts(attempts)) = reader.schedule.as_deref_mut() else {
-                    break Err(error);
-                };
-                if !attempts.try_fail_over(&reader.flight, &error, hinted) {
-                    break Err(end_with_doubt_of_others(reader, decoder, error));
+impl Reader {
+    /// Drives an rpc to the answer of its node or, with a failover, of the first node that has one. Returns the node that has replied.
+    fn poll_answer(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        mut hint: Option<Hint<'_>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<NodeId, NodeError>> {
+        let result = loop {
+            match ready!(self.poll_result(decoder, NO_RULE, cx)) {
+                Some((node, Ok(()))) => break Ok(node),
+                Some((_, Err(error))) => {
+                    let hint = hint.as_mut().filter(|_| !self.has_call_ended && !error.is_left_out());
+                    let hinted = hint.and_then(|hint| hint(&error));
+                    let error = error.after(self.failures.pop());
+                    let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref_mut() else {
+                        break Err(error);
+                    };
+                    if !attempts.try_fail_over(&self.flight, &error, hinted) {
+                        break Err(self.end_with_doubt_of_others(decoder, error));
+                    }
+                    self.failures.push(error);
                 }
-                *last_failover_error = Some(error);
+                None => match self.failures.pop() {
+                    Some(error) => break Err(error),
+                    None => return Poll::Pending,
+                },
             }
-            None => match last_failover_error.take() {
-                Some(error) => break Err(error),
-                None => return Poll::Pending,
-            },
-        }
-    };
-    #[cfg(feature = "testing")]
-    let result = result.inspect_err(crate::call::blame::report_node_error);
-    let flight = &mut reader.flight;
-    flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
-    flight.end();
-    Poll::Ready(result)
-}
+        };
+        #[cfg(feature = "testing")]
+        let result = result.inspect_err(crate::call::blame::report_node_error);
+        let flight = &mut self.flight;
+        flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
+        flight.end();
+        Poll::Ready(result)
+    }
 
-/// Ends a call with `error`. Makes it ambiguous if another node, such as a silent one that the failover has passed, may have
-/// handled the request.
-#[cold]
-fn end_with_doubt_of_others(
-    reader: &mut Reader,
-    decoder: &mut dyn AnyDecoder,
-    error: NodeError,
-) -> NodeError {
-    if reader.flight.node_count() == 1 {
-        return error;
+    /// Ends a call with `error`. Makes it ambiguous if another node, such as a silent one that the failover has passed, may have
+    /// handled the request.
+    #[cold]
+    fn end_with_doubt_of_others(&mut self, decoder: &mut dyn AnyDecoder, error: NodeError) -> NodeError {
+        if self.flight.node_count() == 1 {
+            return error;
+        }
+        let (unread, _) = self.flight.close_and_take_unread();
+        let silent = self.flight.take_unanswered_errors(&NodeErrorKind::Cancelled, &|_| None);
+        let mut may_have_run = silent.iter().any(|(_, error)| error.is_ambiguous())
+            || unread.iter().any(|reply| reply.result.as_ref().err().is_none_or(Fault::is_ambiguous));
+        while let Some((_, result)) = self.take_buffered(decoder) {
+            may_have_run |= result.err().is_none_or(|error| error.is_ambiguous());
+        }
+        if may_have_run { error.after_earlier() } else { error }
     }
-    let (unread, _) = reader.flight.close_and_take_unread();
-    let silent = reader.flight.take_unanswered_errors(&NodeErrorKind::Cancelled, &|_| None);
-    let mut may_have_run = silent.iter().any(|(_, error)| error.is_ambiguous())
-        || unread.iter().any(|reply| reply.result.as_ref().err().is_none_or(Fault::is_ambiguous));
-    while let Some((_, result)) = reader.take_buffered(decoder) {
-        may_have_run |= result.err().is_none_or(|error| error.is_ambiguous());
-    }
-    if may_have_run { error.after_earlier() } else { error }
 }
