@@ -65,7 +65,8 @@ impl<Req, E: Into<Box<dyn Error + Send + Sync>>> UploadItem<Req> for Result<Req,
 /// Dropping it breaks the upload, unless all of it was sent.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Upload<Resp: 'static> {
-    call: Lazy<UnstartedUpload<Resp>, RpcFuture<Resp>>,
+    /// It starts like an upload to a configuration of one node, and is then read like an rpc.
+    call: Lazy<QuorumUpload<Resp>, RpcFuture<Resp>>,
 }
 
 impl<Resp> Upload<Resp> {
@@ -74,7 +75,7 @@ impl<Resp> Upload<Resp> {
         method: &'static UploadMethod<Req, Resp>,
         requests: impl RequestStream<Req>,
     ) -> Self {
-        Self { call: Lazy::Described(UnstartedUpload::new(targets, method, requests)) }
+        Self { call: Lazy::Described(QuorumUpload::new(targets, method, requests, Undecided)) }
     }
 
     fn configure_call(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
@@ -93,7 +94,7 @@ impl<Resp> Future for Upload<Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(self.call.get_or_start(|upload| RpcFuture::from_replies(upload.start(None)))).poll(cx)
+        Pin::new(self.call.get_or_start(|upload| RpcFuture::from_replies(upload.start()))).poll(cx)
     }
 }
 
@@ -103,7 +104,9 @@ impl<Resp> Future for Upload<Resp> {
 /// of the slowest node that does not [lag](crate::NodeState::Lagging). They are never retried or sent again.
 #[must_use = "an upload starts at a terminal such as `majority()`, and sends its chunks only while it is awaited"]
 pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
-    upload: UnstartedUpload<Resp>,
+    /// The call that opens the upload, and gets its replies.
+    description: Description<(), Resp>,
+    chunks: Option<Chunks>,
     patience: Option<Duration>,
     quorum: Q,
 }
@@ -115,16 +118,18 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         requests: impl RequestStream<Req>,
         quorum: Q,
     ) -> Self {
-        Self { upload: UnstartedUpload::new(targets, method, requests), patience: None, quorum }
+        let requests = requests.map(|item| UploadItem::<Req>::into_request(item).map_err(Into::into));
+        let description = Description::new(targets, &method.opening, ());
+        Self { description, chunks: Some(encode_chunks(&method.request, requests)), patience: None, quorum }
     }
 
     fn configure_call(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
-        change(&mut self.upload.description);
+        change(&mut self.description);
         self
     }
 
     pub(crate) fn description(&self) -> &Description<(), Resp> {
-        &self.upload.description
+        &self.description
     }
 
     common_options!();
@@ -163,7 +168,13 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
     /// Starts the upload, and returns the reply or error of each node. The requests flow only while you wait for a
     /// reply.
     pub fn replies(mut self) -> Replies<Resp> {
-        self.upload.start(self.patience)
+        self.start()
+    }
+
+    /// Sends the opening requests. The chunks follow while the call is polled.
+    fn start(&mut self) -> Replies<Resp> {
+        let (setup, opening, decoder) = self.description.prepare();
+        Replies { decoder, reader: start_upload(setup, &opening, self.chunks.take(), self.patience) }
     }
 
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
@@ -189,33 +200,6 @@ impl<Resp> IntoFuture for QuorumUpload<Resp, Decided> {
     }
 }
 
-/// An upload that has not started yet.
-struct UnstartedUpload<Resp: 'static> {
-    /// The call that opens the upload, and gets its replies.
-    description: Description<(), Resp>,
-    chunks: Option<Chunks>,
-}
-
-impl<Resp> UnstartedUpload<Resp> {
-    fn new<Req>(
-        targets: Targets,
-        method: &'static UploadMethod<Req, Resp>,
-        requests: impl RequestStream<Req>,
-    ) -> Self {
-        let requests = requests.map(|item| UploadItem::<Req>::into_request(item).map_err(Into::into));
-        Self {
-            description: Description::new(targets, &method.opening, ()),
-            chunks: Some(encode_chunks(&method.request, requests)),
-        }
-    }
-
-    /// Sends the opening requests. The chunks follow while the call is polled.
-    fn start(&mut self, patience: Option<Duration>) -> Replies<Resp> {
-        let (setup, opening, decoder) = self.description.prepare();
-        Replies { decoder, reader: start_upload(setup, &opening, self.chunks.take(), patience) }
-    }
-}
-
 /// Opens a lane to each node, and sends the request that starts its handler.
 fn start_upload(
     setup: &mut Setup,
@@ -227,14 +211,10 @@ fn start_upload(
     let mut call = setup.unregistered_call(Kind::Upload, opening, now);
     setup.register(&mut call.flight, Mode::Each, &|_| {});
     if let Some((id, chunks)) = call.flight.id().zip(chunks) {
+        let deadline = call.flight.deadline();
         for target in Target::all(call.flight.node_count()) {
             let node = call.flight.node(target);
-            node.channel().uploads().open(
-                id,
-                call.flight.deadline(),
-                node.id(),
-                node.counters().round_trip(),
-            );
+            node.channel().uploads().open(id, deadline, node.id(), node.counters().round_trip());
             requests.offer(&mut call.flight, target, now);
         }
         call.set_schedule(Schedule::Upload(Feed::new(chunks, patience, now)));
@@ -245,4 +225,4 @@ fn start_upload(
 }
 
 impl_debug! { Upload<Resp> }
-impl_debug! { QuorumUpload<Resp, Q>, |call| description = call.upload.description }
+impl_debug! { QuorumUpload<Resp, Q>, |call| description = call.description }
