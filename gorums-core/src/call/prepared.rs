@@ -46,11 +46,7 @@ impl PreparedRequests {
         let shared_request = prepare(None);
         let mut overrides = Vec::with_capacity(requests.overrides.len());
         for node_override in &requests.overrides {
-            overrides.push(if node_override.is_unchanged() {
-                None
-            } else {
-                Some(prepare(Some(node_override)))
-            });
+            overrides.push((!node_override.is_unchanged()).then(|| prepare(Some(node_override))));
         }
         Self { template, metadata, shared_request, overrides }
     }

@@ -45,10 +45,11 @@ struct Stages {
     /// When more nodes are asked although none has failed.
     next_stage_at: Option<Instant>,
     hedge: Hedge,
+    deadline: Option<Instant>,
 }
 
 /// Which nodes a call asks if those that it has asked are slow.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hedge {
     /// All others, after this delay.
     AllAfter(Duration),
@@ -74,13 +75,6 @@ struct NodeRetries {
     next_step: Option<(Instant, Step)>,
 }
 
-/// What the scheduler has to know about the state of its call.
-#[derive(Clone, Copy)]
-pub(super) struct CallState {
-    pub(super) successes_and_failures: (usize, usize),
-    pub(super) deadline: Option<Instant>,
-}
-
 impl Scheduler {
     /// Schedules a call that starts `now`. The nodes of its first stage are due at once.
     pub(super) fn staged(
@@ -96,28 +90,32 @@ impl Scheduler {
             }
             Hedge::OneByOne | Hedge::Never => None,
         };
-        Self { plan: Plan::Stages(Stages { selection, next_stage_at, hedge }), alarm: Alarm::default() }
+        let stages = Stages { selection, next_stage_at, hedge, deadline };
+        Self { plan: Plan::Stages(stages), alarm: Alarm::default() }
     }
 
     /// Schedules a call that has asked all its nodes.
     pub(super) fn retried(policy: Retry, jitter_seed: Option<u64>) -> Self {
         let jitter = jitter_seed.map(fastrand::Rng::with_seed);
-        Self {
-            plan: Plan::Retries(Retries { policy, nodes: OrderedMap::default(), jitter }),
-            alarm: Alarm::default(),
-        }
+        let retries = Retries { policy, nodes: OrderedMap::default(), jitter };
+        Self { plan: Plan::Retries(retries), alarm: Alarm::default() }
     }
 
     /// Takes the steps that are due. Call it until there are none: only then is the timer set for the next.
-    pub(super) fn poll_steps(&mut self, call: CallState, cx: &mut Context<'_>) -> Steps {
+    pub(super) fn poll_steps(
+        &mut self,
+        successes_and_failures: (usize, usize),
+        cx: &mut Context<'_>,
+    ) -> Steps {
         let has_fired = self.alarm.poll_at(self.next_step_at(), cx).is_ready();
         match &mut self.plan {
-            Plan::Stages(stages) if has_fired => {
-                let is_last_stage = matches!(stages.hedge, Hedge::AllAfter(_));
-                stages.selection.raise_wanted_node_count(if is_last_stage { usize::MAX } else { 1 });
-                self.take_stage(call)
+            Plan::Stages(stages) => {
+                if has_fired {
+                    let is_last_stage = matches!(stages.hedge, Hedge::AllAfter(_));
+                    stages.selection.raise_wanted_node_count(if is_last_stage { usize::MAX } else { 1 });
+                }
+                self.take_stage(successes_and_failures)
             }
-            Plan::Stages(_) => self.take_stage(call),
             Plan::Retries(retries) if has_fired => retries.take_steps(Some(Instant::now())),
             Plan::Retries(_) => Steps::new(),
         }
@@ -131,15 +129,15 @@ impl Scheduler {
     }
 
     /// Takes the nodes that a staged call has to ask by now, without a look at the timer.
-    pub(super) fn take_stage(&mut self, call: CallState) -> Steps {
+    pub(super) fn take_stage(&mut self, successes_and_failures: (usize, usize)) -> Steps {
         let mut steps = Steps::new();
-        let Plan::Stages(Stages { selection, next_stage_at, hedge }) = &mut self.plan else { return steps };
-        for node in selection.take_nodes_to_ask(call.successes_and_failures) {
+        let Plan::Stages(stages) = &mut self.plan else { return steps };
+        for node in stages.selection.take_nodes_to_ask(successes_and_failures) {
             steps.push((*node, Step::Start));
         }
-        if matches!(hedge, Hedge::OneByOne) && !steps.is_empty() {
-            let (now, shares) = (Instant::now(), selection.unasked_count() as u32 + 1);
-            *next_stage_at = call.deadline.map(|deadline| now + (deadline - now) / shares);
+        if stages.hedge == Hedge::OneByOne && !steps.is_empty() {
+            let (now, shares) = (Instant::now(), stages.selection.unasked_count() as u32 + 1);
+            stages.next_stage_at = stages.deadline.map(|deadline| now + (deadline - now) / shares);
         }
         steps
     }

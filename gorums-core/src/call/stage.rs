@@ -68,9 +68,7 @@ enum Delay {
     /// A multiple of the first stage's highest latency, with a lower and an upper bound.
     Latency(u32, Duration, Duration),
     /// After the delay, only the next node is asked, not all others.
-    Failover {
-        is_idempotent: bool,
-    },
+    Failover(Hedge),
 }
 
 impl Stage {
@@ -99,7 +97,8 @@ impl Stage {
     /// Asks one node after the other, in their order, until one answers. If the request is not idempotent, no other node gets
     /// it while one may still handle it.
     pub(super) fn failover(is_idempotent: bool) -> Self {
-        Self { delay: Delay::Failover { is_idempotent }, size: Some(1), in_order: true }
+        let hedge = if is_idempotent { Hedge::OneByOne } else { Hedge::Never };
+        Self { delay: Delay::Failover(hedge), size: Some(1), in_order: true }
     }
 
     /// Asks this number of nodes in the first stage. The default is the size of the quorum, which is also the
@@ -131,7 +130,7 @@ impl Stage {
         let mut order: Order = (0..ids.len()).collect();
         order.retain(|target| has_request(*target));
         match (self.delay, self.in_order) {
-            (Delay::Failover { .. }, _) => {}
+            (Delay::Failover(_), _) => {}
             (_, true) => sort_by_key(&mut order, |target| ranks[*target].is_unusable),
             (_, false) => sort_by_key(&mut order, |target| ranks[*target].key()),
         }
@@ -139,17 +138,13 @@ impl Stage {
         let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));
         selection.is_threshold_rule = quorum.is_some();
         selection.select_minimal_quorum(ids, &[], rule);
-        let delay = self.second_stage_delay(
-            selection.first_and_later_stages().0.iter().map(|target| ranks[*target].latency),
-        );
-        if delay.is_zero() || !self.in_order && begin_trial_if_due(&selection, ranks, now) {
+        let (first, _) = selection.first_and_later_stages();
+        let hedge = self.hedge(first.iter().map(|target| ranks[*target].latency));
+        if hedge == Hedge::AllAfter(Duration::ZERO)
+            || !self.in_order && begin_trial_if_due(&selection, ranks, now)
+        {
             selection.raise_wanted_node_count(usize::MAX);
         }
-        let hedge = match self.delay {
-            Delay::After(_) | Delay::Latency(..) => Hedge::AllAfter(delay),
-            Delay::Failover { is_idempotent: true } => Hedge::OneByOne,
-            Delay::Failover { is_idempotent: false } => Hedge::Never,
-        };
         (selection, hedge)
     }
 
@@ -160,18 +155,14 @@ impl Stage {
         self.size.unwrap_or(quorum.unwrap_or(Quorum::Majority).needed(node_count)).max(least).min(node_count)
     }
 
-    /// Computes the delay before the remaining nodes are asked, from the average latencies of the nodes in the first
-    /// stage.
-    pub(crate) fn second_stage_delay(
-        self,
-        first_stage_latencies: impl Iterator<Item = Option<Duration>>,
-    ) -> Duration {
+    /// Computes when the remaining nodes are asked, from the average latencies of the nodes in the first stage.
+    fn hedge(self, first_stage_latencies: impl Iterator<Item = Option<Duration>>) -> Hedge {
         match self.delay {
-            Delay::After(delay) => delay,
-            Delay::Failover { .. } => Duration::MAX,
+            Delay::After(delay) => Hedge::AllAfter(delay),
+            Delay::Failover(hedge) => hedge,
             Delay::Latency(multiple, least, most) => match first_stage_latencies.max().flatten() {
-                Some(slowest) => slowest.saturating_mul(multiple).max(least).min(most),
-                None => Duration::ZERO,
+                Some(slowest) => Hedge::AllAfter(slowest.saturating_mul(multiple).max(least).min(most)),
+                None => Hedge::AllAfter(Duration::ZERO),
             },
         }
     }
@@ -225,8 +216,8 @@ mod tests {
             (Stage::adaptive_within(u32::MAX, MS..=Duration::MAX), 7 * MS * u32::MAX),
             (Stage::adaptive_within(2, 30 * MS..=20 * MS), 20 * MS),
         ] {
-            assert_eq!(stage.second_stage_delay(first.into_iter()), delay, "{stage:?}");
+            assert_eq!(stage.hedge(first.into_iter()), Hedge::AllAfter(delay), "{stage:?}");
         }
-        assert_eq!(Stage::adaptive().second_stage_delay([None; 3].into_iter()), Duration::ZERO);
+        assert_eq!(Stage::adaptive().hedge([None; 3].into_iter()), Hedge::AllAfter(Duration::ZERO));
     }
 }

@@ -84,11 +84,8 @@ impl Setup {
         let would_decide;
         let (quorum, wakes_once, rule): (_, _, WouldDecide<'_>) = match how {
             Start::Streaming => {
-                return self.start(
-                    Kind::Streaming,
-                    Mode::Streaming { mailbox: self.options.mailbox },
-                    &requests,
-                );
+                let mode = Mode::Streaming { mailbox: self.options.mailbox };
+                return self.start(Kind::Streaming, mode, &requests);
             }
             Start::Unary => (None, false, NO_RULE),
             Start::Decided { rule, wakes_once } => {
@@ -126,25 +123,19 @@ impl Setup {
                 .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), now));
             drop(ranks);
             let mut call = self.unregistered_call(Kind::Unary, requests, now);
-            self.register(&mut call.flight, Mode::Each, &|entry| {
-                entry.hold_for_later_stage(
-                    selection.first_and_later_stages().1.iter().copied().map(Target::at),
-                );
-            });
+            let later = selection.first_and_later_stages().1.iter().copied().map(Target::at);
+            self.register(&mut call.flight, Mode::Each, &|entry| entry.hold_for_later_stage(later.clone()));
             let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
-            let attempts = Attempts::staged(scheduler, prepared, &mut call.flight);
+            let mut attempts = Attempts::new(scheduler, prepared, &call.flight);
+            attempts.offer_first_stage(&mut call.flight);
             call.set_schedule(Schedule::Attempts(attempts));
             return Some(call);
         }
-        let retry = *self
-            .options
-            .retry
-            .as_deref()
-            .filter(|retry| retry.has_retries_or_attempt_timeout() && self.node_count() > 0)?;
-        let scheduler = Scheduler::retried(retry, self.targets.get(0).channel().pool().options().jitter_seed);
+        let retry = *self.options.retry.as_deref().filter(|retry| retry.has_retries_or_attempt_timeout())?;
+        let scheduler = Scheduler::retried(retry, self.targets.pool()?.options().jitter_seed);
         let mut call = self.start(Kind::Unary, Mode::Each, requests);
         let requests = self.prepare_requests(call.flight.targets.has_local_node(), requests);
-        call.set_schedule(Schedule::Attempts(Attempts::retried(scheduler, requests, &call.flight)));
+        call.set_schedule(Schedule::Attempts(Attempts::new(scheduler, requests, &call.flight)));
         Some(call)
     }
 

@@ -19,7 +19,7 @@ use crate::call::each::attempt::Attempt;
 use crate::call::each::peer::{Peer, StragglerPermit};
 use crate::call::each::{Function, Peers};
 use crate::call::expiry::Expiry;
-use crate::call::scheduler::{CallState, Scheduler};
+use crate::call::scheduler::Scheduler;
 use crate::call::stage::{Stage, WouldDecide};
 use crate::cooperation::Cooperation;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
@@ -180,14 +180,12 @@ impl<'a, T> Run<'a, T> {
 
     /// Begins the retries and stages that are due. No other step is ever due, because attempts watch their own timeouts.
     fn start_due_attempts(&mut self, cx: &mut Context<'_>) {
-        let call =
-            CallState { successes_and_failures: (self.successes, self.failures), deadline: self.deadline() };
         while let Some(scheduler) = &mut *self.scheduler {
             let now = Instant::now();
-            if call.deadline.is_some_and(|deadline| now >= deadline) {
+            if self.expiry.deadline.is_some_and(|deadline| now >= deadline) {
                 return;
             }
-            let steps = scheduler.poll_steps(call, cx);
+            let steps = scheduler.poll_steps((self.successes, self.failures), cx);
             if steps.is_empty() {
                 return;
             }

@@ -9,7 +9,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::call::flight::Flight;
 use crate::call::prepared::PreparedRequests;
-use crate::call::scheduler::{CallState, Scheduler, Step};
+use crate::call::scheduler::{Scheduler, Step};
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::link::calls::entry::{Progress, RawReply};
@@ -25,34 +25,26 @@ pub(in crate::call) struct Attempts {
 }
 
 impl Attempts {
-    /// Queues the requests of the first stage. Nodes whose request was skipped or could not be encoded fail at once.
-    pub(in crate::call) fn staged(
-        mut scheduler: Scheduler,
-        requests: PreparedRequests,
-        flight: &mut Flight,
-    ) -> Self {
-        let (now, first_stage) = (flight.started, scheduler.take_stage(call_state(flight)));
-        for target in Target::all(flight.node_count()) {
-            if !requests.has_request_for(target) {
-                requests.offer(flight, target, now);
-            }
-        }
-        first_stage.iter().for_each(|(index, _)| requests.offer(flight, Target::at(*index), now));
-        Self::new(scheduler, requests, flight)
-    }
-
-    /// Takes over a call that has just asked all its nodes.
-    pub(in crate::call) fn retried(
+    /// Takes over a call that has just started. If it has retries, it has asked all its nodes, so their attempts are watched.
+    pub(in crate::call) fn new(
         mut scheduler: Scheduler,
         requests: PreparedRequests,
         flight: &Flight,
     ) -> Self {
         (0..flight.node_count()).for_each(|index| scheduler.watch_attempt(index, flight.started));
-        Self::new(scheduler, requests, flight)
+        Self { scheduler, requests, may_have_run: smallvec![false; flight.node_count()], pool_closing: None }
     }
 
-    fn new(scheduler: Scheduler, requests: PreparedRequests, flight: &Flight) -> Self {
-        Self { scheduler, requests, may_have_run: smallvec![false; flight.node_count()], pool_closing: None }
+    /// Queues the requests of the first stage. Nodes whose request was skipped or could not be encoded fail at once.
+    pub(in crate::call) fn offer_first_stage(&mut self, flight: &mut Flight) {
+        let first_stage = self.scheduler.take_stage(flight.success_and_failure_counts());
+        let now = flight.started;
+        for target in Target::all(flight.node_count()) {
+            if !self.requests.has_request_for(target) {
+                self.requests.offer(flight, target, now);
+            }
+        }
+        first_stage.iter().for_each(|(index, _)| self.requests.offer(flight, Target::at(*index), now));
     }
 
     /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
@@ -105,7 +97,7 @@ impl Attempts {
         let Some(id) = flight.id() else { return };
         loop {
             self.fail_retries_if_closing(flight, cx);
-            let steps = self.scheduler.poll_steps(call_state(flight), cx);
+            let steps = self.scheduler.poll_steps(flight.success_and_failure_counts(), cx);
             if steps.is_empty() {
                 return;
             }
@@ -136,10 +128,6 @@ impl Attempts {
             }
         }
     }
-}
-
-fn call_state(flight: &Flight) -> CallState {
-    CallState { successes_and_failures: flight.success_and_failure_counts(), deadline: flight.deadline() }
 }
 
 /// Fails an attempt that has taken too long, and withdraws or cancels its request.
