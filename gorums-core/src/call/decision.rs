@@ -102,12 +102,10 @@ impl Decision {
         rule: R,
         node_count: usize,
     ) -> Result<R::Output, RuleFailure> {
-        let needed = rule.counts().map_or(0, |quorum| quorum.needed(node_count));
+        let needed_successes = rule.counts().map_or(0, |quorum| quorum.needed(node_count));
         match self.verdict.take() {
-            Some(Verdict::Impossible(reason)) => {
-                Err(RuleFailure { needed_successes: needed, reason: Some(reason) })
-            }
-            _ => rule.output().ok_or(RuleFailure { needed_successes: needed, reason: None }),
+            Some(Verdict::Impossible(reason)) => Err(RuleFailure { needed_successes, reason: Some(reason) }),
+            _ => rule.output().ok_or(RuleFailure { needed_successes, reason: None }),
         }
     }
 }

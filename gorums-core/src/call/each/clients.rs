@@ -109,14 +109,8 @@ impl<C> Clients<C> {
         C: Clone,
     {
         let ids: Vec<_> = ids.into_iter().map(|id| id.number()).collect();
-        Self {
-            clients: self
-                .clients
-                .iter()
-                .filter(|(peer, _)| !ids.contains(&peer.id().get()))
-                .cloned()
-                .collect(),
-        }
+        let kept = self.clients.iter().filter(|(peer, _)| !ids.contains(&peer.id().get()));
+        Self { clients: kept.cloned().collect() }
     }
 
     /// The ids, in the order of the clients.

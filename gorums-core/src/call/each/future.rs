@@ -29,19 +29,13 @@ pub struct EachFuture<'a, T: 'static, R = FirstReply<T>> {
     /// The running functions and the quorum rule; `None` once the future has resolved.
     run_and_rule: Option<(Run<'a, T>, R)>,
     decision: Decision,
-    /// Whether the caller polls the stragglers itself. If so, the call does not wait for room in the nodes' backlogs.
-    caller_polls_stragglers: bool,
 }
 
 type Outcome<'a, T, O> = Result<(O, Stragglers<'a, T>), QuorumError>;
 
 impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
     pub(super) fn new(run: Run<'a, T>, rule: R) -> Self {
-        Self {
-            run_and_rule: Some((run, rule)),
-            decision: Decision::default(),
-            caller_polls_stragglers: false,
-        }
+        Self { run_and_rule: Some((run, rule)), decision: Decision::default() }
     }
 
     /// After the rule has decided, waits up to `grace` longer for the results of other nodes.
@@ -52,11 +46,15 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
 
     /// Waits until the rule has decided, and returns its output with the nodes that have not succeeded yet.
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Stragglers<'a, T>), QuorumError> {
-        self.caller_polls_stragglers = true;
-        poll_fn(|cx| self.poll_outcome(cx)).await
+        poll_fn(|cx| self.poll_outcome(cx, true)).await
     }
 
-    fn poll_outcome(&mut self, cx: &mut Context<'_>) -> Poll<Outcome<'a, T, R::Output>> {
+    /// If the caller `keeps_stragglers`, it polls them itself, so the call does not wait for room in the nodes' backlogs.
+    fn poll_outcome(
+        &mut self,
+        cx: &mut Context<'_>,
+        keeps_stragglers: bool,
+    ) -> Poll<Outcome<'a, T, R::Output>> {
         let (Some((run, rule)), decision) = (&mut self.run_and_rule, &mut self.decision) else {
             return Poll::Pending;
         };
@@ -70,7 +68,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         ready!(decision.poll(rule, run, cx));
         if decision.is_decided() {
             run.record_success();
-            if !self.caller_polls_stragglers {
+            if !keeps_stragglers {
                 ready!(run.poll_room_for_stragglers(cx));
             }
         }
@@ -78,7 +76,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         run.unreported_errors.extend(mem::take(&mut decision.errors));
         Poll::Ready(match decision.finish(rule, run.node_ids.len()) {
             Ok(output) => Ok((output, Stragglers(run))),
-            Err(RuleFailure { needed_successes: needed, reason }) => Err(run.fail(needed).because(reason)),
+            Err(RuleFailure { needed_successes, reason }) => Err(run.fail(needed_successes).because(reason)),
         })
     }
 }
@@ -89,7 +87,7 @@ impl<T, R: QuorumRule<T>> Future for EachFuture<'_, T, R> {
     type Output = Result<R::Output, QuorumError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_outcome(cx).map_ok(|(output, _)| output)
+        self.poll_outcome(cx, false).map_ok(|(output, _)| output)
     }
 }
 

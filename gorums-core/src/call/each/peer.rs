@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::backlog::Detach;
 use crate::backlog::budget::{Event, Tolerance};
 use crate::backlog::functions::FunctionId;
+use crate::call::each::run::Options;
 use crate::call::stage::Rank;
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
@@ -65,21 +66,21 @@ impl Peer {
         }
     }
 
-    /// Requests a permit for a function to keep running after its call, which began at `call_started`. Returns `None` if the
+    /// Requests a permit for a function to keep running after its call, which began at `started`. Returns `None` if the
     /// node lags.
     pub(super) fn request_straggler_permit(
         &self,
-        max_stragglers: usize,
-        short_pauses: bool,
-        call_started: Instant,
+        options: &Options,
+        started: Instant,
     ) -> Option<StragglerPermit> {
+        let Options { max_stragglers, short_pauses, .. } = *options;
         if max_stragglers == 0 {
             return None;
         }
         let (id, outcome) = self.counters().each_stragglers.change(|backlog, now| {
             backlog.set_node(self.id(), self.counters().round_trip());
             backlog.budget.set_tolerance(Tolerance::FUNCTIONS.or_short_pauses(short_pauses));
-            backlog.add(max_stragglers, call_started, now)
+            backlog.add(max_stragglers, started, now)
         });
         let is_granted = outcome == Detach::Accepted;
         (outcome != Detach::Dropped).then(|| StragglerPermit {

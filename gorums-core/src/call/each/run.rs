@@ -284,12 +284,8 @@ impl<'a, T> Run<'a, T> {
         self.admission.iter_mut().for_each(|admission| admission.record_call_end(false));
         self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
         let errors = mem::take(&mut self.unreported_errors).into();
-        let error = QuorumError::new(
-            self.failure_kind,
-            "each",
-            (needed_successes, self.successes, self.node_ids.len()),
-            errors,
-        );
+        let counts = (needed_successes, self.successes, self.node_ids.len());
+        let error = QuorumError::new(self.failure_kind, "each", counts, errors);
         #[cfg(feature = "testing")]
         crate::call::blame::report_quorum_error(&error);
         error

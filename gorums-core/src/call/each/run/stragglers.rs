@@ -43,16 +43,10 @@ impl<T> Run<'_, T> {
         let mut is_blocked = false;
         for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {
             if node.straggler_permit.is_none() {
-                node.straggler_permit = node.peer.request_straggler_permit(
-                    self.options.max_stragglers,
-                    self.options.short_pauses,
-                    self.started,
-                );
+                node.straggler_permit = node.peer.request_straggler_permit(&self.options, self.started);
             }
-            is_blocked |= node
-                .straggler_permit
-                .as_ref()
-                .is_some_and(|permit| permit.try_detach(caller) == Detach::Blocked);
+            let permit = node.straggler_permit.as_ref();
+            is_blocked |= permit.is_some_and(|permit| permit.try_detach(caller) == Detach::Blocked);
         }
         is_blocked
     }
