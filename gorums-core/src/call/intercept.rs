@@ -235,7 +235,7 @@ where
     }
 }
 
-/// Generates the methods that add request interceptors. The call type needs a method `configure_call`.
+/// Generates the methods that add request interceptors. The call type needs a method `configure_call`, and its module `Node`.
 macro_rules! request_interceptors {
     () => {
         /// Gives each node its own request. `None` skips the node: nothing is sent to it, and its error is
@@ -245,7 +245,7 @@ macro_rules! request_interceptors {
         /// have left it. The request of each node is encoded separately.
         pub fn map_request<F>(self, mut map: F) -> Self
         where
-            F: FnMut(&Req, &crate::link::node::Node) -> Option<Req> + Send + 'static,
+            F: FnMut(&Req, &Node) -> Option<Req> + Send + 'static,
         {
             self.add_request_interceptor(move |request| match map(request.message(), request.node()) {
                 Some(message) => request.set_message(message),
@@ -260,7 +260,7 @@ macro_rules! request_interceptors {
         /// call starts.
         pub fn map_metadata<F>(self, mut map: F) -> Self
         where
-            F: FnMut(&mut ::tonic::metadata::MetadataMap, &crate::link::node::Node) + Send + 'static,
+            F: FnMut(&mut ::tonic::metadata::MetadataMap, &Node) + Send + 'static,
         {
             self.add_request_interceptor(move |request| {
                 let node = request.node();
@@ -279,16 +279,13 @@ macro_rules! request_interceptors {
 }
 pub(crate) use request_interceptors;
 
-/// Generates the methods that add request and reply interceptors. The call type needs a method `configure_call`.
+/// Like [`request_interceptors`], and adds reply interceptors. The module also needs `NodeError` and `ReplyInterceptorFn`.
 macro_rules! call_interceptors {
-    ($resp:ty) => {
+    () => {
         crate::call::intercept::request_interceptors!();
 
         /// Adds an interceptor of requests and replies.
-        pub fn intercept(
-            self,
-            interceptor: impl crate::call::intercept::CallInterceptor<Req, $resp>,
-        ) -> Self {
+        pub fn intercept(self, interceptor: impl crate::call::intercept::CallInterceptor<Req, Resp>) -> Self {
             self.configure_call(|description| description.add_interceptor(true, interceptor))
         }
 
@@ -297,26 +294,21 @@ macro_rules! call_interceptors {
         /// [`NodeError::from_status`](crate::NodeError::from_status).
         pub fn map_reply<F>(self, mut map: F) -> Self
         where
-            F: FnMut(
-                    Result<$resp, crate::error::NodeError>,
-                    &crate::link::node::Node,
-                ) -> Result<$resp, crate::error::NodeError>
-                + Send
-                + 'static,
+            F: FnMut(Result<Resp, NodeError>, &Node) -> Result<Resp, NodeError> + Send + 'static,
         {
-            self.add_reply_interceptor(move |node, reply| Some(map(reply, node)))
+            self.intercept(ReplyInterceptorFn(move |node: &Node, reply| Some(map(reply, node))))
         }
 
         /// Calls the closure with each reply and each error of a node, in the order in which the call takes
         /// them. The call does not take errors after which the node is [asked again](crate::Retry).
         pub fn inspect_replies<F>(self, mut inspect: F) -> Self
         where
-            F: FnMut(&Result<$resp, crate::error::NodeError>, &crate::link::node::Node) + Send + 'static,
+            F: FnMut(&Result<Resp, NodeError>, &Node) + Send + 'static,
         {
-            self.add_reply_interceptor(move |node, reply| {
+            self.intercept(ReplyInterceptorFn(move |node: &Node, reply| {
                 inspect(&reply, node);
                 Some(reply)
-            })
+            }))
         }
 
         /// Leaves out replies and errors for which the closure returns `false`. They are neither counted nor
@@ -327,23 +319,9 @@ macro_rules! call_interceptors {
         /// has that error.
         pub fn filter_replies<F>(self, mut keep: F) -> Self
         where
-            F: FnMut(&Result<$resp, crate::error::NodeError>, &crate::link::node::Node) -> bool
-                + Send
-                + 'static,
+            F: FnMut(&Result<Resp, NodeError>, &Node) -> bool + Send + 'static,
         {
-            self.add_reply_interceptor(move |node, reply| keep(&reply, node).then_some(reply))
-        }
-
-        fn add_reply_interceptor<F>(self, take: F) -> Self
-        where
-            F: FnMut(
-                    &crate::link::node::Node,
-                    Result<$resp, crate::error::NodeError>,
-                ) -> Option<Result<$resp, crate::error::NodeError>>
-                + Send
-                + 'static,
-        {
-            self.intercept(crate::call::intercept::ReplyInterceptorFn(take))
+            self.intercept(ReplyInterceptorFn(move |node: &Node, reply| keep(&reply, node).then_some(reply)))
         }
     };
 }

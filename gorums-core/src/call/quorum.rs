@@ -8,13 +8,14 @@ use crate::call::choice::{Decided, Undecided};
 use crate::call::correctable::Correctable;
 use crate::call::description::Description;
 use crate::call::future::{Lazy, QuorumFuture};
-use crate::call::intercept::call_interceptors;
+use crate::call::intercept::{ReplyInterceptorFn, call_interceptors};
 use crate::call::replies::Replies;
 use crate::call::stage::Stage;
 use crate::call::start::Start;
 use crate::call::terminal::{HasTerminal, WithoutTerminal, terminals};
-use crate::error::QuorumError;
+use crate::error::{NodeError, QuorumError};
 use crate::link::calls::options::{common_options, single_reply_options};
+use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::method::Method;
 use crate::quorum::function::{FunctionRule, QuorumFunction};
@@ -78,7 +79,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
 
     common_options!();
     single_reply_options!();
-    call_interceptors!(Resp);
+    call_interceptors!();
 
     terminals!(Req);
 

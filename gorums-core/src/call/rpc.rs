@@ -12,7 +12,7 @@ use tonic::Code;
 use crate::call::decoder::Decoding;
 use crate::call::description::Description;
 use crate::call::future::Lazy;
-use crate::call::intercept::call_interceptors;
+use crate::call::intercept::{ReplyInterceptorFn, call_interceptors};
 use crate::call::reader::{AnyDecoder, Reader, with_reply};
 use crate::call::replies::Replies;
 use crate::call::schedule::Schedule;
@@ -80,7 +80,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
 
     common_options!();
     single_reply_options!();
-    call_interceptors!(Resp);
+    call_interceptors!();
 
     /// Sends the request now. Calls that one task sends reach the node in the order in which the task sent
     /// them. There is a [limit](crate::ConfigurationBuilder::queue_limit) to the requests that may wait for a

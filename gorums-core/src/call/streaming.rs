@@ -4,11 +4,13 @@ use std::fmt::Debug;
 
 use crate::call::correctable::Correctable;
 use crate::call::description::Description;
-use crate::call::intercept::call_interceptors;
+use crate::call::intercept::{ReplyInterceptorFn, call_interceptors};
 use crate::call::replies::Replies;
 use crate::call::start::Start;
+use crate::error::NodeError;
 use crate::link::calls::entry::MailboxOverflow;
 use crate::link::calls::options::common_options;
+use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::method::Method;
 
@@ -42,7 +44,7 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
     }
 
     common_options!();
-    call_interceptors!(Resp);
+    call_interceptors!();
 
     /// Lets the nodes send without waiting for the caller. Sets how many unread replies are kept, and what happens when
     /// there are more.
