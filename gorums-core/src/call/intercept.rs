@@ -164,7 +164,7 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
                 }
             }
             let Override { message, metadata, skipped } = request.node_override;
-            let message = message.map(|message| Typed { message, codec: shared.codec }.into_payload());
+            let message = message.map(|message| Box::new(Typed { message, codec: shared.codec }) as _);
             overrides.push(Override { message, metadata, skipped });
         }
         let requests = Requests { shared, overrides, are_replies_intercepted: self.intercepts_replies };

@@ -9,7 +9,6 @@ use tonic::metadata::MetadataMap;
 
 use crate::codec::MessageError;
 use crate::codec::message::AnyMessage;
-use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
 use crate::link::ids::Place;
@@ -26,7 +25,7 @@ pub(crate) struct Requests<'a> {
 }
 
 /// The message and metadata that interceptors have set for one node, and whether they have skipped it.
-pub(crate) struct Override<Message = Payload> {
+pub(crate) struct Override<Message = Box<dyn AnyMessage>> {
     pub(crate) message: Option<Message>,
     pub(crate) metadata: Option<Box<MetadataMap>>,
     pub(crate) skipped: bool,
@@ -60,7 +59,7 @@ impl<'a> Requests<'a> {
         if node_override.skipped {
             return Err(Fault::unsent(NodeErrorKind::Skipped, None));
         }
-        let message = node_override.message.as_ref().map_or(self.shared, |message| message);
+        let message = node_override.message.as_deref().unwrap_or(self.shared);
         Ok((message, node_override.metadata.as_deref().or(metadata)))
     }
 }

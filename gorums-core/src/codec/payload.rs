@@ -3,7 +3,7 @@
 use std::any::{Any, TypeId};
 use std::fmt;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::codec::MessageError;
 use crate::codec::message::{AnyMessage, Typed, Writable};
@@ -51,6 +51,14 @@ impl Payload {
         self.into_bytes().map_or_else(Opened::Unencodable, Opened::Bytes)
     }
 
+    /// See [`AnyMessage::local_len`].
+    pub(crate) fn local_len(&self) -> Result<usize, MessageError> {
+        match self {
+            Self::Encoded(payload) => Ok(payload.len()),
+            Self::Value(value) => value.local_len(),
+        }
+    }
+
     pub(crate) fn into_bytes(self) -> Result<Bytes, MessageError> {
         match self {
             Self::Encoded(payload) => Ok(payload),
@@ -65,36 +73,6 @@ enum Opened {
     /// A value of the receiver's own type.
     Value(Box<dyn Any>),
     Unencodable(MessageError),
-}
-
-impl AnyMessage for Payload {
-    fn local_len(&self) -> Result<usize, MessageError> {
-        match self {
-            Self::Encoded(payload) => Ok(payload.len()),
-            Self::Value(value) => value.local_len(),
-        }
-    }
-
-    fn measure(&self) -> Option<usize> {
-        if let Self::Value(value) = self { value.measure() } else { None }
-    }
-
-    fn write_measured(&self, buf: &mut BytesMut) {
-        if let Self::Value(value) = self {
-            value.write_measured(buf);
-        }
-    }
-
-    fn encode_unmeasured(&self) -> Result<Bytes, MessageError> {
-        match self {
-            Self::Encoded(payload) => Ok(payload.clone()),
-            Self::Value(value) => value.encode_unmeasured(),
-        }
-    }
-
-    fn copy(&self) -> Payload {
-        self.clone()
-    }
 }
 
 impl Default for Payload {
