@@ -5,10 +5,8 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::codec::custom::{Codec, CodecError, custom, describe};
+use crate::codec::custom::{Codec, CodecError, Prost, custom, describe};
 use crate::codec::fields::{FieldList, Fields};
-use crate::codec::message::Typed;
-use crate::codec::payload::Payload;
 use crate::codec::{Encoding, Format, MessageError};
 
 /// The format of a tuple of arguments in protobuf.
@@ -21,10 +19,7 @@ pub const fn prost_arguments<T: FieldList<Labels>, Labels>() -> Format<T> {
                 Err(error) => Err(MessageError(error.to_string())),
             })
         },
-        copy: T::clone,
-        keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
-        decompressed_len: None,
-        is_protobuf: true,
+        ..custom::<AsFields<Prost, Labels>, T>()
     }
 }
 

@@ -4,13 +4,12 @@ use std::any::type_name;
 use std::fmt::Display;
 
 use bytes::Bytes;
+use postcard::experimental::serialized_size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::checked::{self, Layout};
-use crate::codec::custom::{Codec, CodecError};
-use crate::codec::message::Typed;
-use crate::codec::payload::Payload;
+use crate::codec::custom::{Codec, CodecError, custom};
 use crate::codec::untyped::Untyped;
 use crate::codec::{Encoding, Format, MessageError, limited};
 
@@ -41,9 +40,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
     }
 
     fn encoded_len(message: &T) -> Result<usize, CodecError> {
-        Ok(checked::encode::<Self, _, _, _>(message, |message| {
-            postcard::experimental::serialized_size(message)
-        })?)
+        Ok(checked::encode::<Self, _, _, _>(message, |message| serialized_size(message))?)
     }
 }
 
@@ -54,10 +51,7 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Format<T> 
             encode: |message| Postcard::encode(message).map(Bytes::from).map_err(error::<T>),
         },
         open: |payload| payload.open(|payload| Postcard::decode(&payload).map_err(error::<T>)),
-        copy: T::clone,
-        keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
-        decompressed_len: None,
-        is_protobuf: false,
+        ..custom::<Postcard, T>()
     };
 }
 
