@@ -42,7 +42,7 @@ impl<T: FieldList<Labels>, Labels> Message for Fields<'_, T, Labels> {
         buf: &mut impl Buf,
         ctx: DecodeContext,
     ) -> Result<(), DecodeError> {
-        self.0.to_mut().read_one(tag, wire_type, buf, ctx)
+        self.0.to_mut().read_one(tag, Input { wire_type, buf, ctx })
     }
 
     fn encoded_len(&self) -> usize {
@@ -54,6 +54,13 @@ impl<T: FieldList<Labels>, Labels> Message for Fields<'_, T, Labels> {
     }
 }
 
+/// A message that is being decoded, at the value of a field.
+pub struct Input<'a, B> {
+    wire_type: WireType,
+    buf: &'a mut B,
+    ctx: DecodeContext,
+}
+
 /// A tuple of [`Field`]s.
 pub trait FieldList<Labels>: Clone + Default + Send + Sync + 'static {
     fn write_all(&self, buf: &mut impl BufMut);
@@ -61,13 +68,7 @@ pub trait FieldList<Labels>: Clone + Default + Send + Sync + 'static {
     fn total_len(&self) -> usize;
 
     /// Reads the field with this tag. An unknown field is skipped.
-    fn read_one(
-        &mut self,
-        tag: u32,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError>;
+    fn read_one(&mut self, tag: u32, input: Input<'_, impl Buf>) -> Result<(), DecodeError>;
 }
 
 /// Implements [`FieldList`] for the tuple in brackets, and for each longer one that the remaining elements make.
@@ -82,16 +83,10 @@ macro_rules! field_lists {
                 [$(self.$index.field_len($index + 1)),+].iter().sum()
             }
 
-            fn read_one(
-                &mut self,
-                tag: u32,
-                wire_type: WireType,
-                buf: &mut impl Buf,
-                ctx: DecodeContext,
-            ) -> Result<(), DecodeError> {
+            fn read_one(&mut self, tag: u32, input: Input<'_, impl Buf>) -> Result<(), DecodeError> {
                 match tag.checked_sub(1) {
-                    $(Some($index) => self.$index.read(wire_type, buf, ctx),)+
-                    _ => skip_field(wire_type, tag, buf, ctx),
+                    $(Some($index) => self.$index.read(input),)+
+                    _ => skip_field(input.wire_type, tag, input.buf, input.ctx),
                 }
             }
         }
@@ -118,12 +113,7 @@ pub trait Field<Label>: Clone + Default + Send + Sync + 'static {
 
     fn field_len(&self, tag: u32) -> usize;
 
-    fn read(
-        &mut self,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError>;
+    fn read(&mut self, input: Input<'_, impl Buf>) -> Result<(), DecodeError>;
 }
 
 /// The label of a field that has exactly one value.
@@ -198,12 +188,7 @@ impl<M: Message + Clone + Default + 'static> Field<Singular> for M {
         if is_left_out(self) { 0 } else { value_len(tag, self) }
     }
 
-    fn read(
-        &mut self,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
+    fn read(&mut self, Input { wire_type, buf, ctx }: Input<'_, impl Buf>) -> Result<(), DecodeError> {
         let value = self;
         by_type!(value.downcast_mut::<One>() => merge(wire_type, value, buf, ctx))
     }
@@ -221,13 +206,8 @@ impl<M: Message + Clone + Default + 'static> Field<Optional> for Option<M> {
         self.as_ref().map_or(0, |value| value_len(tag, value))
     }
 
-    fn read(
-        &mut self,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        <M as Field<Singular>>::read(self.get_or_insert_default(), wire_type, buf, ctx)
+    fn read(&mut self, input: Input<'_, impl Buf>) -> Result<(), DecodeError> {
+        <M as Field<Singular>>::read(self.get_or_insert_default(), input)
     }
 }
 
@@ -243,12 +223,7 @@ impl<M: Message + Clone + Default + 'static> Field<Repeated> for Vec<M> {
         by_type!(values.downcast_ref::<Vec>() => encoded_len_repeated(tag, values))
     }
 
-    fn read(
-        &mut self,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
+    fn read(&mut self, Input { wire_type, buf, ctx }: Input<'_, impl Buf>) -> Result<(), DecodeError> {
         let values = self;
         by_type!(values.downcast_mut::<Vec>() => merge_repeated(wire_type, values, buf, ctx))
     }
