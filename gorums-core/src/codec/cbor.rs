@@ -104,7 +104,7 @@ impl<'de, T: Deserialize<'de>, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bo
         let untyped =
             Untyped { null_as_none: NULL_AS_NONE, bytes_as_list: BYTES_AS_LIST, ..Untyped::default() };
         // Every element takes at least one byte, so their number needs no limit of its own.
-        Ok(Self(limited::decode::<Cbor, _, _>(deserializer, usize::MAX, &untyped), untyped))
+        Ok(Self(limited::decode::<Cbor, _>(deserializer, usize::MAX, &untyped), untyped))
     }
 }
 

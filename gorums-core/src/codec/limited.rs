@@ -27,15 +27,11 @@ const EMPTY_ELEMENTS: usize = 1024;
 const MOST_EXPECTED: usize = 1024;
 
 /// Decodes a value within the limits for a message of this length.
-pub(super) fn decode<'de, L: Layout, T, D>(
-    deserializer: D,
+pub(super) fn decode<'de, L: Layout, T: Deserialize<'de>>(
+    deserializer: impl Deserializer<'de>,
     len: usize,
     untyped: &Untyped,
-) -> Result<T, String>
-where
-    T: Deserialize<'de>,
-    D: Deserializer<'de>,
-{
+) -> Result<T, String> {
     let elements = Cell::new(len.saturating_add(EMPTY_ELEMENTS));
     let limits =
         Limits { elements, reason: RefCell::default(), self_describing: L::SELF_DESCRIBING, untyped };
@@ -123,10 +119,11 @@ impl<'l, T> Limited<'l, T> {
     }
 }
 
+/// Forwards methods that take a visitor, which the method `$limit` of [`Limited`] wraps.
 macro_rules! forward {
-    ($($name:ident($($argument:ident: $type:ty),*)),* $(,)?) => {$(
+    ($limit:ident: $($name:ident($($argument:ident: $type:ty),*)),* $(,)?) => {$(
         fn $name<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Reason> {
-            let visitor = self.with(visitor);
+            let visitor = self.$limit(visitor);
             self.inner.$name($($argument,)* visitor).map_err(|error| self.limits.take(&error))
         }
     )*};
@@ -136,7 +133,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     type Error = Reason;
 
     forward! {
-        deserialize_bool(), deserialize_i8(), deserialize_i16(), deserialize_i32(),
+        with: deserialize_bool(), deserialize_i8(), deserialize_i16(), deserialize_i32(),
         deserialize_i64(), deserialize_i128(), deserialize_u8(), deserialize_u16(), deserialize_u32(),
         deserialize_u64(), deserialize_u128(), deserialize_f32(), deserialize_f64(), deserialize_char(),
         deserialize_str(), deserialize_string(), deserialize_bytes(), deserialize_byte_buf(),
@@ -148,19 +145,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
         deserialize_enum(name: &'static str, variants: &'static [&'static str]),
     }
 
+    forward! { counted: deserialize_seq(), deserialize_map() }
+
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
         let visitor = Limited { is_untyped: true, ..self.with(visitor) };
         self.inner.deserialize_any(visitor).map_err(|error| self.limits.take(&error))
-    }
-
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
-        let visitor = self.counted(visitor);
-        self.inner.deserialize_seq(visitor).map_err(|error| self.limits.take(&error))
-    }
-
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
-        let visitor = self.counted(visitor);
-        self.inner.deserialize_map(visitor).map_err(|error| self.limits.take(&error))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -301,7 +290,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
         self.inner.newtype_variant_seed(seed).map_err(|error| self.limits.take(&error))
     }
 
-    forward! { tuple_variant(len: usize), struct_variant(fields: &'static [&'static str]) }
+    forward! { with: tuple_variant(len: usize), struct_variant(fields: &'static [&'static str]) }
 }
 
 #[cfg(test)]

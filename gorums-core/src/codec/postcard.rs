@@ -32,7 +32,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
     /// Fails if bytes are left over: they belong to another type, or another version of it.
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
-        let message = limited::decode::<Self, _, _>(&mut deserializer, bytes.len(), &Untyped::default())?;
+        let message = limited::decode::<Self, _>(&mut deserializer, bytes.len(), &Untyped::default())?;
         match deserializer.finalize().map_err(|error| error.to_string())? {
             [] => Ok(message),
             rest => Err(format!("{} of {} bytes are left over", rest.len(), bytes.len()).into()),

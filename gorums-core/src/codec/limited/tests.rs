@@ -7,11 +7,12 @@ use serde::Serialize;
 use super::*;
 
 fn decoded<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, String> {
-    decode::<crate::codec::Postcard, _, _>(
-        &mut postcard::Deserializer::from_bytes(bytes),
-        bytes.len(),
-        &Untyped::default(),
-    )
+    let mut deserializer = postcard::Deserializer::from_bytes(bytes);
+    decode::<crate::codec::Postcard, _>(&mut deserializer, bytes.len(), &Untyped::default())
+}
+
+fn round_trip<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> Result<T, String> {
+    decoded(&postcard::to_allocvec(value).unwrap())
 }
 
 /// Contains itself in every way in which a value can be in another one.
@@ -51,10 +52,8 @@ fn what_is_nested_too_deeply_is_refused_before_the_stack_ends() {
 fn as_many_levels_as_are_allowed() {
     let link = |levels| (0..levels).fold(Link(None), |link, _| Link(Some(Box::new(link))));
     // Each of them is two: the struct, and what may be there.
-    let bytes = postcard::to_allocvec(&link(63)).unwrap();
-    assert_eq!(decoded::<Link>(&bytes), Ok(link(63)));
-    let bytes = postcard::to_allocvec(&link(64)).unwrap();
-    assert!(decoded::<Link>(&bytes).is_err());
+    assert_eq!(round_trip(&link(63)), Ok(link(63)));
+    assert!(round_trip(&link(64)).is_err());
 }
 
 /// Tuples, arrays and structs have as many elements as their type says, however few bytes they take.
@@ -66,13 +65,13 @@ fn small_values_in_any_number_are_taken() {
         nothing: (),
     }
     let flags = vec![Flags { flag: true, nothing: () }; 10_000];
-    assert_eq!(decoded(&postcard::to_allocvec(&flags).unwrap()), Ok(flags));
+    assert_eq!(round_trip(&flags), Ok(flags));
     let pairs = vec![(1_u8, 2_u8); 10_000];
-    assert_eq!(decoded(&postcard::to_allocvec(&pairs).unwrap()), Ok(pairs));
+    assert_eq!(round_trip(&pairs), Ok(pairs));
     let hashes = vec![[7_u8; 32]; 10_000];
-    assert_eq!(decoded(&postcard::to_allocvec(&hashes).unwrap()), Ok(hashes));
+    assert_eq!(round_trip(&hashes), Ok(hashes));
     let map: BTreeMap<u16, (u8, ())> = (0..10_000).map(|key| (key, (1, ()))).collect();
-    assert_eq!(decoded(&postcard::to_allocvec(&map).unwrap()), Ok(map));
+    assert_eq!(round_trip(&map), Ok(map));
 }
 
 #[test]
@@ -80,8 +79,7 @@ fn a_sequence_of_nothing_has_an_end() {
     let most = postcard::to_allocvec(&u64::MAX).unwrap();
     assert_eq!(decoded::<Vec<()>>(&most), Err("it has more elements than bytes".to_owned()));
     assert!(decoded::<BTreeSet<()>>(&most).is_err());
-    let some = postcard::to_allocvec(&vec![(); 1000]).unwrap();
-    assert_eq!(decoded::<Vec<()>>(&some).map(|units| units.len()), Ok(1000));
+    assert_eq!(round_trip(&vec![(); 1000]).map(|units| units.len()), Ok(1000));
 }
 
 /// Makes room for all elements that are announced, as the maps of some crates do.
@@ -170,12 +168,9 @@ type Scalars =
 proptest! {
     #[test]
     fn what_was_encoded_is_decoded(tree in trees(), scalars in any::<Scalars>(), float in any::<f64>()) {
-        let bytes = postcard::to_allocvec(&tree).unwrap();
-        prop_assert_eq!(decoded::<Tree>(&bytes), Ok(tree));
-        let bytes = postcard::to_allocvec(&scalars).unwrap();
-        prop_assert_eq!(decoded::<Scalars>(&bytes), Ok(scalars));
-        let bytes = postcard::to_allocvec(&float).unwrap();
-        prop_assert_eq!(decoded::<f64>(&bytes).map(f64::to_bits), Ok(float.to_bits()));
+        prop_assert_eq!(round_trip(&tree), Ok(tree));
+        prop_assert_eq!(round_trip(&scalars), Ok(scalars));
+        prop_assert_eq!(round_trip(&float).map(f64::to_bits), Ok(float.to_bits()));
     }
 
     /// With the same outcome as without the limits, as long as they are not reached.
