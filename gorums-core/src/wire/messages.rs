@@ -136,13 +136,7 @@ impl Messages {
 
     /// Takes the head of a message that is too long, once it has come.
     fn head(&mut self, len: usize) -> Option<Bytes> {
-        let head = PREFIX + len.min(HEAD);
-        self.fill_partial(head);
-        if self.partial.len() < head {
-            return None;
-        }
-        let mut head = self.partial.split().freeze();
-        head.advance(PREFIX);
+        let head = self.take_partial(PREFIX + len.min(HEAD))?;
         self.skip = len - head.len();
         self.skipped += PREFIX + head.len();
         Some(head)
@@ -170,16 +164,18 @@ impl Messages {
         if self.partial.len() < PREFIX {
             self.fill_partial(PREFIX);
         }
-        let Some(len) = self.message_len(&self.partial)? else {
-            return Ok(None);
-        };
+        Ok(self.message_len(&self.partial)?.and_then(|len| self.take_partial(len)))
+    }
+
+    /// Takes the partial message, without its prefix, once `len` bytes of it have come.
+    fn take_partial(&mut self, len: usize) -> Option<Bytes> {
         self.fill_partial(len);
         if self.partial.len() < len {
-            return Ok(None);
+            return None;
         }
         let mut message = self.partial.split().freeze();
         message.advance(PREFIX);
-        Ok(Some(message))
+        Some(message)
     }
 
     /// Moves data from the piece to the partial message until that has `len` bytes, as far as there are. A length that

@@ -68,29 +68,20 @@ impl Signal {
     }
 
     pub(crate) fn write(&self, id: u64, buf: &mut BytesMut) {
-        let outline = Outline::reply(id, self.method());
-        match self {
-            Self::Credit(credit) | Self::DataCredit(credit) | Self::BacklogCredit(credit) => {
-                encode(buf, &outline, encoded_len_varint(*credit), |buf| encode_varint(*credit, buf));
+        let (method, credit) = match *self {
+            Self::Credit(credit) => (CREDIT, Some(credit)),
+            Self::Blocked => (BLOCKED, None),
+            Self::Data(ref data) => {
+                return encode(buf, &Outline::reply(id, DATA), data.len(), |buf| buf.extend_from_slice(data));
             }
-            Self::Data(payload) => encode(buf, &outline, payload.len(), |buf| buf.extend_from_slice(payload)),
-            Self::Blocked | Self::DataAbort | Self::DataEnd | Self::DataBlocked | Self::DataStop => {
-                encode(buf, &outline, 0, |_| {});
-            }
-        }
-    }
-
-    fn method(&self) -> &'static str {
-        match self {
-            Self::Credit(_) => CREDIT,
-            Self::Blocked => BLOCKED,
-            Self::Data(_) => DATA,
-            Self::DataEnd => DATA_END,
-            Self::DataAbort => DATA_ABORT,
-            Self::DataBlocked => DATA_BLOCKED,
-            Self::DataCredit(_) => DATA_CREDIT,
-            Self::DataStop => DATA_STOP,
-            Self::BacklogCredit(_) => BACKLOG_CREDIT,
-        }
+            Self::DataEnd => (DATA_END, None),
+            Self::DataAbort => (DATA_ABORT, None),
+            Self::DataBlocked => (DATA_BLOCKED, None),
+            Self::DataCredit(credit) => (DATA_CREDIT, Some(credit)),
+            Self::DataStop => (DATA_STOP, None),
+            Self::BacklogCredit(credit) => (BACKLOG_CREDIT, Some(credit)),
+        };
+        let write_credit = |buf: &mut _| credit.into_iter().for_each(|credit| encode_varint(credit, buf));
+        encode(buf, &Outline::reply(id, method), credit.map_or(0, encoded_len_varint), write_credit);
     }
 }
