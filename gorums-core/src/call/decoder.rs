@@ -3,11 +3,10 @@
 use std::cell::Cell;
 
 use crate::call::intercept::ReplyChain;
-use crate::call::reader::AnyDecoder;
+use crate::call::reader::{Answer, AnyDecoder};
 use crate::codec::MessageError;
 use crate::codec::payload::Payload;
 use crate::error::NodeError;
-use crate::link::node::Node;
 
 pub(super) struct Decoder<Resp> {
     decode: fn(Payload) -> Result<Resp, MessageError>,
@@ -40,15 +39,10 @@ impl<Resp> AnyDecoder for Decoding<'_, Resp> {
         }
     }
 
-    fn intercept(
-        &mut self,
-        node: &Node,
-        result: Result<(), NodeError>,
-        last: bool,
-    ) -> Option<Result<(), NodeError>> {
+    fn intercept(&mut self, answer: Answer<'_>) -> Option<Result<(), NodeError>> {
         match &mut self.0.interceptors {
-            Some(chain) => chain.receive(node, result, self.1, last),
-            None => Some(result),
+            Some(chain) => chain.receive(answer, self.1),
+            None => Some(answer.result),
         }
     }
 

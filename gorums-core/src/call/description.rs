@@ -57,7 +57,7 @@ impl<Req, Resp> Description<Req, Resp> {
     pub(super) fn prepare(&mut self) -> (&mut Setup, Requests<'_>, Decoder<Resp>) {
         self.setup.prepare();
         let (requests, interceptors) = match self.interceptors.take() {
-            Some(chain) => chain.intercept_requests(&self.setup.targets, &self.setup.options, &self.request),
+            Some(chain) => chain.intercept_requests(&self.setup, &self.request),
             None => (Requests::same_for_all(&self.request), None),
         };
         (&mut self.setup, requests, Decoder::new(self.method.response.open, interceptors))

@@ -6,13 +6,13 @@ use std::fmt;
 use sync_wrapper::SyncWrapper;
 use tonic::metadata::MetadataMap;
 
-use crate::call::reader::with_reply;
+use crate::call::reader::{Answer, with_reply};
 use crate::call::request::{Override, Requests};
+use crate::call::start::Setup;
 use crate::codec::message::Typed;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::link::calls::options::CallOptions;
 use crate::link::node::Node;
-use crate::link::node::members::Targets;
 
 /// Sees the request for each node and each reply of one call, and may change or leave out any of them.
 ///
@@ -136,8 +136,7 @@ pub(crate) trait Interceptors<Req, Resp>: Send + Sync {
     /// Runs the interceptors on the request for each node. Also returns the chain for the replies, if an interceptor looks at them.
     fn intercept_requests<'a>(
         self: Box<Self>,
-        targets: &Targets,
-        options: &CallOptions,
+        setup: &Setup,
         shared: &'a Typed<Req>,
     ) -> (Requests<'a>, Option<Box<dyn ReplyChain<Resp>>>);
 }
@@ -150,10 +149,10 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
 
     fn intercept_requests<'a>(
         mut self: Box<Self>,
-        targets: &Targets,
-        options: &CallOptions,
+        setup: &Setup,
         shared: &'a Typed<Req>,
     ) -> (Requests<'a>, Option<Box<dyn ReplyChain<Resp>>>) {
+        let Setup { targets, options, .. } = setup;
         let mut overrides = Vec::with_capacity(targets.len());
         for node in targets.iter() {
             let node_override = Override { message: None, metadata: None, skipped: false };
@@ -174,33 +173,22 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
 
 /// The interceptors of a call that has started, without the type of its request.
 pub(crate) trait ReplyChain<Resp>: Send + Sync {
-    /// Runs the interceptors on a node's reply or error; `last` says whether the node will send no more. A success that
-    /// they filter out yields `None`, unless it is the `last`. Any other filtered result yields an error that is marked
-    /// as [left out](NodeError::was_left_out). The reply of a success is in `current`, before and after.
-    fn receive(
-        &mut self,
-        node: &Node,
-        result: Result<(), NodeError>,
-        current: &Cell<Option<Resp>>,
-        last: bool,
-    ) -> Option<Result<(), NodeError>>;
+    /// Runs the interceptors on a node's reply or error. A success that they filter out yields `None`, unless it is the
+    /// node's last. Any other filtered result yields an error that is marked as [left out](NodeError::was_left_out).
+    /// The reply of a success is in `current`, before and after.
+    fn receive(&mut self, answer: Answer<'_>, current: &Cell<Option<Resp>>) -> Option<Result<(), NodeError>>;
 }
 
 impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
-    fn receive(
-        &mut self,
-        node: &Node,
-        result: Result<(), NodeError>,
-        current: &Cell<Option<Resp>>,
-        last: bool,
-    ) -> Option<Result<(), NodeError>> {
+    fn receive(&mut self, answer: Answer<'_>, current: &Cell<Option<Resp>>) -> Option<Result<(), NodeError>> {
+        let Answer { node, result, is_last } = answer;
         let mut reply = with_reply(result, current);
         let failed = reply.as_ref().err().cloned();
         for interceptor in self.interceptors.get_mut() {
             let error = reply.as_ref().err().cloned();
             reply = match interceptor.reply(node, reply) {
                 Some(reply) => reply.map_err(|error| error.in_place_of(failed.as_ref())),
-                None if failed.is_none() && !last => return None,
+                None if failed.is_none() && !is_last => return None,
                 None => {
                     let filtered = || Fault::sent(NodeErrorKind::Filtered, None).into_node_error(node);
                     return Some(Err(error.or(failed).unwrap_or_else(filtered).left_out()));

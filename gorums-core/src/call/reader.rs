@@ -35,18 +35,21 @@ pub(super) trait AnyDecoder {
     fn decode(&mut self, payload: Payload) -> Result<(), MessageError>;
 
     /// Passes the current reply or an error through the call's [interceptors](crate::call::intercept::ReplyChain::receive).
-    fn intercept(
-        &mut self,
-        node: &Node,
-        result: Result<(), NodeError>,
-        last: bool,
-    ) -> Option<Result<(), NodeError>>;
+    fn intercept(&mut self, answer: Answer<'_>) -> Option<Result<(), NodeError>>;
 
     /// Keeps the current reply for later, under the number that this returns.
     fn set_aside(&mut self) -> usize;
 
     /// Makes a reply that was set aside the current one again.
     fn take_back(&mut self, number: usize);
+}
+
+/// The reply or error of a node, on its way to the interceptors.
+pub(crate) struct Answer<'a> {
+    pub(super) node: &'a Node,
+    pub(super) result: Result<(), NodeError>,
+    /// Whether the node will send no more.
+    pub(super) is_last: bool,
 }
 
 /// Gives a result of a [`Reader`] its reply.
@@ -290,7 +293,8 @@ impl Reader {
         mut result: Result<(), NodeError>,
     ) -> Option<Result<(), NodeError>> {
         if self.is_intercepted {
-            result = decoder.intercept(self.flight.node(target), result, !self.flight.is_streaming())?;
+            let node = self.flight.node(target);
+            result = decoder.intercept(Answer { node, result, is_last: !self.flight.is_streaming() })?;
             if let (Err(error), Some(Schedule::Attempts(attempts))) = (&result, self.schedule.as_deref_mut())
                 && !error.was_left_out()
                 && attempts.try_retry(&self.flight, target, error)
