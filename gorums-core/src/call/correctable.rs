@@ -145,10 +145,9 @@ impl<Resp> Correctable<Resp> {
                 self.fail(needed);
                 return Poll::Ready(());
             }
-            match replies.poll_with(Reader::poll_result, NO_RULE, cx) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Some(reply)) => self.record_reply(reply.result),
-                Poll::Ready(None) => self.fail(needed),
+            match ready!(replies.poll_with(Reader::poll_result, NO_RULE, cx)) {
+                Some(reply) => self.record_reply(reply.result),
+                None => self.fail(needed),
             }
         }
     }

@@ -84,7 +84,7 @@ impl<'a> Message<'a> {
     /// The id in the head of a message, of which the rest is missing. It is the first field, unless the peer writes fields in
     /// an order that no known encoder does.
     pub(crate) fn id_of_head(head: &[u8]) -> Option<u64> {
-        let mut fields = Fields::of(head);
+        let mut fields = Fields { rest: head };
         match fields.next() {
             Ok(Some((field::ID, WireType::Varint))) => decode_varint(&mut fields.rest).ok(),
             _ => None,
@@ -93,7 +93,7 @@ impl<'a> Message<'a> {
 
     /// The method in the head of a message, if it follows the id and is there in full.
     pub(crate) fn method_of_head(head: &[u8]) -> Option<&[u8]> {
-        let mut fields = Fields::of(head);
+        let mut fields = Fields { rest: head };
         let (tag, wire_type) = fields.next().ok()??;
         fields.skip(tag, wire_type).ok()?;
         let (tag, wire_type) = fields.next().ok()?.filter(|(tag, _)| *tag == field::METHOD)?;
@@ -199,7 +199,7 @@ impl<'a> Message<'a> {
     /// Reads any message.
     fn parse_any(data: &'a Bytes, bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut message = Self::unread(data, bytes);
-        let mut fields = Fields::of(bytes);
+        let mut fields = Fields { rest: bytes };
         let mut has_timeout = false;
         while let Some((tag, wire_type)) = fields.next()? {
             match tag {
@@ -221,14 +221,11 @@ impl<'a> Message<'a> {
                     let content = fields.content(tag, wire_type)?;
                     message.metadata_size += content.len() + PER_ENTRY;
                     let entry = Entry::parse(content)?;
-                    // The first counts.
-                    if entry.key == timeout::TIMEOUT.as_bytes() {
-                        if !has_timeout {
-                            message.timeout = timeout::parse(entry.value);
-                        }
-                        has_timeout = true;
-                    } else {
+                    if entry.key != timeout::TIMEOUT.as_bytes() {
                         message.has_metadata = true;
+                    } else if !std::mem::replace(&mut has_timeout, true) {
+                        // The first counts.
+                        message.timeout = timeout::parse(entry.value);
                     }
                 }
                 _ => fields.skip(tag, wire_type)?,
@@ -250,7 +247,7 @@ struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// The entries of a message, without its deadline.
     fn all_of(message: &'a [u8]) -> impl Iterator<Item = Self> {
-        let mut fields = Fields::of(message);
+        let mut fields = Fields { rest: message };
         let next = move || loop {
             match fields.next().ok()?? {
                 (tag @ field::ENTRY, wire_type) => {
@@ -279,7 +276,7 @@ impl<'a> Entry<'a> {
     #[cold]
     fn parse_any(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut entry = Self { key: &[], value: &[] };
-        let mut fields = Fields::of(bytes);
+        let mut fields = Fields { rest: bytes };
         while let Some((tag, wire_type)) = fields.next()? {
             match tag {
                 field::KEY => entry.key = fields.content(tag, wire_type)?,
@@ -297,10 +294,6 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(whole: &'a [u8]) -> Self {
-        Self { rest: whole }
-    }
-
     /// The number and type of the next field, of which the content is to be taken then.
     #[inline(always)]
     fn next(&mut self) -> Result<Option<(u32, WireType)>, Malformed> {

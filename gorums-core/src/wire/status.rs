@@ -60,11 +60,8 @@ struct Original {
 impl RpcStatus {
     /// The form that handlers and callers use.
     pub fn to_status(&self) -> Status {
-        Status::with_details(
-            Code::from_i32(self.code),
-            String::from_utf8_lossy(&self.message),
-            self.tonic_details(),
-        )
+        let message = String::from_utf8_lossy(&self.message);
+        Status::with_details(Code::from_i32(self.code), message, self.tonic_details())
     }
 
     /// The form on the wire, from which [`to_status`](Self::to_status) restores the same details, whatever their bytes. A text
