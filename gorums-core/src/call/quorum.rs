@@ -26,9 +26,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// A call to all nodes of a configuration, which returns as soon as enough of them have answered.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
-/// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
+/// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums_core::QuorumError> {
 /// use std::time::Duration;
 ///
 /// nodes.write(7).majority().await?;
@@ -48,9 +47,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// The terminals return a [`QuorumFuture`], which you can use wherever a future is expected:
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
-/// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
+/// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums_core::QuorumError> {
 /// use futures_util::future::try_join_all;
 ///
 /// try_join_all((1..=3).map(|number| nodes.write(number).majority())).await?;
@@ -196,8 +194,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
     ///
     /// ```
-    /// # use gorums_core as gorums;
-    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+    /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
     /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
     /// let first = nodes.write(7).send();
     /// let second = nodes.write(8).send(); // both are in flight now
@@ -221,10 +218,9 @@ impl<Req, Resp> QuorumCall<Req, Resp, Decided> {
     /// of the other nodes. [`QuorumFuture::with_stragglers`] describes these, the errors, and cancel safety.
     ///
     /// ```
-    /// # use gorums_core as gorums;
-    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, (), gorums::Decided> { panic!() } }
-    /// # impl Register for gorums::QuorumConfiguration {}
-    /// # async fn run(configuration: gorums::Configuration) -> Result<(), gorums::QuorumError> {
+    /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, (), gorums_core::Decided> { panic!() } }
+    /// # impl Register for gorums_core::QuorumConfiguration {}
+    /// # async fn run(configuration: gorums_core::Configuration) -> Result<(), gorums_core::QuorumError> {
     /// let (_, stragglers) = configuration.majority().write(7).with_stragglers().await?;
     /// # Ok(()) }
     /// ```

@@ -32,8 +32,7 @@ type PollResult =
 /// The replies of a call that was sent: a stream, in order of arrival.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
+/// # trait Register { fn read(&self, _: ()) -> gorums_core::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) {
 /// let mut replies = nodes.read(()).send();
 /// while let Some(reply) = replies.next().await {
@@ -69,18 +68,7 @@ impl<Resp> Replies<Resp> {
         self.reader.flight.node_count()
     }
 
-    /// Waits for the next reply; `None` after the last. The same as `next` of futures' `StreamExt`.
-    ///
-    /// ```
-    /// # use gorums_core as gorums;
-    /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
-    /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
-    /// let mut replies = nodes.read(()).send();
-    /// while let Some(reply) = replies.next().await {
-    ///     println!("node {}: {:?}", reply.node, reply.result);
-    /// }
-    /// # Ok(()) }
-    /// ```
+    /// Waits for the next reply; `None` after the last. The same as `next` of futures' `StreamExt`. See [`Replies`] for an example.
     ///
     /// # Cancel safety
     ///

@@ -29,9 +29,8 @@ use crate::observe::CallOutcome;
 /// A call to one node, which replies once.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # trait Register { fn version(&self, _: ()) -> gorums::Rpc<(), u64>; }
-/// # async fn run(node: impl Register) -> Result<(), gorums::NodeError> {
+/// # trait Register { fn version(&self, _: ()) -> gorums_core::Rpc<(), u64>; }
+/// # async fn run(node: impl Register) -> Result<(), gorums_core::NodeError> {
 /// let version = node.version(()).await?;
 /// let next = node.version(()).send(); // sent now ..
 /// let version = next.await?; // .. and awaited later
@@ -42,8 +41,7 @@ use crate::observe::CallOutcome;
 /// `tokio::spawn`:
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # trait Register { fn version(&self, _: ()) -> gorums::Rpc<(), u64>; }
+/// # trait Register { fn version(&self, _: ()) -> gorums_core::Rpc<(), u64>; }
 /// # async fn run(nodes: Vec<impl Register>) {
 /// use futures_util::future::join_all;
 ///
