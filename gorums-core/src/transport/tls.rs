@@ -3,29 +3,6 @@
 //! Sessions are not resumed, so that each connection verifies the certificates in full. Otherwise a certificate
 //! that was replaced or has expired would live on in tickets.
 
-/// Implements the methods of a rustls verifier that check that the peer owns the key in its certificate.
-macro_rules! verify_signatures {
-    () => {
-        verify_signatures!(verify_tls12_signature);
-        verify_signatures!(verify_tls13_signature);
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            super::provider().signature_verification_algorithms.supported_schemes()
-        }
-    };
-    ($method:ident) => {
-        fn $method(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            let algorithms = super::provider().signature_verification_algorithms;
-            tokio_rustls::rustls::crypto::$method(message, certificate, signature, &algorithms)
-        }
-    };
-}
-
 mod client;
 mod der;
 mod error;
@@ -64,6 +41,7 @@ type Identify = Arc<dyn Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync>;
 /// certificate.
 const ALPN: &[u8] = b"h2";
 const VERSIONS: &[&SupportedProtocolVersion] = &[&version::TLS13];
+const NEEDS_TLS13: &str = "the provider of rustls has to support TLS 1.3";
 
 /// The cryptography for the feature `tls`: ring. If another crate of the program has turned on `tls-no-provider`, a provider
 /// that the program has installed comes first.

@@ -5,9 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
 use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::{ClientConfig, Error};
 
 use crate::id::NodeId;
 use crate::transport::activity;
@@ -19,7 +21,7 @@ use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::trust::Trust;
 use crate::transport::tls::verify::NodeVerifier;
 use crate::transport::tls::{
-    ALPN, Identify, PinnedKeys, PrivateKey, TlsError, VERSIONS, pinned, provider, shown,
+    ALPN, Identify, NEEDS_TLS13, PinnedKeys, PrivateKey, TlsError, VERSIONS, provider, shown,
 };
 use crate::transport::{BoxedIo, PeerCertificates, TransportError};
 
@@ -62,6 +64,7 @@ struct Material {
     identity: Option<Identity>,
 }
 
+#[derive(Clone)]
 struct Setup {
     config: ClientConfig,
     trust: Arc<Trust<WebPkiServerVerifier>>,
@@ -95,13 +98,10 @@ impl ClientTls {
     ///
     /// Session resumption, tickets and early data are turned off, so that your verifier checks every connection.
     pub fn from_rustls(
-        mut config: ClientConfig,
+        config: ClientConfig,
         identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Self {
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        config.resumption = Resumption::disabled();
-        config.enable_early_data = false;
-        Self::with_mode(Mode::Rustls(Arc::new(config), Arc::new(identify)))
+        Self::with_mode(Mode::Rustls(Arc::new(restrict(config)), Arc::new(identify)))
     }
 
     /// Sets the certificate that this client shows to servers that require one (mutual TLS), and its key, in
@@ -188,11 +188,8 @@ impl ClientTls {
     }
 
     fn setup(&self) -> Result<&Reloadable<Material, Setup>, TlsError> {
-        if let Mode::Certificates(setup) = &self.mode {
-            Ok(setup)
-        } else {
-            Err(TlsError::NotFromCertificates)
-        }
+        let Mode::Certificates(setup) = &self.mode else { return Err(TlsError::NotFromCertificates) };
+        Ok(setup)
     }
 
     pub(crate) fn pins(&self) -> Option<&PinnedKeys> {
@@ -202,14 +199,17 @@ impl ClientTls {
     fn config(&self, node: NodeId) -> Arc<ClientConfig> {
         match &self.mode {
             Mode::Certificates(setup) => {
-                let setup = setup.current();
-                let mut config = setup.config.clone();
+                let Setup { mut config, trust } = Arc::unwrap_or_clone(setup.current());
                 let verifier =
-                    NodeVerifier { trust: setup.trust.clone(), node, required: self.require_node_id };
+                    NodeVerifier::Certificate { node, trust, require_node_id: self.require_node_id };
                 config.dangerous().set_certificate_verifier(Arc::new(verifier));
                 Arc::new(config)
             }
-            Mode::Pinned { own, keys } => Arc::new(pinned::client_config(own.as_ref(), keys, node)),
+            Mode::Pinned { own, keys } => {
+                let verifier = Arc::new(NodeVerifier::Key { node, keys: keys.clone() });
+                let own = own.as_ref().map(|own| own.resolver.clone());
+                Arc::new(new_config(verifier, own).expect(NEEDS_TLS13))
+            }
             Mode::Rustls(config, _) => config.clone(),
         }
     }
@@ -258,29 +258,34 @@ impl_debug! {
 
 fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
     let Material { ca, identity } = material;
-    let unusable = |error: &dyn std::fmt::Display| TlsError::BadCertificate {
-        from: ca.to_string(),
-        reason: error.to_string(),
-    };
     let trust = Arc::new(Trust::new(ca, |roots| {
         WebPkiServerVerifier::builder_with_provider(roots, provider()).build()
     })?);
-    let builder = ClientConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(VERSIONS).map_err(|error| unusable(&error))?;
+    let (chain, own) = identity.as_ref().map(|identity| identity.load(Usage::Client)).transpose()?.unzip();
     // Each connection replaces this verifier by one for its node.
-    let builder = builder.with_webpki_verifier(trust.all.clone());
-    let mut chain = None;
-    let mut config = match identity {
+    let config = new_config(trust.all.clone(), own)
+        .map_err(|error| TlsError::BadCertificate { from: ca.to_string(), reason: error.to_string() })?;
+    Ok((Setup { config, trust }, chain))
+}
+
+fn new_config(
+    verifier: Arc<dyn ServerCertVerifier>,
+    own: Option<Arc<SingleCertAndKey>>,
+) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS)?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+    Ok(restrict(match own {
+        Some(own) => builder.with_client_cert_resolver(own),
         None => builder.with_no_client_auth(),
-        Some(identity) => {
-            let (certificates, resolver) = identity.load()?;
-            chain = Some(Chain { certificates, from: identity.certificates.clone(), usage: Usage::Client });
-            builder.with_client_cert_resolver(resolver)
-        }
-    };
+    }))
+}
+
+/// Allows only HTTP/2, and no resumption.
+fn restrict(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
-    Ok((Setup { config, trust }, chain))
+    config.enable_early_data = false;
+    config
 }
 
 fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {

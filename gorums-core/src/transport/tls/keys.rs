@@ -21,7 +21,8 @@ const DISPLAYED: usize = 32;
 /// `Debug` shows only the public key.
 #[derive(Clone)]
 pub struct PrivateKey {
-    certified: Arc<CertifiedKey>,
+    /// Shows this key in handshakes, in a self-signed certificate. Unlike a raw key, that works with any TLS library.
+    pub(super) resolver: Arc<SingleCertAndKey>,
     public: PublicKey,
 }
 
@@ -56,12 +57,7 @@ impl PrivateKey {
         let (public, certificate) = der::self_signed(&*key)
             .and_then(|certificate| Some((PublicKey::of_certificate(&certificate)?, certificate)))
             .ok_or_else(|| contents.bad_key("it cannot sign a certificate; use an Ed25519 key"))?;
-        Ok(Self { certified: Arc::new(CertifiedKey::new(vec![certificate.into()], key)), public })
-    }
-
-    /// Shows this key in handshakes, in a self-signed certificate. Unlike a raw key, that works with any TLS library.
-    pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
-        Arc::new(self.certified.clone().into())
+        Ok(Self { resolver: Arc::new(CertifiedKey::new(vec![certificate.into()], key).into()), public })
     }
 }
 

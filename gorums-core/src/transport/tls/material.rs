@@ -1,6 +1,5 @@
 //! Certificates and keys in PEM or DER, from files or bytes.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use tokio_rustls::rustls::{Error, InconsistentKeys};
 
 use crate::transport::tls::der::Kind;
 use crate::transport::tls::pem::{self, Block};
+use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::{PublicKey, TlsError, der, provider, remedy};
 
 /// Where PEM comes from.
@@ -33,18 +33,15 @@ impl Source {
         matches!(self, Self::File(_))
     }
 
-    fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
-        match self {
-            Self::Bytes { pem, .. } => Ok(Cow::Borrowed(pem)),
-            Self::File(path) => {
-                let read = std::fs::read(path).map(Cow::Owned);
-                read.map_err(|error| TlsError::Read { from: self.to_string(), source: Arc::new(error) })
-            }
-        }
-    }
-
     pub(super) fn contents(&self) -> Result<Contents, TlsError> {
-        Ok(Contents::new(&self.read()?, self.to_string()))
+        let from = self.to_string();
+        match self {
+            Self::Bytes { pem, .. } => Ok(Contents::new(pem, from)),
+            Self::File(path) => match std::fs::read(path) {
+                Ok(bytes) => Ok(Contents::new(&bytes, from)),
+                Err(error) => Err(TlsError::Read { from, source: Arc::new(error) }),
+            },
+        }
     }
 
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -166,13 +163,14 @@ impl Identity {
     }
 
     /// Returns the certificates, and the resolver with which rustls shows them.
-    pub(super) fn load(&self) -> Result<(Vec<CertificateDer<'static>>, Arc<SingleCertAndKey>), TlsError> {
+    pub(super) fn load(&self, usage: Usage) -> Result<(Chain, Arc<SingleCertAndKey>), TlsError> {
         let certificates = self.certificates.certificates()?;
         let certified = CertifiedKey::new(certificates.clone(), self.key.contents()?.private_key()?);
         let from = self.certificates.to_string();
         let reason = match certified.keys_match() {
             Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => {
-                return Ok((certificates, Arc::new(certified.into())));
+                let chain = Chain { certificates, from: self.certificates.clone(), usage };
+                return Ok((chain, Arc::new(certified.into())));
             }
             Err(Error::InvalidCertificate(error)) => remedy::for_certificate(&error),
             Err(_) if PublicKey::from_der(&certificates[0]).is_none() => remedy::CERTIFIED_KEY.to_owned(),

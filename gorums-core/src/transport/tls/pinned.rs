@@ -10,20 +10,12 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::NoServerSessionStorage;
-use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    ServerConfig, SignatureScheme,
-};
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 
-use crate::id::NodeId;
 use crate::transport::Io;
-use crate::transport::tls::{ALPN, PinnedKeys, PrivateKey, PublicKey, VERSIONS, provider};
+use crate::transport::tls::verify::AnyKey;
+use crate::transport::tls::{PrivateKey, server};
 
 /// The limits on the handshakes for a host, which are the defaults of a gorums server.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,15 +27,7 @@ impl PrivateKey {
     /// **They let every client connect**, with any key or none. The mounted server checks the keys of its own clients. The
     /// other services of the host have to do so themselves.
     pub fn server_config(&self) -> ServerConfig {
-        let mut config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(VERSIONS)
-            .expect("the provider of rustls has to support TLS 1.3")
-            .with_client_cert_verifier(Arc::new(AnyKey))
-            .with_cert_resolver(self.resolver());
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        config
+        server::new_config(Arc::new(AnyKey), self.resolver.clone())
     }
 
     /// Secures connections with [`server_config`](Self::server_config), for tonic's `serve_with_incoming`. Handshakes run
@@ -64,70 +48,4 @@ impl PrivateKey {
         let secured = incoming.map_ok(handshake).try_buffer_unordered(MAX_HANDSHAKES);
         secured.filter_map(|secured| std::future::ready(secured.transpose()))
     }
-}
-
-/// The settings for a connection to `node`.
-pub(super) fn client_config(own: Option<&PrivateKey>, keys: &PinnedKeys, node: NodeId) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(VERSIONS)
-        .expect("the provider of rustls has to support TLS 1.3")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(KeyOfNode { keys: keys.clone(), node }));
-    let mut config = match own {
-        Some(key) => builder.with_client_cert_resolver(key.resolver()),
-        None => builder.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![ALPN.to_vec()];
-    config.resumption = Resumption::disabled();
-    config
-}
-
-/// Accepts only a server with the key that is pinned for this node.
-#[derive(Debug)]
-struct KeyOfNode {
-    keys: PinnedKeys,
-    node: NodeId,
-}
-
-impl ServerCertVerifier for KeyOfNode {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.keys.verify(self.node, PublicKey::of_certificate(end_entity).as_ref()).map_err(|wrong| {
-            CertificateError::Other(OtherError(Arc::new(io::Error::other(wrong.message().to_owned()))))
-        })?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    verify_signatures!();
-}
-
-/// Accepts a client that shows no key, or owns the key that it shows.
-#[derive(Debug)]
-struct AnyKey;
-
-impl ClientCertVerifier for AnyKey {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    verify_signatures!();
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, ProducesTickets, WebPkiClientVerifier};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 use crate::id::NodeId;
 use crate::transport::activity;
@@ -16,7 +18,7 @@ use crate::transport::tls::reload::Reloadable;
 use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::trust::Trust;
 use crate::transport::tls::{
-    ALPN, Identify, PinnedKeys, PrivateKey, PublicKey, TlsError, VERSIONS, provider, shown,
+    ALPN, Identify, NEEDS_TLS13, PinnedKeys, PrivateKey, PublicKey, TlsError, VERSIONS, provider, shown,
 };
 use crate::transport::{BoxedIo, PeerCertificates};
 
@@ -80,12 +82,10 @@ impl ServerTls {
     ///
     /// Session resumption, tickets and early data are turned off, so that your verifier checks every connection.
     pub fn from_rustls(
-        mut config: ServerConfig,
+        config: ServerConfig,
         identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Self {
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        disable_resumption(&mut config);
-        Self { mode: Mode::Rustls(Arc::new(config)), identify: Some(Arc::new(identify)) }
+        Self { mode: Mode::Rustls(Arc::new(restrict(config))), identify: Some(Arc::new(identify)) }
     }
 
     /// Accepts only clients with a certificate of this CA, in PEM, which may hold several CAs: mutual TLS.
@@ -155,11 +155,8 @@ impl ServerTls {
     }
 
     fn setup(&self) -> Result<&Reloadable<Material, ServerConfig>, TlsError> {
-        if let Mode::Certificates(setup) = &self.mode {
-            Ok(setup)
-        } else {
-            Err(TlsError::NotFromCertificates)
-        }
+        let Mode::Certificates(setup) = &self.mode else { return Err(TlsError::NotFromCertificates) };
+        Ok(setup)
     }
 
     /// The server's own key and the pinned ones, if it pins keys.
@@ -197,33 +194,30 @@ impl ServerTls {
 }
 
 fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError> {
-    let Material { identity, client_ca } = material;
-    let builder = ServerConfig::builder_with_provider(provider());
-    let builder =
-        builder.with_protocol_versions(VERSIONS).expect("the provider of rustls has to support TLS 1.3");
-    let builder = match client_ca {
-        None => builder.with_no_client_auth(),
-        Some(ca) => {
-            let trust = Trust::new(ca, |roots| {
-                WebPkiClientVerifier::builder_with_provider(roots, provider()).build()
-            })?;
-            builder.with_client_cert_verifier(Arc::new(trust))
-        }
+    let verifier = match &material.client_ca {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(ca) => Arc::new(Trust::new(ca, |roots| {
+            WebPkiClientVerifier::builder_with_provider(roots, provider()).build()
+        })?),
     };
-    let (certificates, resolver) = identity.load()?;
-    let chain = Chain { certificates, from: identity.certificates.clone(), usage: Usage::Server };
-    let mut config = builder.with_cert_resolver(resolver);
-    config.alpn_protocols = vec![ALPN.to_vec()];
-    disable_resumption(&mut config);
-    Ok((config, Some(chain)))
+    let (chain, own) = material.identity.load(Usage::Server)?;
+    Ok((new_config(verifier, own), Some(chain)))
 }
 
-/// A resumed session skips the verifier, and so would admit a certificate that is no longer trusted.
-fn disable_resumption(config: &mut ServerConfig) {
+pub(super) fn new_config(verifier: Arc<dyn ClientCertVerifier>, own: Arc<SingleCertAndKey>) -> ServerConfig {
+    let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
+    restrict(builder.expect(NEEDS_TLS13).with_client_cert_verifier(verifier).with_cert_resolver(own))
+}
+
+/// Allows only HTTP/2, and no resumption. A resumed session skips the verifier, and so would admit a certificate that is no
+/// longer trusted.
+fn restrict(mut config: ServerConfig) -> ServerConfig {
+    config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.ticketer = Arc::new(NoTickets);
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
+    config
 }
 
 /// Neither issues nor accepts session tickets.

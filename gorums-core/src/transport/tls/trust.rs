@@ -2,14 +2,9 @@
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::VerifierBuilderError;
-use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
-};
+use tokio_rustls::rustls::{CertificateError, Error, OtherError, RootCertStore};
 
 use crate::transport::tls::material::Source;
 use crate::transport::tls::{TlsError, der, remedy};
@@ -67,21 +62,4 @@ impl<V: ?Sized> Trust<V> {
         }
         verified
     }
-}
-
-impl ClientCertVerifier for Trust<dyn ClientCertVerifier> {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.all.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.verify(end_entity, |verifier| verifier.verify_client_cert(end_entity, intermediates, now))
-    }
-
-    verify_signatures!();
 }
