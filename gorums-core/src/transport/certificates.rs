@@ -32,7 +32,7 @@ const NODE_URI: &str = "gorums://node/";
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerCertificates(Arc<Shown>);
 
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 struct Shown {
     chain: Vec<Vec<u8>>,
     dns_names: Vec<String>,
@@ -50,9 +50,7 @@ impl PeerCertificates {
     /// The same certificates, of a node that was identified in another way than by the URIs.
     #[cfg(feature = "_tls")]
     pub(crate) fn identified(&self, node: Option<NodeId>) -> Self {
-        let Shown { chain, dns_names, uris, .. } = &*self.0;
-        let (chain, dns_names, uris) = (chain.clone(), dns_names.clone(), uris.clone());
-        Self(Arc::new(Shown { chain, dns_names, uris, node_ids: node.as_slice().to_vec() }))
+        Self(Arc::new(Shown { node_ids: node.as_slice().to_vec(), ..Shown::clone(&self.0) }))
     }
 
     /// A peer that its transport has verified as this node, or as none.

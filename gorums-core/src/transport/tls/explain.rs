@@ -20,12 +20,9 @@ pub(super) const SERVER: Role = Role { own: "server", peer: "client", trust: "`S
 
 /// Why a handshake failed.
 pub(super) fn failure(error: &io::Error, role: &Role) -> TransportError {
-    let Some(tls) = rustls_error(error) else {
-        let (peer, hint) = (role.peer, "does it use TLS?");
-        let what = format!("the {peer} ended the connection during the TLS handshake ({error}); {hint}");
-        return TransportError::Io(io::Error::new(error.kind(), what));
-    };
-    let what = format!("TLS: {}", explain(tls, role));
+    let what = rustls_explanation(error, role).unwrap_or_else(|| {
+        format!("the {} ended the connection during the TLS handshake ({error}); does it use TLS?", role.peer)
+    });
     TransportError::Io(io::Error::new(error.kind(), what))
 }
 
@@ -35,8 +32,9 @@ pub(super) fn wrong_protocol(role: &Role) -> TransportError {
     TransportError::Io(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
-fn rustls_error(error: &io::Error) -> Option<&Error> {
-    error.get_ref().and_then(|inner| inner.downcast_ref())
+/// `None` if the error is not one of rustls.
+fn rustls_explanation(error: &io::Error, role: &Role) -> Option<String> {
+    Some(format!("TLS: {}", explain(error.get_ref()?.downcast_ref()?, role)))
 }
 
 fn explain(error: &Error, role: &Role) -> String {
@@ -112,8 +110,8 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
 /// Explains an error of a TLS stream. If the server refuses the certificate of a client, the client learns it only here,
 /// after the handshake.
 pub(super) fn explained(error: io::Error, role: &Role) -> io::Error {
-    match rustls_error(&error) {
-        Some(tls) => io::Error::new(error.kind(), format!("TLS: {}", explain(tls, role))),
+    match rustls_explanation(&error, role) {
+        Some(what) => io::Error::new(error.kind(), what),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             io::Error::new(error.kind(), format!("the {} closed the TLS connection", role.peer))
         }

@@ -31,17 +31,13 @@ impl Chain {
         }
         let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
         let now = UnixTime::now();
-        let reason = match (old.verify(now), self.verify(now)) {
-            (Err(_), _) => return Ok(()),
-            (Ok(_), Err(reason)) => reason,
-            (Ok(old_leaf), Ok(leaf)) => match self.lost(&leaf, old, &old_leaf) {
-                Some(lost) => format!(
-                    "unlike the certificate in use, it {lost}; if that is meant, restart, or pass it to `{replace}`"
-                ),
-                None => return Ok(()),
-            },
-        };
-        Err(TlsError::BadCertificate { from: self.from.to_string(), reason })
+        let Ok(old_leaf) = old.verify(now) else { return Ok(()) };
+        let bad = |reason| TlsError::BadCertificate { from: self.from.to_string(), reason };
+        let leaf = self.verify(now).map_err(bad)?;
+        let Some(lost) = self.lost(&leaf, old, &old_leaf) else { return Ok(()) };
+        Err(bad(format!(
+            "unlike the certificate in use, it {lost}; if that is meant, restart, or pass it to `{replace}`"
+        )))
     }
 
     /// Returns the own certificate, or why every peer would refuse it.
