@@ -173,8 +173,8 @@ pub(crate) async fn connect(
         .enable_push(false)
         .handshake(io)
         .await?;
-    let keepalive =
-        connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options).with_policy(policy));
+    let pings = connection.ping_pong().expect("a new connection has its pings");
+    let keepalive = Keepalive::new(pings, activity, options, Some(policy));
     let streams = Streams { requests: requests.clone(), socket: socket.clone(), hop: socket.hop() };
     let connection = connection::Client::new(connection, requests);
     Ok(Connected { streams, connection: ClientConnection::new(connection, socket, keepalive), certificates })
@@ -241,8 +241,9 @@ pub(crate) async fn accept(
         .max_header_list_size(u32::try_from(options.max_metadata_size).unwrap_or(u32::MAX))
         .handshake(io)
         .await?;
-    let mut keepalive = connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options));
-    if let (Some(keepalive), Some((delivery, times))) = (&mut keepalive, grpc_client) {
+    let pings = connection.ping_pong().expect("a new connection has its pings");
+    let mut keepalive = Keepalive::new(pings, activity, options, None);
+    if let Some((delivery, times)) = grpc_client {
         keepalive.set_peer(times, Some(delivery));
     }
     Ok(ServerConnection::new(connection, socket, keepalive))

@@ -1,6 +1,5 @@
 //! A connection, from either of its ends: HTTP/2, with the keepalive and the lean frames beside it.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -25,24 +24,21 @@ pub(crate) type Opened = (Request<RecvStream>, SendResponse<Bytes>, LeanStream);
 pub(crate) struct Connection<H> {
     http2: H,
     socket: Socket,
-    keepalive: Option<Keepalive>,
+    keepalive: Keepalive,
     parts: Parts<3>,
     pub(crate) hop: Hop,
 }
 
 /// HTTP/2 of the end that dialled.
 pub(crate) struct Client {
-    connection: h2::client::Connection<BoxedIo, Bytes>,
+    connection: h2::client::Connection<BoxedIo>,
     /// `h2` shows a GOAWAY only to whoever wants to open a stream. This handle also keeps the connection open.
     requests: Option<SendRequest<Bytes>>,
     goes_away: bool,
 }
 
 impl Client {
-    pub(super) fn new(
-        connection: h2::client::Connection<BoxedIo, Bytes>,
-        requests: SendRequest<Bytes>,
-    ) -> Self {
+    pub(super) fn new(connection: h2::client::Connection<BoxedIo>, requests: SendRequest<Bytes>) -> Self {
         Self { connection, requests: Some(requests), goes_away: false }
     }
 
@@ -62,7 +58,7 @@ const SOCKET: usize = 1;
 const HTTP2: usize = 2;
 
 impl<H> Connection<H> {
-    pub(super) fn new(http2: H, socket: Socket, keepalive: Option<Keepalive>) -> Box<Self> {
+    pub(super) fn new(http2: H, socket: Socket, keepalive: Keepalive) -> Box<Self> {
         Box::new(Self { http2, hop: socket.hop(), socket, keepalive, parts: Parts::new() })
     }
 
@@ -73,9 +69,8 @@ impl<H> Connection<H> {
     ) -> Poll<Result<T, TransportError>> {
         self.parts.poll(cx, |part, cx| match part {
             KEEPALIVE => {
-                let Some(keepalive) = &mut self.keepalive else { return Part::Waits };
-                let dead = keepalive.poll_dead(cx);
-                if let Some(ping) = keepalive.last() {
+                let dead = self.keepalive.poll_dead(cx);
+                if let Some(ping) = self.keepalive.last {
                     self.socket.pinged(ping);
                 }
                 dead.map(Err).into()
@@ -92,14 +87,12 @@ impl<H> Connection<H> {
 impl ClientConnection {
     /// How long the server took to answer the last ping; `None` before the first answer.
     pub(crate) fn ping(&self) -> Option<Duration> {
-        self.keepalive.as_ref()?.last()
+        self.keepalive.last
     }
 
     /// Ready when the connection has ended, with the reason. `traffic` is that of its first stream.
     pub(crate) fn poll_ended(&mut self, traffic: Traffic, cx: &mut Context<'_>) -> Poll<TransportError> {
-        if let Some(keepalive) = &mut self.keepalive {
-            keepalive.saw(traffic);
-        }
+        self.keepalive.traffic = traffic;
         self.poll(cx, Client::poll).map(|ended| ended.err().unwrap_or(TransportError::Ended))
     }
 
@@ -133,17 +126,14 @@ impl ServerConnection {
 
     /// Pings the client as a gorums peer from now on, and no longer as an ordinary gRPC client.
     pub(crate) fn treat_as_node(&mut self, options: &TransportOptions) {
-        if let Some(keepalive) = &mut self.keepalive {
-            keepalive.set_peer((options.keepalive_interval, options.keepalive_timeout), None);
-            self.parts.wake(KEEPALIVE);
-        }
+        self.keepalive.set_peer((options.keepalive_interval, options.keepalive_timeout), None);
+        self.parts.wake(KEEPALIVE);
     }
 
     /// Whether replies may still be on their way to a gRPC client whose calls have ended. Ask again later: this starts to find out.
     pub(crate) fn check_delivery(&mut self) -> bool {
-        let has_unwritten = self.http2.has_streams();
         self.parts.wake(KEEPALIVE);
-        self.keepalive.as_mut().is_some_and(|keepalive| keepalive.check_delivery(has_unwritten))
+        self.keepalive.check_delivery(self.http2.has_streams())
     }
 
     /// Tells the client to open no more streams. The connection ends with the last one.

@@ -11,7 +11,7 @@
 mod delivery;
 mod policy;
 
-use std::future::Future;
+use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -39,17 +39,23 @@ pub(crate) struct Keepalive {
     timer: Pin<Box<Sleep>>,
     /// When the ping that is not answered yet was sent.
     sent: Option<Instant>,
-    /// How long the last answer took; `None` before the first.
-    last: Option<Duration>,
+    /// How long the peer took to answer the last ping; `None` before the first answer.
+    pub(super) last: Option<Duration>,
     /// Absent if the peer takes any number of pings.
     policy: Option<PingPolicy>,
-    traffic: Traffic,
+    /// The traffic on the stream so far, by which the policy decides.
+    pub(super) traffic: Traffic,
     /// Present while the peer counts as an ordinary gRPC client.
     delivery: Option<Delivery>,
 }
 
 impl Keepalive {
-    pub(crate) fn new(ping_pong: PingPong, activity: Activity, options: &TransportOptions) -> Self {
+    pub(crate) fn new(
+        ping_pong: PingPong,
+        activity: Activity,
+        options: &TransportOptions,
+        policy: Option<PingPolicy>,
+    ) -> Self {
         Self {
             ping_pong,
             activity,
@@ -59,16 +65,10 @@ impl Keepalive {
             timer: Box::pin(sleep(Duration::ZERO)),
             sent: None,
             last: None,
-            policy: None,
+            policy,
             traffic: Traffic::default(),
             delivery: None,
         }
-    }
-
-    /// Sends only those pings that the policy allows. To be told what happens on the stream by [`saw`](Self::saw).
-    pub(crate) fn with_policy(mut self, policy: PingPolicy) -> Self {
-        self.policy = Some(policy);
-        self
     }
 
     /// Changes the interval and the timeout of pings, and whether these wait for the `delivery` of what was written.
@@ -91,16 +91,6 @@ impl Keepalive {
         is_delivering
     }
 
-    /// What has happened on the stream so far.
-    pub(crate) fn saw(&mut self, traffic: Traffic) {
-        self.traffic = traffic;
-    }
-
-    /// How long the peer took to answer the last ping; `None` before the first answer.
-    pub(crate) fn last(&self) -> Option<Duration> {
-        self.last
-    }
-
     /// Ready when the peer has not answered a ping in time, nor shown another sign of life.
     pub(crate) fn poll_dead(&mut self, cx: &mut Context<'_>) -> Poll<TransportError> {
         loop {
@@ -119,12 +109,12 @@ impl Keepalive {
                 return Poll::Pending;
             }
             let signs = self.activity.signs();
+            let has_new_signs = mem::replace(&mut self.signs, signs) != signs;
             if self.sent.is_some() {
-                if signs == self.signs {
+                if !has_new_signs {
                     return Poll::Ready(TransportError::KeepaliveTimeout(self.timeout));
                 }
-            } else if signs != self.signs && self.last.is_some() {
-                self.signs = signs;
+            } else if has_new_signs && self.last.is_some() {
                 self.timer.set(sleep(self.interval / LOOKS));
                 continue;
             } else if !self.may_ping() {
@@ -132,12 +122,10 @@ impl Keepalive {
                 continue;
             } else if let Err(error) = self.ping_pong.send_ping(Ping::opaque()) {
                 return Poll::Ready(error.into());
-            }
-            if self.sent.is_none() {
+            } else {
                 self.sent = Some(Instant::now());
                 self.delivery.iter_mut().for_each(Delivery::record_ping);
             }
-            self.signs = signs;
             let behind_replies = self.delivery.as_ref().map_or(Duration::ZERO, Delivery::longest_time);
             self.timer.set(sleep(self.timeout.saturating_add(behind_replies)));
         }
