@@ -13,16 +13,14 @@ mod state;
 mod streams;
 mod tuning;
 
-use std::io::{self, IoSlice};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::{Bytes, BytesMut};
 
 use self::state::State;
+use self::state::http2::Http2Io;
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::{BoxedIo, Hop};
 
@@ -101,12 +99,13 @@ impl LeanStream {
 
     /// The size of the window that this end grants, while the stream is open.
     pub(super) fn receive_window(&self) -> Option<usize> {
-        self.socket.0.lock().receive_window(self.id)
+        self.socket.0.lock().streams.get(self.id).map(|stream| stream.size.bytes())
     }
 
     /// The bytes that have arrived and were not read.
     pub(super) fn unread(&self) -> usize {
-        self.socket.0.lock().unread(self.id)
+        let state = self.socket.0.lock();
+        state.streams.get(self.id).map_or(0, |stream| stream.received.iter().map(BytesMut::len).sum())
     }
 
     /// Frees the spare memory of the connection.
@@ -132,48 +131,7 @@ impl LeanStream {
 
 impl Drop for LeanStream {
     fn drop(&mut self) {
-        self.socket.with(|state| state.close(self.id));
-    }
-}
-
-/// The socket as `h2` sees it: without lean frames.
-struct Http2Io(Socket);
-
-impl AsyncRead for Http2Io {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.0.with(|state| state.poll_read_http2(cx, buf))
-    }
-}
-
-impl AsyncWrite for Http2Io {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.0.with(|state| state.poll_write_http2(cx, bufs))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.0.lock().io.is_write_vectored()
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.with(|state| state.poll_flush_http2(cx))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.with(|state| state.poll_shutdown_http2(cx))
-    }
-}
-
-impl Drop for Http2Io {
-    fn drop(&mut self) {
-        drop(self.0.with(State::disconnect));
+        self.socket.with(|state| state.streams.remove(self.id));
     }
 }
 

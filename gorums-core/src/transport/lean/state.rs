@@ -3,7 +3,7 @@
 //! All of it is bounded, whatever the peer does. Received data is within the window of its stream. Beyond a frame's worth
 //! of unwritten bytes, each stream has at most one frame of data and one of credit waiting, and `h2` one write.
 
-mod http2;
+pub(super) mod http2;
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -37,7 +37,7 @@ const MAX_READS: usize = 4;
 const RECEIPTS: Duration = Duration::from_millis(500);
 
 pub(super) struct State {
-    pub(super) io: BoxedIo,
+    io: BoxedIo,
     /// To be woken when the lock is released.
     pub(super) woken: SmallVec<[Waker; 2]>,
     side: Side,
@@ -54,7 +54,7 @@ pub(super) struct State {
     /// A write has failed, so nothing more is written. What the peer has sent before it left is still read.
     is_broken: bool,
     http2: Http2,
-    streams: Streams,
+    pub(super) streams: Streams,
     /// Whether a stream may be waiting for the next write, to send data or credit. If not, writes need not look at the streams.
     has_waiting_stream: bool,
     /// The id of the last stream that was opened. Streams with higher ids have data, but are yet to be accepted.
@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Takes the byte stream away. Streams can still take what they have received.
-    pub(super) fn disconnect(&mut self) -> BoxedIo {
+    fn disconnect(&mut self) -> BoxedIo {
         self.has_ended = true;
         mem::replace(&mut self.io, Box::new(tokio::io::empty()))
     }
@@ -259,10 +259,6 @@ impl State {
         self.streams.get_or_insert(id).sent_at = self.written + self.output.len() as u64;
     }
 
-    pub(super) fn close(&mut self, id: u32) {
-        self.streams.remove(id);
-    }
-
     pub(super) fn poll_receive(&mut self, id: u32, cx: &mut Context<'_>) -> Poll<Bytes> {
         let Some(stream) = self.streams.get_mut(id) else { return Poll::Pending };
         match stream.received.pop_front() {
@@ -288,14 +284,6 @@ impl State {
         if self.output.is_empty() {
             self.output = BytesMut::new();
         }
-    }
-
-    pub(super) fn unread(&self, id: u32) -> usize {
-        self.streams.get(id).map_or(0, |stream| stream.received.iter().map(BytesMut::len).sum())
-    }
-
-    pub(super) fn receive_window(&self, id: u32) -> Option<usize> {
-        self.streams.get(id).map(|stream| stream.size.bytes())
     }
 
     pub(super) fn poll_room(&mut self, id: u32, above: usize, cx: &mut Context<'_>) -> Poll<(usize, usize)> {

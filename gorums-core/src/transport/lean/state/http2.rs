@@ -9,8 +9,53 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{FRAME, State, park};
-use crate::transport::lean::Side;
 use crate::transport::lean::frame::{HEAD, HEADERS, Head, PREFACE, SETTING};
+use crate::transport::lean::{Side, Socket};
+
+/// The socket as `h2` sees it: without lean frames.
+pub(in crate::transport::lean) struct Http2Io(pub(in crate::transport::lean) Socket);
+
+impl AsyncRead for Http2Io {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.0.with(|state| state.poll_read_http2(cx, buf))
+    }
+}
+
+impl AsyncWrite for Http2Io {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.0.with(|state| state.poll_write_http2(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.0.lock().io.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.with(|state| state.poll_flush_http2(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.with(|state| {
+            ready!(state.poll_flush_http2(cx))?;
+            let closed = Pin::new(&mut state.io).poll_shutdown(cx);
+            if closed.is_ready() { closed } else { park(&mut state.http2.writer, cx) }
+        })
+    }
+}
+
+impl Drop for Http2Io {
+    fn drop(&mut self) {
+        drop(self.0.with(State::disconnect));
+    }
+}
 
 /// The bytes from and for `h2`.
 #[derive(Default)]
@@ -33,11 +78,7 @@ impl Http2 {
 }
 
 impl State {
-    pub(in crate::transport::lean) fn poll_read_http2(
-        &mut self,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read_http2(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         while self.http2.received.is_empty() {
             match self.parser.is_lean() {
                 _ if self.has_ended => return Poll::Ready(self.error.take().map_or(Ok(()), Err)),
@@ -65,11 +106,7 @@ impl State {
         Poll::Ready(Ok(()))
     }
 
-    pub(in crate::transport::lean) fn poll_write_http2(
-        &mut self,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write_http2(&mut self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         if self.http2.sent_at > self.written {
             ready!(self.poll_flush_http2(cx))?;
         }
@@ -99,10 +136,7 @@ impl State {
         Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()))
     }
 
-    pub(in crate::transport::lean) fn poll_flush_http2(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_flush_http2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_lean() {
             // Lean frames may come into use while it waits.
             self.http2.writer = None;
@@ -115,14 +149,5 @@ impl State {
         } else {
             park(&mut self.http2.writer, cx)
         }
-    }
-
-    pub(in crate::transport::lean) fn poll_shutdown_http2(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<()>> {
-        ready!(self.poll_flush_http2(cx))?;
-        let closed = Pin::new(&mut self.io).poll_shutdown(cx);
-        if closed.is_ready() { closed } else { park(&mut self.http2.writer, cx) }
     }
 }
