@@ -109,7 +109,6 @@ impl Default for TransportOptions {
 pub(crate) struct Streams {
     requests: h2::client::SendRequest<bytes::Bytes>,
     socket: Socket,
-    hop: Hop,
 }
 
 impl Streams {
@@ -122,7 +121,8 @@ impl Streams {
     ) -> Result<Duplex, TransportError> {
         // Addresses of other networks than TCP need not be authorities, and the server does not look at them.
         let authority = address.parse().unwrap_or_else(|_| Authority::from_static("localhost"));
-        let uri = http::Uri::builder().scheme(security.scheme()).authority(authority);
+        let scheme = if security.is_plain() { "http" } else { "https" };
+        let uri = http::Uri::builder().scheme(scheme).authority(authority);
         let uri = uri.path_and_query(wire::NODE_STREAM).build()?;
         let mut request = Request::post(uri).version(Version::HTTP_2).body(())?;
         *request.headers_mut() = headers;
@@ -134,7 +134,7 @@ impl Streams {
         announced.insert(wire::FEATURES, HeaderValue::from_static(OFFERED_FEATURES));
         let (response, sink) = self.requests.send_request(request, false)?;
         let lean = self.socket.stream(sink.stream_id().as_u32());
-        Ok(Duplex::opened(sink, response, lean, self.hop.clone()))
+        Ok(Duplex::opened(sink, response, lean))
     }
 
     /// Waits until the last stream is open, which it is not while the server takes no more of them.
@@ -175,7 +175,7 @@ pub(crate) async fn connect(
         .await?;
     let pings = connection.ping_pong().expect("a new connection has its pings");
     let keepalive = Keepalive::new(pings, activity, options, Some(policy));
-    let streams = Streams { requests: requests.clone(), socket: socket.clone(), hop: socket.hop() };
+    let streams = Streams { requests: requests.clone(), socket: socket.clone() };
     let connection = connection::Client::new(connection, requests);
     Ok(Connected { streams, connection: ClientConnection::new(connection, socket, keepalive), certificates })
 }

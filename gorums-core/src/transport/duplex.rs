@@ -59,17 +59,12 @@ pub(crate) enum Received {
 }
 
 impl Duplex {
-    pub(crate) fn opened(
-        sink: SendStream<Bytes>,
-        response: ResponseFuture,
-        lean: LeanStream,
-        hop: Hop,
-    ) -> Self {
-        Self::new(Sink::Http2(sink), Source::AwaitsHeaders(response), Some(lean), hop)
+    pub(crate) fn opened(sink: SendStream<Bytes>, response: ResponseFuture, lean: LeanStream) -> Self {
+        Self::new(Sink::Http2(sink), Source::AwaitsHeaders(response), Some(lean))
     }
 
-    pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream, lean: LeanStream, hop: Hop) -> Self {
-        Self::new(Sink::Http2(sink), Source::Open(source), Some(lean), hop)
+    pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream, lean: LeanStream) -> Self {
+        Self::new(Sink::Http2(sink), Source::Open(source), Some(lean))
     }
 
     /// A stream that another HTTP server has accepted, and the body of its response.
@@ -77,16 +72,16 @@ impl Duplex {
     pub(crate) fn mounted(request: tonic::body::Body) -> (Self, ResponseBody) {
         let (writer, response) = body::pipe();
         let source = Source::Body(body::Reader::new(request));
-        (Self::new(Sink::Body(writer), source, None, Hop::default()), response)
+        (Self::new(Sink::Body(writer), source, None), response)
     }
 
-    fn new(sink: Sink, source: Source, lean: Option<LeanStream>, hop: Hop) -> Self {
+    fn new(sink: Sink, source: Source, lean: Option<LeanStream>) -> Self {
         Self {
             sink,
             source,
+            hop: lean.as_ref().map(|lean| lean.socket.hop()).unwrap_or_default(),
             lean,
             is_end_watched: false,
-            hop,
             asked: 0,
             max_frame: MAX_FRAME as usize,
             window: 0,

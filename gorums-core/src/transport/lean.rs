@@ -83,7 +83,7 @@ fn unlock_and_wake(mut state: MutexGuard<'_, State>) {
 
 /// The data of one node stream.
 pub(crate) struct LeanStream {
-    socket: Socket,
+    pub(super) socket: Socket,
     id: u32,
 }
 

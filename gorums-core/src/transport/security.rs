@@ -45,10 +45,6 @@ impl ClientSecurity {
         matches!(self, Self::Plain)
     }
 
-    pub(crate) fn scheme(&self) -> &'static str {
-        if self.is_plain() { "http" } else { "https" }
-    }
-
     pub(crate) fn pins(&self) -> Option<&Pins> {
         match self {
             Self::Plain => None,

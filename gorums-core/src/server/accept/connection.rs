@@ -226,10 +226,7 @@ async fn open(
         respond.send_reset(Reason::REFUSED_STREAM);
         return None;
     };
-    let accept = |response| {
-        respond
-            .send_response(response, false)
-            .map(|sink| Duplex::accepted(sink, body, lean, origin.hop.clone()))
-    };
+    let accept =
+        |response| respond.send_response(response, false).map(|sink| Duplex::accepted(sink, body, lean));
     NodeStream::open(&server, client, fence, headers, &origin, accept).ok()
 }
