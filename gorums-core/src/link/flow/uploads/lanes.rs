@@ -1,5 +1,7 @@
 //! The lanes of a channel, with running totals and indexes, so that no chunk or credit has to look at all of them.
 
+use std::collections::BTreeSet;
+
 use tokio::time::Instant;
 
 use super::READ_AHEAD;
@@ -11,17 +13,10 @@ use crate::ordered::{OrderedMap, OrderedSet};
 #[derive(Default)]
 pub(super) struct Lanes {
     by_id: OrderedMap<MessageId, Lane>,
-    /// Allocated for the first upload with a deadline.
-    deadlines: Option<Box<Deadlines>>,
+    /// The lanes that have a deadline, and have not expired.
+    by_deadline: BTreeSet<(Instant, MessageId)>,
     summary: Summary,
     opened_count: u64,
-}
-
-/// The lanes that have a deadline, and have not expired.
-struct Deadlines {
-    /// The time from which the keys count. All deadlines before it have passed, so their order does not matter.
-    origin: Instant,
-    by_time: OrderedMap<(u64, MessageId), Instant>,
 }
 
 /// Follows every change of a lane.
@@ -61,9 +56,7 @@ impl Lanes {
         self.opened_count += 1;
         self.by_id.insert(id, Lane { number: self.opened_count, deadline, ..Lane::default() });
         if let Some(deadline) = deadline {
-            let new = || Box::new(Deadlines { origin: Instant::now(), by_time: OrderedMap::default() });
-            let deadlines = self.deadlines.get_or_insert_with(new);
-            deadlines.by_time.insert(deadlines.key(deadline, id), deadline);
+            self.by_deadline.insert((deadline, id));
         }
     }
 
@@ -79,19 +72,16 @@ impl Lanes {
     pub(super) fn remove(&mut self, id: MessageId) -> Option<Lane> {
         let lane = self.by_id.remove(&id)?;
         self.summary.subtract(id, &lane);
-        if let (Some(deadline), Some(deadlines)) = (lane.deadline, &mut self.deadlines) {
-            deadlines.by_time.remove(&deadlines.key(deadline, id));
+        if let Some(deadline) = lane.deadline {
+            self.by_deadline.remove(&(deadline, id));
         }
         Some(lane)
     }
 
     /// Marks the lanes whose deadlines have passed, and removes those that have no call to do so.
     pub(super) fn expire(&mut self, now: Instant) {
-        while let Some(deadlines) = &mut self.deadlines
-            && let Some(key @ (_, id)) = deadlines.by_time.first_key()
-            && now >= deadlines.by_time[&key]
-        {
-            deadlines.by_time.remove(&key);
+        while let Some(&(deadline, id)) = self.by_deadline.first().filter(|(deadline, _)| now >= *deadline) {
+            self.by_deadline.remove(&(deadline, id));
             self.change(id, |lane| lane.has_expired = true);
             if self.by_id[&id].state == LaneState::Detached {
                 self.remove(id);
@@ -100,28 +90,15 @@ impl Lanes {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.as_ref()?.by_time.values().next().copied()
+        self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
     /// The next lane after `previous`, in a circle, that can send on `stream`.
     pub(super) fn next_sendable(&self, stream: &Outbox, previous: Option<MessageId>) -> Option<MessageId> {
         let sendable = &self.summary.sendable;
-        let first = sendable.first_key()?;
-        for (start, skipped) in [(previous.unwrap_or(first), previous), (first, None)] {
-            for (id, ()) in sendable.iter_from(start) {
-                if Some(*id) != skipped && self.by_id[id].uses_stream(stream) {
-                    return Some(*id);
-                }
-            }
-        }
-        None
-    }
-}
-
-impl Deadlines {
-    /// Sorts by the nanoseconds until the deadline, which 64 bits can count for centuries.
-    fn key(&self, deadline: Instant, id: MessageId) -> (u64, MessageId) {
-        (u64::try_from((deadline - self.origin).as_nanos()).unwrap_or(u64::MAX), id)
+        let later = sendable.iter_from(previous.or_else(|| sendable.first_key())?).map(|(id, ())| *id);
+        let later = later.skip_while(|id| Some(*id) == previous);
+        later.chain(sendable.keys()).find(|id| self.by_id[id].uses_stream(stream))
     }
 }
 
