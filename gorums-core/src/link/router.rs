@@ -16,7 +16,8 @@ use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::{Initiator, MessageId};
 use crate::link::channel::Channel;
-use crate::link::flow::requests::{RequestCredit, RequestWindow};
+use crate::link::flow::Credit;
+use crate::link::flow::requests::RequestWindow;
 use crate::link::stream::outbox::Outbox;
 use crate::link::stream::portion::WAITING_HANDLER_WEIGHT;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
@@ -37,8 +38,8 @@ pub(crate) struct MessageRouter {
     /// The bytes of requests that were discarded since this end stopped taking requests; `None` before that. They count
     /// as waiting, so flow control makes the peer keep further requests for its next connection.
     dropped_request_bytes: Option<usize>,
-    /// Limits the requests that this end sends.
-    pub(super) request_credit: RequestCredit,
+    /// Limits the requests that this end sends, once the peer has announced the protocol feature `backlog`.
+    pub(super) request_credit: Credit,
     /// The flow-control window for the peer's requests. Used only if the peer has announced the protocol feature
     /// `backlog`.
     request_window: RequestWindow,
@@ -78,7 +79,7 @@ impl MessageRouter {
             outbox,
             dispatcher,
             dropped_request_bytes: None,
-            request_credit: RequestCredit::default(),
+            request_credit: Credit::new(signal::REQUEST_CREDIT),
             request_window: RequestWindow::default(),
             batch_weight: 0,
             is_retired: false,
@@ -319,9 +320,6 @@ impl MessageRouter {
         }
         if announces(headers, wire::FEATURE_CREDIT) {
             self.outbox.set_supports_credit();
-        }
-        if announces(headers, wire::FEATURE_BACKLOG) {
-            self.request_credit.start_enforcing();
         }
         if let Some(report) = LoadReport::from_headers(headers).filter(|_| !self.is_retired) {
             self.channel.set_load_report(report);

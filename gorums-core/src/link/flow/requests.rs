@@ -4,43 +4,8 @@
 //! chunks behind them may be what ends their wait. So the receiver returns that window at once, and limits requests by
 //! credit of their own.
 
-use super::{Credit, MIN_GRANT};
+use super::MIN_GRANT;
 use crate::wire::signal::REQUEST_CREDIT;
-
-/// The credit for the requests that this end sends.
-#[derive(Debug)]
-pub(crate) struct RequestCredit {
-    credit: Credit,
-    /// The peer has announced that it grants credit. Before that, requests are counted but not limited.
-    is_enforced: bool,
-}
-
-impl Default for RequestCredit {
-    fn default() -> Self {
-        Self { credit: Credit::new(REQUEST_CREDIT), is_enforced: false }
-    }
-}
-
-impl RequestCredit {
-    pub(crate) fn start_enforcing(&mut self) {
-        self.is_enforced = true;
-    }
-
-    /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
-    #[inline]
-    pub(crate) fn available_bytes(&self) -> usize {
-        if self.is_enforced { self.credit.remaining_bytes() } else { usize::MAX }
-    }
-
-    #[inline]
-    pub(crate) fn spend(&mut self, bytes: usize) {
-        self.credit.spend(bytes);
-    }
-
-    pub(crate) fn add(&mut self, credit: u64) {
-        self.credit.add(credit);
-    }
-}
 
 /// How many bytes of requests the peer may have on their way or waiting here.
 #[derive(Debug)]
@@ -113,6 +78,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::link::flow::Credit;
 
     const MIB: usize = 1 << 20;
 
@@ -145,12 +111,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_sender_that_keeps_to_its_credit_has_no_excess_and_is_never_stuck(steps in steps()) {
-            let (mut credit, mut window) = (RequestCredit::default(), RequestWindow::default());
-            credit.start_enforcing();
+            let (mut credit, mut window) = (Credit::new(REQUEST_CREDIT), RequestWindow::default());
             let mut queue = VecDeque::new();
             for step in steps {
                 match step {
-                    Step::Send(bytes) if credit.available_bytes() > 0 => {
+                    Step::Send(bytes) if credit.has_remaining() => {
                         credit.spend(bytes);
                         window.record_arrival(bytes);
                         queue.push_back(bytes);
@@ -159,7 +124,7 @@ mod tests {
                     Step::Start => drop(queue.pop_front()),
                     Step::Grant { link_window } => {
                         credit.add(window.take_due_credit(queue.iter().sum(), || link_window).unwrap_or(0));
-                        prop_assert!(credit.available_bytes() > 0 || !queue.is_empty());
+                        prop_assert!(credit.has_remaining() || !queue.is_empty());
                     }
                 }
                 prop_assert_eq!(window.bytes_beyond_credit(queue.iter().sum(), || queue[queue.len() - 1]), 0);

@@ -279,7 +279,7 @@ impl Network {
         };
         if !router.is_retired() {
             self.channel.with_queue(|queue| {
-                if router.request_credit.available_bytes() == 0 {
+                if self.request_credit(router) == 0 {
                     return queue.park_until_window(cx.waker());
                 }
                 if queue.is_empty() && reply_bytes == 0 {
@@ -293,6 +293,13 @@ impl Network {
             return Some(Load { bytes: MAX_BATCH_BYTES, ..load });
         }
         (load.has_replies || load.requests > 0).then_some(load)
+    }
+
+    /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
+    #[inline]
+    fn request_credit(&self, router: &MessageRouter) -> usize {
+        let peer_grants_credit = self.backpressure != Backpressure::HoldsWindow;
+        if peer_grants_credit { router.request_credit.remaining_bytes() } else { usize::MAX }
     }
 
     /// Returns flow-control window and credit to the peer for all received data, except requests that still wait for a
@@ -368,10 +375,8 @@ impl Network {
                 }
                 if load.requests > 0 && room > self.reply_reserve_bytes {
                     let before = self.outgoing_batch.len();
-                    self.outgoing_batch.fill_from_queue(
-                        &self.channel,
-                        (room - self.reply_reserve_bytes).min(router.request_credit.available_bytes()),
-                    );
+                    let max_bytes = (room - self.reply_reserve_bytes).min(self.request_credit(router));
+                    self.outgoing_batch.fill_from_queue(&self.channel, max_bytes);
                     router.request_credit.spend(self.outgoing_batch.len() - before);
                     self.reply_precedence = ReplyPrecedence::default();
                 } else if load.requests > 0 {
