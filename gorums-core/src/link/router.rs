@@ -34,7 +34,7 @@ pub(crate) struct MessageRouter {
     local_end: Initiator,
     max_metadata_size: usize,
     /// Starts the handlers for the peer's requests; `None` if this end serves no requests.
-    dispatcher: Option<Box<dyn Dispatch>>,
+    pub(super) dispatcher: Option<Box<dyn Dispatch>>,
     /// The bytes of requests that were discarded since this end stopped taking requests; `None` before that. They count
     /// as waiting, so flow control makes the peer keep further requests for its next connection.
     dropped_request_bytes: Option<usize>,
@@ -43,7 +43,7 @@ pub(crate) struct MessageRouter {
     /// The flow-control window for the peer's requests. Used only if the peer has announced the protocol feature
     /// `backlog`.
     request_window: RequestWindow,
-    /// The [weight](super::stream::portion) of the messages that were routed since the last [`begin_incoming_batch`](Self::begin_incoming_batch).
+    /// The [weight](super::stream::portion) of the messages that were routed in this pass of the driver.
     pub(super) batch_weight: usize,
     /// This end sends no more requests on the stream.
     is_retired: bool,
@@ -119,13 +119,6 @@ impl MessageRouter {
 
     pub(super) fn is_retired(&self) -> bool {
         self.is_retired
-    }
-
-    /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
-    pub(super) fn let_next_stream_start(&mut self) {
-        if let Some(dispatcher) = &mut self.dispatcher {
-            dispatcher.let_next_stream_start();
-        }
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -335,37 +328,6 @@ impl MessageRouter {
         self.dropped_request_bytes.get_or_insert(0);
     }
 
-    /// Whether this end has handlers for requests from the peer.
-    pub(crate) fn has_handlers(&self) -> bool {
-        self.dispatcher.is_some()
-    }
-
-    /// Prepares for a batch of messages to be [routed](Self::route). Call [`start_requests`](Self::start_requests)
-    /// after the batch.
-    pub(crate) fn begin_incoming_batch(&mut self) {
-        self.batch_weight = 0;
-        if let Some(dispatcher) = &mut self.dispatcher {
-            dispatcher.begin();
-        }
-    }
-
-    /// Starts the requests whose turn it is.
-    pub(crate) fn start_requests(&mut self, cx: &mut Context<'_>) {
-        if let Some(dispatcher) = &mut self.dispatcher {
-            dispatcher.start(cx);
-        }
-    }
-
-    /// Whether a waiting request can now start, or be answered as expired.
-    pub(crate) fn can_start_handler(&self) -> bool {
-        self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.can_start_handler())
-    }
-
-    /// See [`Dispatch::replies_to_come`].
-    pub(crate) fn replies_to_come(&self) -> usize {
-        self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.replies_to_come())
-    }
-
     /// Frees what only past requests have needed.
     pub(crate) fn trim(&mut self) {
         self.outbox.trim();
@@ -414,10 +376,5 @@ impl MessageRouter {
             && self.outbox.len() == 0
             && (self.is_retired || self.channel.with_queue(|queue| queue.is_empty()))
             && !self.is_needed_by_streaming_calls()
-    }
-
-    /// Takes the dispatcher once the stream has ended, so that it can finish the remaining requests.
-    pub(crate) fn take_dispatcher(&mut self) -> Option<Box<dyn Dispatch>> {
-        self.dispatcher.take()
     }
 }

@@ -134,7 +134,9 @@ impl<T: Transport> Driver<T> {
     pub(crate) fn let_next_stream_start(&mut self) {
         debug_assert!(self.router.is_retired(), "two streams would take requests from one queue");
         self.may_next_stream_start = true;
-        self.router.let_next_stream_start();
+        if let Some(dispatcher) = &mut self.router.dispatcher {
+            dispatcher.let_next_stream_start();
+        }
     }
 
     /// Runs the stream until `until` resolves, or the stream is over.
@@ -233,13 +235,19 @@ impl<T: Transport> Driver<T> {
     }
 
     fn receive_dispatch_send(&mut self, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
-        self.router.begin_incoming_batch();
+        self.router.batch_weight = 0;
+        if let Some(dispatcher) = &mut self.router.dispatcher {
+            dispatcher.begin();
+        }
         let more_to_receive = self.transport.receive(&mut self.router, cx)?;
-        self.router.start_requests(cx);
+        if let Some(dispatcher) = &mut self.router.dispatcher {
+            dispatcher.start(cx);
+        }
         let next = self.transport.send(&mut self.router, cx)?;
         // Sending may have emptied a full outbox, which allows waiting requests to start. If so, or if more data may
         // have arrived, run again at once.
-        Ok(if more_to_receive || self.router.can_start_handler() { NextPass::Now } else { next })
+        let can_start_handler = || self.router.dispatcher.as_deref().is_some_and(Dispatch::can_start_handler);
+        Ok(if more_to_receive || can_start_handler() { NextPass::Now } else { next })
     }
 
     /// Whether the channel is closed and its drain timeout has passed.
@@ -270,7 +278,7 @@ impl<T: Transport> Driver<T> {
             }
             End::Lost(_) | End::Closed => self.fail_calls(&unanswered, None),
         }
-        self.router.take_dispatcher().inspect(|dispatcher| dispatcher.close())
+        self.router.dispatcher.take().inspect(|dispatcher| dispatcher.close())
     }
 
     /// Fails the calls on this stream, and ends the channel unless another stream follows.

@@ -17,6 +17,7 @@ use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
 use crate::link::stream::resend::Unanswered;
+use crate::link::stream::serving::Dispatch;
 use crate::outlined::Outlined;
 use crate::peer::access::{Permit, Throttle};
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
@@ -108,7 +109,7 @@ impl Network {
         let has_full_window = announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window();
         if announces(headers, wire::FEATURE_BACKLOG) {
             self.backpressure = Backpressure::HoldsCredit;
-        } else if has_full_window && router.has_handlers() {
+        } else if has_full_window && router.dispatcher.is_some() {
             self.reply_reserve_bytes = REPLY_RESERVE;
         }
     }
@@ -193,8 +194,9 @@ impl Network {
     /// closed channel waits while the server may still call back, because it could not answer afterwards.
     fn advance_client_shutdown(&self, router: &mut MessageRouter) -> bool {
         let is_closed = self.channel.is_closed() && !self.channel.is_kept_open();
-        let may_be_called =
-            router.has_handlers() && router.peer_can_retire && !router.peer_retired_token.is_cancelled();
+        let may_be_called = router.dispatcher.is_some()
+            && router.peer_can_retire
+            && !router.peer_retired_token.is_cancelled();
         if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
             router.send_go_away();
         }
@@ -354,7 +356,8 @@ impl Network {
             if self.outgoing_batch.is_empty() {
                 let calls =
                     if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
-                let replies = if load.has_replies { router.replies_to_come() } else { 0 };
+                let handlers = router.dispatcher.as_deref().filter(|_| load.has_replies);
+                let replies = handlers.map_or(0, Dispatch::replies_to_come);
                 match self.write_delay.next(load, Outlook { calls, replies }, Instant::now) {
                     Some(Round::Tasks) => return Ok(NextPass::AfterOtherTasks),
                     Some(Round::Sockets) => {
