@@ -7,11 +7,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::link::calls::pending::SentCalls;
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Body, MAX_SCRATCH_PAYLOAD_LEN, Outgoing, wake_all};
-use crate::link::stream::resend::{self, ResendBuffer, Unanswered};
+use crate::link::stream::resend::{self, Unanswered};
 use crate::wire;
 
 /// How many more digits the timeout of a request may have when it is written than when it was queued.
@@ -28,8 +27,7 @@ pub(crate) struct Batch {
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
     dequeued_requests: VecDeque<Outgoing>,
-    resend_buffer: ResendBuffer,
-    sent_calls: SentCalls,
+    pub(super) unanswered: Unanswered,
 }
 
 impl Batch {
@@ -86,9 +84,9 @@ impl Batch {
             self.add_dequeued_requests(channel, copied.freeze());
         }
         wake_all(&admitted);
-        self.resend_buffer.prune_if_due(channel);
-        if self.sent_calls.needs_pruning() {
-            self.sent_calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
+        self.unanswered.resendable.prune_if_due(channel);
+        if self.unanswered.calls.needs_pruning() {
+            self.unanswered.calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
         }
     }
 
@@ -97,7 +95,7 @@ impl Batch {
     fn mark_sent(&mut self, request: &Outgoing, channel: &Channel) -> Option<bool> {
         let is_awaited = channel.mark_sent(request, self.epoch)?;
         if is_awaited {
-            self.sent_calls.add(request.id);
+            self.unanswered.calls.add(request.id);
         }
         Some(is_awaited)
     }
@@ -122,7 +120,7 @@ impl Batch {
                     _ => (copied.slice(run_len..run_len + len), mem::take(&mut unkept_bytes)),
                 };
                 let request = Outgoing { body: Body::Shared(message), ..*request };
-                self.resend_buffer.remember(request, kept_bytes);
+                self.unanswered.resendable.remember(request, kept_bytes);
             }
             if let Body::Shared(message) = &request.body {
                 self.push(copied.split_to(mem::take(&mut run_len)));
@@ -164,7 +162,7 @@ impl Batch {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
                 request.copy_out_of_batch();
                 let len = request.len();
-                self.resend_buffer.remember(request, len);
+                self.unanswered.resendable.remember(request, len);
             }
         }
         self.push(joined.freeze());
@@ -174,14 +172,8 @@ impl Batch {
     pub(crate) fn trim(&mut self, channel: &Channel) -> bool {
         self.pieces.shrink_to_fit();
         self.dequeued_requests.shrink_to_fit();
-        self.sent_calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
-        self.resend_buffer.trim(channel)
-    }
-
-    /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
-    pub(crate) fn take_unanswered(&mut self) -> Unanswered {
-        let resendable = mem::take(&mut self.resend_buffer).requests;
-        Unanswered { calls: mem::take(&mut self.sent_calls), resendable }
+        self.unanswered.calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
+        self.unanswered.resendable.trim(channel)
     }
 }
 
@@ -285,7 +277,7 @@ mod tests {
         }
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
         assert!(written.len() == 100 && kept < 10, "{kept} of {}", written.len());
-        assert!(batch.take_unanswered().resendable.into_iter().all(|request| request.len() == 4));
+        assert!(batch.unanswered.resendable.requests.iter().all(|request| request.len() == 4));
     }
 
     /// A call that fails has to know which nodes do not get its request, even if it fails while a batch is made.

@@ -86,7 +86,7 @@ impl Transport for Loopback {
 
     fn abandon(&mut self, channel: &Channel, _: &End) -> Unanswered {
         // A pool has only one own node, so a scan of all calls is cheap enough.
-        Unanswered { calls: channel.pool().pending().all_calls(), resendable: VecDeque::new() }
+        Unanswered { calls: channel.pool().pending().all_calls(), ..Unanswered::default() }
     }
 }
 

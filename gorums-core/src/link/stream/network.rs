@@ -1,5 +1,6 @@
 //! The transport to another process: messages as bytes on a stream with flow control, sent in batches.
 
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -493,6 +494,6 @@ impl Transport for Network {
                 }
             }
         }
-        self.outgoing_batch.take_unanswered()
+        mem::take(&mut self.outgoing_batch.unanswered)
     }
 }

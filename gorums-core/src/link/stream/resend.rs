@@ -12,10 +12,10 @@ use crate::link::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;
 
 /// The requests that may lack an answer when their stream ends.
+#[derive(Default)]
 pub(crate) struct Unanswered {
     pub(super) calls: SentCalls,
-    /// The requests that may be sent again, oldest first.
-    pub(super) resendable: VecDeque<Outgoing>,
+    pub(super) resendable: ResendBuffer,
 }
 
 /// Whether a request may be sent again although it may have reached the node.
@@ -35,7 +35,7 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     // cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
     let mut again = VecDeque::new();
-    while let Some(request) = sent.resendable.pop_back() {
+    while let Some(request) = sent.resendable.requests.pop_back() {
         if !is_suspect(&request) && pool.pending().mark_requeued(request.id, ordinal, epoch, may_have_run) {
             again.push_front(request);
         }
@@ -66,12 +66,13 @@ pub(super) struct ResendBuffer {
     survivors_of_last_prune: usize,
     /// The bytes of batch memory that the requests added since the last pruning keep alive.
     bytes_since_prune: usize,
-    /// The number of requests and the number of bytes above which answered requests are removed.
-    prune_above_count_and_bytes: (usize, usize),
+    /// The value of `bytes_since_prune` above which answered requests are removed.
+    prune_above_bytes: usize,
 }
 
 /// The extra requests and bytes that may accumulate before answered requests are removed, so that pruning is rare.
-const PRUNE_SLACK_COUNT_AND_BYTES: (usize, usize) = (64, 256 << 10);
+const PRUNE_SLACK_REQUESTS: usize = 64;
+const PRUNE_SLACK_BYTES: usize = 256 << 10;
 
 impl ResendBuffer {
     /// Remembers a sent request for a possible resend. It keeps `buffer_bytes` in memory that no earlier request keeps.
@@ -84,8 +85,8 @@ impl ResendBuffer {
     /// Removes the answered requests, if enough requests or bytes have been added since the last time.
     #[inline]
     pub(super) fn prune_if_due(&mut self, channel: &Channel) {
-        if self.requests.len() > self.prune_above_count_and_bytes.0
-            || self.bytes_since_prune > self.prune_above_count_and_bytes.1
+        if self.requests.len() > 2 * self.survivors_of_last_prune + PRUNE_SLACK_REQUESTS
+            || self.bytes_since_prune > self.prune_above_bytes
         {
             self.remove_answered(channel);
         }
@@ -125,9 +126,6 @@ impl ResendBuffer {
         self.survivors_of_last_prune = self.requests.len();
         self.bytes_since_prune = 0;
         let weight: usize = self.requests.iter().map(Outgoing::memory_size).sum();
-        self.prune_above_count_and_bytes = (
-            2 * self.survivors_of_last_prune + PRUNE_SLACK_COUNT_AND_BYTES.0,
-            weight + PRUNE_SLACK_COUNT_AND_BYTES.1,
-        );
+        self.prune_above_bytes = weight + PRUNE_SLACK_BYTES;
     }
 }
