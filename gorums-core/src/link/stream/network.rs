@@ -1,31 +1,29 @@
 //! The transport to another process: messages as bytes on a stream with flow control, sent in batches.
 
+mod shutdown;
+mod write;
+
 use std::mem;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::link::channel::Channel;
 use crate::link::router::MessageRouter;
-use crate::link::stream::batch::{Batch, MAX_EXTRA_TIMEOUT_DIGITS};
-use crate::link::stream::delay::{Delay, Load, Outlook, Round};
+use crate::link::stream::batch::Batch;
+use crate::link::stream::delay::Delay;
 use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
 use crate::link::stream::resend::Unanswered;
-use crate::link::stream::serving::Dispatch;
 use crate::outlined::Outlined;
 use crate::peer::access::{Permit, Throttle};
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, DecodeError, Messages};
 
-/// The window that is requested from the stream for one batch, in bytes.
-const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The part of the stream's window that requests leave free for replies, in bytes, if the peer lacks the feature `backlog`.
 /// Requests that wait for their turn at such a peer use up the window, while the handler that holds the turn may wait for
 /// a reply from this end.
@@ -48,7 +46,8 @@ pub(crate) struct Network {
     write_delay: Delay,
     portions: Portions,
     closes_when_idle: bool,
-    ended_directions: EndedDirections,
+    has_input_ended: bool,
+    has_output_ended: bool,
     late_header_check: Option<HeaderCheck>,
     /// Enforces the server's rate and memory limits on the peer; `None` if there are no such limits.
     throttle: Outlined<Box<Throttle>>,
@@ -72,13 +71,6 @@ enum Backpressure {
 
 type HeaderCheck = Box<dyn FnOnce(&HeaderMap) -> Result<(), TransportError> + Send>;
 
-/// Which directions of the stream have ended.
-#[derive(Default)]
-struct EndedDirections {
-    input: bool,
-    output: bool,
-}
-
 impl Network {
     pub(crate) fn new(mut duplex: Duplex, router: &MessageRouter, permit: &Arc<Permit>) -> Self {
         duplex.negotiated();
@@ -95,7 +87,8 @@ impl Network {
             write_delay: Delay::default(),
             portions: Portions::default(),
             closes_when_idle: false,
-            ended_directions: EndedDirections::default(),
+            has_input_ended: false,
+            has_output_ended: false,
             write_error: None,
             late_header_check: None,
             throttle: Outlined::new(Throttle::new(permit)),
@@ -146,65 +139,6 @@ impl Network {
     /// Whether this is the server's end of the stream.
     fn is_server_end(&self) -> bool {
         self.channel.pool().is_inbound()
-    }
-
-    /// Whether the stream has closed gracefully: this end has finished sending and, if it is the client, so has the
-    /// server.
-    fn has_closed_gracefully(&self) -> bool {
-        self.ended_directions.output && (self.ended_directions.input || self.is_server_end())
-    }
-
-    /// Advances the graceful shutdown of the stream. Returns true once the shutdown is complete.
-    #[cold]
-    fn advance_shutdown(&mut self, router: &mut MessageRouter) -> bool {
-        if !self.ended_directions.output {
-            let ends = if self.is_server_end() {
-                self.advance_server_shutdown(router)
-            } else {
-                self.advance_client_shutdown(router)
-            };
-            if ends && self.outgoing_batch.is_empty() && router.is_idle() {
-                self.ended_directions.output = true;
-                if self.is_server_end() {
-                    self.duplex.finish_with_status(&tonic::Status::ok(""));
-                } else {
-                    self.duplex.finish();
-                }
-            }
-        }
-        self.has_closed_gracefully()
-    }
-
-    /// Advances the server's part of a graceful shutdown. Returns whether the stream should close once it is idle.
-    fn advance_server_shutdown(&self, router: &mut MessageRouter) -> bool {
-        let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_kept_open());
-        if is_closed {
-            // Discard new requests but keep reading, because running handlers may wait for replies from the client.
-            router.discard_further_requests();
-        }
-        // Retire the stream of a departing client only once it is idle, because running handlers may still call that
-        // client back.
-        if router.go_away.is_received && !is_held && router.is_idle() {
-            router.retire();
-        }
-        let has_last_request = router.go_away.is_sent && router.peer_retired_token.is_cancelled();
-        self.ended_directions.input || (is_closed || has_last_request) && !is_held
-    }
-
-    /// Sends `GO_AWAY` if it is due. Returns whether the client should close its side of the stream once it is idle. A
-    /// closed channel waits while the server may still call back, because it could not answer afterwards.
-    fn advance_client_shutdown(&self, router: &mut MessageRouter) -> bool {
-        let is_closed = self.channel.is_closed() && !self.channel.is_kept_open();
-        let may_be_called = router.dispatcher.is_some()
-            && router.peer_can_retire
-            && !router.peer_retired_token.is_cancelled();
-        if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
-            router.send_go_away();
-        }
-        // A Go server drops its replies as soon as the client closes its side.
-        let would_lose_replies =
-            || !router.peer_can_retire && self.channel.awaits_replies_on(router.outbox().epoch());
-        self.closes_when_idle || is_closed && !may_be_called && !would_lose_replies()
     }
 
     /// Counts the buffers of the stream against the memory of its peer.
@@ -261,146 +195,6 @@ impl Network {
     ) -> Result<(), DecodeError> {
         router.route(message, message, now, cx)
     }
-
-    /// Measures the replies, requests and uploads that wait to be written; `None` if there are none. Requests count
-    /// only if there is credit for them. If nothing waits, the queue will wake this task.
-    fn poll_pending_writes(
-        &self,
-        router: &MessageRouter,
-        reply_bytes: usize,
-        cx: &mut Context<'_>,
-    ) -> Option<Load> {
-        if !self.outgoing_batch.is_empty() {
-            // A partly written batch has to be finished first, so report only its remaining bytes.
-            return Some(Load { bytes: self.outgoing_batch.len(), ..Load::default() });
-        }
-        let mut load = Load {
-            bytes: reply_bytes,
-            requests: 0,
-            has_replies: reply_bytes > 0,
-            is_overdue: router.outbox().is_overdue(),
-        };
-        if !router.is_retired() {
-            self.channel.with_queue(|queue| {
-                if self.request_credit(router) == 0 {
-                    return queue.park_until_window(cx.waker());
-                }
-                if queue.is_empty() && reply_bytes == 0 {
-                    queue.park(cx.waker());
-                }
-                load.bytes += queue.bytes();
-                load.requests = queue.counts().queued as usize;
-            });
-        }
-        if router.outbox().has_uploads() {
-            return Some(Load { bytes: MAX_BATCH_BYTES, ..load });
-        }
-        (load.has_replies || load.requests > 0).then_some(load)
-    }
-
-    /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
-    #[inline]
-    fn request_credit(&self, router: &MessageRouter) -> usize {
-        let peer_grants_credit = self.backpressure != Backpressure::HoldsWindow;
-        if peer_grants_credit { router.request_credit.remaining_bytes() } else { usize::MAX }
-    }
-
-    /// Returns flow-control window and credit to the peer for all received data, except requests that still wait for a
-    /// handler.
-    #[inline]
-    fn return_window_and_credit(&mut self, router: &mut MessageRouter) {
-        let waiting = router.waiting_request_bytes();
-        // With credit, withhold window only for bytes beyond the credit, so that a peer which ignores its credit is
-        // still stopped.
-        let kept = if self.backpressure == Backpressure::HoldsWindow {
-            waiting
-        } else {
-            router.bytes_beyond_credit(waiting)
-        };
-        if self.unreleased_window_bytes > kept {
-            self.duplex.release(self.unreleased_window_bytes - kept);
-            self.unreleased_window_bytes = kept;
-        }
-        if self.backpressure == Backpressure::HoldsCredit
-            && router.grant_request_credit(waiting, || self.duplex.receive_window())
-        {
-            self.backpressure = Backpressure::GrantQueued;
-        }
-    }
-
-    fn write(
-        &mut self,
-        router: &mut MessageRouter,
-        cx: &mut Context<'_>,
-    ) -> Result<NextPass, TransportError> {
-        self.return_window_and_credit(router);
-        while !self.ended_directions.output {
-            let replies = router.outbox().len();
-            let Some(load) = self.poll_pending_writes(router, replies, cx) else {
-                // There is nothing to write, so release the reserved send window for the other streams of the
-                // connection.
-                self.duplex.give_room_back();
-                return Ok(NextPass::WhenWoken(0));
-            };
-            let replies_pass =
-                load.has_replies && !(load.requests > 0 && self.reply_precedence.poll_paused(cx));
-            let leave =
-                if self.outgoing_batch.is_empty() && !replies_pass { self.reply_reserve_bytes } else { 0 };
-            let wanted = (load.bytes + load.requests * MAX_EXTRA_TIMEOUT_DIGITS).min(MAX_BATCH_BYTES)
-                + if load.requests > 0 { self.reply_reserve_bytes } else { leave };
-            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, wanted)? else {
-                if !router.is_retired() {
-                    self.channel.with_queue(|queue| queue.park_until_window(cx.waker()));
-                }
-                return Ok(NextPass::WhenWoken(replies));
-            };
-            if self.outgoing_batch.is_empty() {
-                let calls =
-                    if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
-                let handlers = router.dispatcher.as_deref().filter(|_| load.has_replies);
-                let replies = handlers.map_or(0, Dispatch::replies_to_come);
-                match self.write_delay.next(load, Outlook { calls, replies }, Instant::now) {
-                    Some(Round::Tasks) => return Ok(NextPass::AfterOtherTasks),
-                    Some(Round::Sockets) => {
-                        // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking
-                        // the task directly would run it too early.
-                        let _ = pin!(yield_now()).poll(cx);
-                        break;
-                    }
-                    None => {}
-                }
-                if let Some(replies) = router.outbox().take() {
-                    self.outgoing_batch.push(replies.freeze());
-                    if self.backpressure == Backpressure::GrantQueued {
-                        self.backpressure = Backpressure::HoldsCredit;
-                        // The previous grant is now being written, so grant the credit that has become free since it was queued.
-                        self.return_window_and_credit(router);
-                    }
-                }
-                if load.requests > 0 && room > self.reply_reserve_bytes {
-                    let before = self.outgoing_batch.len();
-                    let max_bytes = (room - self.reply_reserve_bytes).min(self.request_credit(router));
-                    self.outgoing_batch.fill_from_queue(&self.channel, max_bytes);
-                    router.request_credit.spend(self.outgoing_batch.len() - before);
-                    self.reply_precedence = ReplyPrecedence::default();
-                } else if load.requests > 0 {
-                    self.reply_precedence.record_overtaking_replies(self.outgoing_batch.len());
-                }
-                if router.outbox().has_uploads() {
-                    for piece in self.channel.take_upload_chunks(router.outbox()) {
-                        self.outgoing_batch.push(piece);
-                    }
-                }
-            }
-            if !self.outgoing_batch.is_empty() {
-                self.duplex.send(&self.outgoing_batch.take_frame(room.min(self.duplex.max_frame())))?;
-                if let Some(window) = self.duplex.take_grown_window() {
-                    self.channel.counters().set_granted_window(window);
-                }
-            }
-        }
-        Ok(NextPass::WhenWoken(usize::MAX))
-    }
 }
 
 impl Transport for Network {
@@ -414,7 +208,7 @@ impl Transport for Network {
             if self.has_closed_gracefully() || self.portions.is_paused() {
                 return Ok(false);
             }
-            if self.ended_directions.input {
+            if self.has_input_ended {
                 // The peer has finished sending, but still watch for a reset of the stream, which running handlers may
                 // be waiting for.
                 self.duplex.poll_gone(cx)?;
@@ -428,8 +222,8 @@ impl Transport for Network {
                 Poll::Pending => return self.write_error.take().map_or(Ok(false), Err),
                 // The peer has finished sending. That is no error here: a server keeps its own side open to send the
                 // remaining replies.
-                Poll::Ready(None) if self.ended_directions.output || self.is_server_end() => {
-                    self.ended_directions.input = true;
+                Poll::Ready(None) if self.has_output_ended || self.is_server_end() => {
+                    self.has_input_ended = true;
                     router.outbox().flows().fail_all();
                 }
                 Poll::Ready(None) => return Err(self.duplex.ending(cx)),
@@ -452,7 +246,7 @@ impl Transport for Network {
     }
 
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
-        if self.ended_directions.input { Poll::Pending } else { self.duplex.poll_end(cx) }
+        if self.has_input_ended { Poll::Pending } else { self.duplex.poll_end(cx) }
     }
 
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
@@ -472,7 +266,7 @@ impl Transport for Network {
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {
         let goes_away = router.go_away.is_sent | router.go_away.is_received;
-        (goes_away | self.ended_directions.input | self.closes_when_idle || self.channel.is_closed())
+        (goes_away | self.has_input_ended | self.closes_when_idle || self.channel.is_closed())
             && self.advance_shutdown(router)
     }
 
@@ -488,7 +282,7 @@ impl Transport for Network {
             End::Closed => {}
             End::Lost(error) => {
                 if let Some(status) =
-                    error.status().filter(|_| self.is_server_end() && !self.ended_directions.output)
+                    error.status().filter(|_| self.is_server_end() && !self.has_output_ended)
                 {
                     self.duplex.finish_with_status(&status);
                 }
