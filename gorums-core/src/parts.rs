@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use crate::sync::{AtomicUsize, Mutex, Ordering::SeqCst};
+use crate::task::{register_waker, wake};
 
 /// Rounds in one go, before other tasks have their turn.
 const MAX_ROUNDS: usize = 16;
@@ -75,7 +76,7 @@ impl<const N: usize> Parts<N> {
         cx: &mut Context<'_>,
         mut poll: impl FnMut(usize, &mut Context<'_>) -> Part<T>,
     ) -> Poll<T> {
-        self.shared.register(cx.waker());
+        register_waker(&mut self.shared.task.lock(), cx.waker());
         let mut later = 0;
         for _ in 0..MAX_ROUNDS {
             let due = self.shared.due.swap(POLLING, SeqCst);
@@ -113,13 +114,6 @@ impl Shared {
         self.due.fetch_or(still_due, SeqCst);
         self.due.fetch_and(!POLLING, SeqCst);
     }
-
-    fn register(&self, waker: &Waker) {
-        let mut task = self.task.lock();
-        if !task.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
-            *task = Some(waker.clone());
-        }
-    }
 }
 
 struct PartWaker {
@@ -136,9 +130,7 @@ impl Wake for PartWaker {
         // Whoever is the first wakes the task, unless it is at work and will see the bit.
         if self.shared.due.fetch_or(self.bit, SeqCst) == 0 {
             let task = self.shared.task.lock().clone();
-            if let Some(task) = task {
-                task.wake();
-            }
+            wake(task);
         }
     }
 }

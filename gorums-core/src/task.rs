@@ -1,10 +1,10 @@
-//! Starts and aborts the library's tasks. They all have one type, because Tokio compiles its scheduler anew for each type of task.
+//! Starts, wakes and aborts the library's tasks. They all have one type, because Tokio compiles its scheduler anew for each type of task.
 
 use std::future::poll_fn;
 use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -28,6 +28,22 @@ pub(crate) fn spawn_on(runtime: &Handle, task: Task) -> JoinHandle<()> {
 #[inline]
 pub(crate) fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     Box::pin(future)
+}
+
+/// Stores `waker` in `slot`, unless the waker there wakes the same task.
+#[inline]
+pub(crate) fn register_waker(slot: &mut Option<Waker>, waker: &Waker) {
+    if !slot.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
+        *slot = Some(waker.clone());
+    }
+}
+
+/// Wakes a task, if there is one. Call it with no lock held.
+#[inline]
+pub(crate) fn wake(task: Option<Waker>) {
+    if let Some(task) = task {
+        task.wake();
+    }
 }
 
 /// Tells a group of tasks to stop at once.

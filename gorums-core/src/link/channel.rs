@@ -17,7 +17,7 @@ mod requests;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -38,6 +38,7 @@ use crate::link::pool::Pool;
 use crate::link::queue::Queue;
 use crate::link::stream::outbox::Outbox;
 use crate::sync::{CachePadded, Mutex};
+use crate::task::wake;
 
 pub(crate) struct Channel {
     pool: Arc<Pool>,
@@ -252,10 +253,3 @@ impl Drop for Channel {
 }
 
 impl_debug! { Channel, |channel| endpoint = channel.endpoint, key = channel.order_key }
-
-#[inline]
-fn wake(waker: Option<Waker>) {
-    if let Some(waker) = waker {
-        waker.wake();
-    }
-}

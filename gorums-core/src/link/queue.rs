@@ -28,6 +28,7 @@ use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
 use crate::link::ids::Place;
 use crate::ordered::OrderedSet;
+use crate::task::register_waker;
 
 /// The default limit, in bytes, for queued requests whose callers are not waiting for them.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
@@ -399,9 +400,7 @@ impl Queue {
     pub(crate) fn park(&mut self, waker: &Waker) {
         self.forget_dequeued_batch();
         self.driver_awaits_window = false;
-        if !self.driver_waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
-            self.driver_waker = Some(waker.clone());
-        }
+        register_waker(&mut self.driver_waker, waker);
     }
 
     pub(crate) fn take_driver_waker(&mut self) -> Option<Waker> {

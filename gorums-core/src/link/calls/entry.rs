@@ -22,6 +22,7 @@ use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::link::node::endpoint::Endpoint;
 use crate::link::node::roster::{Roster, TargetChannel};
 use crate::quorum::tally::{Outcome, Tally};
+use crate::task::register_waker;
 
 /// An entry keeps room for up to this many replies for its next call.
 const MAX_KEPT_REPLY_CAPACITY: usize = 16;
@@ -373,9 +374,7 @@ impl Entry {
         if self.should_wake_caller() {
             return self.unread_replies.pop_front().map_or(ReplyPoll::Done, ReplyPoll::Reply);
         }
-        if !self.caller_waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
-            self.caller_waker = Some(waker.clone());
-        }
+        register_waker(&mut self.caller_waker, waker);
         ReplyPoll::Wait
     }
 

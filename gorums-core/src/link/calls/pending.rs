@@ -29,6 +29,7 @@ use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::link::node::stats::RequestStart;
 use crate::ordered::OrderedMap;
 use crate::sync::{AtomicU64, CachePadded, MappedMutexGuard, Mutex, map_to_whole};
+use crate::task::wake;
 
 const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
@@ -209,7 +210,7 @@ impl PendingTable {
             return Err(LateAnswer::default());
         }
         self.unlock_changed(slot);
-        wake(effect);
+        wake(effect.caller_to_wake);
         Ok(())
     }
 
@@ -244,7 +245,7 @@ impl PendingTable {
             if slot.entry.progress(target) == Progress::Sent(epoch) {
                 let effect = slot.entry.fail(target, fault.clone());
                 drop(slot);
-                wake(effect);
+                wake(effect.caller_to_wake);
             }
         }
     }
@@ -292,9 +293,7 @@ impl PendingTable {
         for mut slot in self.occupied_slots() {
             let waker = select(&mut slot.entry);
             drop(slot);
-            if let Some(waker) = waker {
-                waker.wake();
-            }
+            wake(waker);
         }
     }
 
@@ -335,9 +334,8 @@ impl PendingTable {
         let Some(target) = slot.target_of(ordinal) else { return false };
         let effect = change(&mut slot.entry, target);
         self.unlock_changed(slot);
-        let taken = effect.was_applied;
-        wake(effect);
-        taken
+        wake(effect.caller_to_wake);
+        effect.was_applied
     }
 
     fn slot_index(id: MessageId) -> u32 {
@@ -417,14 +415,6 @@ impl Slot {
     #[inline]
     fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
         if self.is_occupied { self.entry.target_of(ordinal) } else { None }
-    }
-}
-
-/// Wakes the caller; to be called with no lock held.
-#[inline]
-fn wake(effect: EntryUpdate) {
-    if let Some(waker) = effect.caller_to_wake {
-        waker.wake();
     }
 }
 
