@@ -13,7 +13,8 @@ use std::task::Waker;
 
 use tokio::time::Instant;
 
-pub(crate) use self::record::{AmbiguityCause, Progress, Record, Records};
+use self::record::AmbiguityCause;
+pub(crate) use self::record::{Progress, Record, Records};
 pub(crate) use self::staged::StartTimes;
 pub use self::streamed::MailboxOverflow;
 use crate::codec::payload::Payload;
@@ -255,7 +256,12 @@ impl Entry {
 
     /// Whether the call waits for a reply on the stream `epoch` of this channel.
     pub(crate) fn awaits_reply_on_stream(&self, ordinal: Ordinal, epoch: Epoch) -> bool {
-        self.target_of(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
+        self.target_sent_on(ordinal, epoch).is_some()
+    }
+
+    /// The target whose reply the call waits for on the stream `epoch` of this channel.
+    pub(super) fn target_sent_on(&self, ordinal: Ordinal, epoch: Epoch) -> Option<Target> {
+        self.target_of(ordinal).filter(|target| self.progress(*target) == Progress::Sent(epoch))
     }
 
     /// Whether this call could count one server's reply twice, because the server has moved from `previous_node` to
@@ -310,21 +316,27 @@ impl Entry {
         EntryUpdate { was_applied: true, caller_to_wake: None }
     }
 
-    /// Marks a request as queued again, because the stream `epoch` broke. Returns false if it was not in flight on that stream.
-    pub(crate) fn mark_requeued(&mut self, target: Target, epoch: Epoch, may_have_run: bool) -> bool {
-        let is_on_stream = self.progress(target) == Progress::Sent(epoch);
-        if is_on_stream {
-            self.record_mut(target).progress = Progress::Queued;
-            if may_have_run {
-                self.mark_may_have_run(target, AmbiguityCause::EarlierAttempt);
-            }
+    /// Marks a request of the broken stream `epoch` as queued again. Returns false if the call no longer waits for a reply on that
+    /// stream: the node has answered, or a later attempt with the same id is under way.
+    pub(crate) fn mark_requeued(&mut self, ordinal: Ordinal, epoch: Epoch, may_have_run: bool) -> bool {
+        let Some(target) = self.target_sent_on(ordinal, epoch) else { return false };
+        self.record_mut(target).progress = Progress::Queued;
+        if may_have_run {
+            self.mark_may_have_run(target, AmbiguityCause::EarlierAttempt);
         }
-        is_on_stream
+        true
+    }
+
+    /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
+    pub(crate) fn record_chunks_sent(&mut self, ordinal: Ordinal) {
+        if let Some(target) = self.target_of(ordinal) {
+            self.mark_may_have_run(target, AmbiguityCause::ChunksSent);
+        }
     }
 
     /// Records that the request may have been executed, so that any later error for this target is reported as
     /// ambiguous.
-    pub(crate) fn mark_may_have_run(&mut self, target: Target, ambiguity: AmbiguityCause) {
+    fn mark_may_have_run(&mut self, target: Target, ambiguity: AmbiguityCause) {
         let record = self.record_mut(target);
         record.ambiguity = record.ambiguity.max(ambiguity);
     }

@@ -22,9 +22,7 @@ use self::pages::Pages;
 pub(crate) use self::sent::SentCalls;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
-use crate::link::calls::entry::{
-    AmbiguityCause, Entry, EntryUpdate, Incoming, Progress, ReplyPoll, StartTimes,
-};
+use crate::link::calls::entry::{Entry, EntryUpdate, Incoming, ReplyPoll, StartTimes};
 use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::link::node::stats::RequestStart;
 use crate::ordered::OrderedMap;
@@ -107,7 +105,7 @@ impl PendingTable {
 
     /// How many calls are in flight.
     pub(crate) fn calls_in_flight(&self) -> usize {
-        self.free_slots.lock().in_use()
+        self.free_slots.lock().in_use
     }
 
     /// Registers a call, which `init_entry` puts into its entry; `None` when there are a million calls in flight.
@@ -115,7 +113,7 @@ impl PendingTable {
     pub(crate) fn register(&self, init_entry: impl FnOnce(&mut Entry)) -> Option<MessageId> {
         let (index, open) = {
             let mut free = self.free_slots.lock();
-            (free.take()?, free.in_use())
+            (free.take()?, free.in_use)
         };
         let mut slot = self.lock_or_allocate_slot(index);
         init_entry(&mut slot.entry);
@@ -174,21 +172,6 @@ impl PendingTable {
         )
     }
 
-    /// Marks a request of the broken stream `epoch` as queued again. Returns false if the call no longer waits for a reply on that
-    /// stream: the node has answered, or a later attempt with the same id is under way.
-    pub(crate) fn mark_requeued(
-        &self,
-        id: MessageId,
-        ordinal: Ordinal,
-        epoch: Epoch,
-        may_have_run: bool,
-    ) -> bool {
-        self.update_request_and_wake(id, ordinal, |entry, target| {
-            let taken = entry.mark_requeued(target, epoch, may_have_run);
-            EntryUpdate { was_applied: taken, ..EntryUpdate::default() }
-        })
-    }
-
     /// Delivers an answer of a node to its call.
     #[inline(always)]
     pub(crate) fn deliver(
@@ -204,7 +187,7 @@ impl PendingTable {
             let started = slot.previous_call_start.as_ref().filter(|_| is_previous);
             return Err(LateAnswer { request_start: started.map(|started| started.of_request(ordinal)) });
         }
-        let Some(target) = slot.target_of(ordinal) else { return Err(LateAnswer::default()) };
+        let Some(target) = slot.entry.target_of(ordinal) else { return Err(LateAnswer::default()) };
         let effect = slot.entry.deliver(target, incoming(), now);
         if !effect.was_applied {
             return Err(LateAnswer::default());
@@ -224,14 +207,6 @@ impl PendingTable {
         self.update_request_and_wake(id, ordinal, |entry, target| entry.fail(target, fault))
     }
 
-    /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
-    pub(crate) fn record_chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
-        self.update_request_and_wake(id, ordinal, |entry, target| {
-            entry.mark_may_have_run(target, AmbiguityCause::ChunksSent);
-            EntryUpdate::default()
-        });
-    }
-
     /// Gives up the current attempt at a node. True if its request was sent.
     pub(crate) fn time_out_attempt(&self, id: MessageId, ordinal: Ordinal) -> bool {
         self.update_request_and_wake(id, ordinal, Entry::time_out_attempt)
@@ -241,8 +216,7 @@ impl PendingTable {
     pub(crate) fn fail_sent(&self, calls: &SentCalls, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
         for &index in &calls.slots {
             let Some(mut slot) = self.lock_slot(index) else { continue };
-            let Some(target) = slot.target_of(ordinal) else { continue };
-            if slot.entry.progress(target) == Progress::Sent(epoch) {
+            if let Some(target) = slot.entry.target_sent_on(ordinal, epoch) {
                 let effect = slot.entry.fail(target, fault.clone());
                 drop(slot);
                 wake(effect.caller_to_wake);
@@ -331,7 +305,7 @@ impl PendingTable {
         change: impl FnOnce(&mut Entry, Target) -> EntryUpdate,
     ) -> bool {
         let Some(mut slot) = self.lock_call_slot(id) else { return false };
-        let Some(target) = slot.target_of(ordinal) else { return false };
+        let Some(target) = slot.entry.target_of(ordinal) else { return false };
         let effect = change(&mut slot.entry, target);
         self.unlock_changed(slot);
         wake(effect.caller_to_wake);
@@ -390,37 +364,26 @@ impl PendingTable {
     /// Marks all slots as used, so that tests can see how a full table refuses calls.
     #[cfg(test)]
     pub(crate) fn mark_all_slots_used(&self) {
-        self.free_slots.lock().mark_all_used();
+        self.free_slots.lock().in_use = MAX_SLOTS as usize;
     }
 }
 
 impl Slot {
-    fn new() -> Self {
-        // Generations start at 1, so that no id is 0.
+    /// A vacant slot. Its generations start after `last_generation`, so no id is 0, and none of a freed slot is given again.
+    fn after(last_generation: u64) -> Self {
         Self {
-            generation: 1,
+            generation: last_generation + 1,
             is_occupied: false,
             is_watched: false,
             entry: Entry::vacant(),
             previous_call_start: None,
         }
     }
-
-    /// Replaces a freed slot, and gives none of its ids again.
-    fn after(last_generation: u64) -> Self {
-        Self { generation: last_generation + 1, ..Self::new() }
-    }
-
-    /// The target of this slot's call that uses the channel `ordinal`; `None` if there is no such call or target.
-    #[inline]
-    fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
-        if self.is_occupied { self.entry.target_of(ordinal) } else { None }
-    }
 }
 
 #[cold]
 fn new_segment() -> Segment {
-    Box::new(std::array::from_fn(|_| CachePadded(Mutex::new(Slot::new()))))
+    Box::new(std::array::from_fn(|_| CachePadded(Mutex::new(Slot::after(0)))))
 }
 
 /// The segment of a slot, and its offset there.

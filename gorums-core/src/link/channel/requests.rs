@@ -74,7 +74,7 @@ impl Channel {
     pub(crate) fn take_upload_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
         let (pieces, begun) = self.uploads.take_sendable_chunks(stream);
         if let Some(id) = begun {
-            self.pool.pending().record_chunks_sent(id, self.ordinal);
+            self.pool.pending().with_entry(id, |entry| entry.record_chunks_sent(self.ordinal));
         }
         pieces
     }

@@ -36,7 +36,8 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
     let mut again = VecDeque::new();
     while let Some(request) = sent.resendable.requests.pop_back() {
-        if !is_suspect(&request) && pool.pending().mark_requeued(request.id, ordinal, epoch, may_have_run) {
+        let requeue = |entry: &mut Entry| entry.mark_requeued(ordinal, epoch, may_have_run);
+        if !is_suspect(&request) && pool.pending().with_entry(request.id, requeue) == Some(true) {
             again.push_front(request);
         }
     }

@@ -35,14 +35,9 @@ impl StartTimes {
 
     /// When the node with this ordinal was asked.
     #[inline]
-    fn asked_at(&self, ordinal: Ordinal) -> Instant {
-        let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
-        later.map_or(self.call_started_at, |&(_, at)| at)
-    }
-
-    #[inline]
     pub(crate) fn of_request(&self, ordinal: Ordinal) -> RequestStart {
-        RequestStart { at: self.asked_at(ordinal), is_sampled: self.is_sampled }
+        let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
+        RequestStart { at: later.map_or(self.call_started_at, |&(_, at)| at), is_sampled: self.is_sampled }
     }
 }
 
@@ -131,9 +126,8 @@ impl Entry {
         }
         for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress.is_in_flight() {
-                node.endpoint
-                    .counters
-                    .record_latency_lower_bound(now - self.start_times.asked_at(node.ordinal));
+                let waited = now - self.start_times.of_request(node.ordinal).at;
+                node.endpoint.counters.record_latency_lower_bound(waited);
             }
         }
     }

@@ -16,7 +16,7 @@ const SHRINK_FACTOR: usize = 4;
 pub(super) struct FreeSlots {
     /// Whether each slot is free. It covers only the slots that were needed so far.
     is_free: Vec<bool>,
-    in_use: usize,
+    pub(super) in_use: usize,
     /// The index at which the search for the next free slot starts.
     search_start: usize,
     /// The table shrinks when fewer slots than this are in use.
@@ -65,11 +65,6 @@ impl FreeSlots {
         kept as u32
     }
 
-    #[inline]
-    pub(super) fn in_use(&self) -> usize {
-        self.in_use
-    }
-
     /// The indices of the slots in use.
     pub(super) fn used_slots(&self) -> Vec<u32> {
         let mut used = Vec::new();
@@ -82,12 +77,6 @@ impl FreeSlots {
             }
         }
         used
-    }
-
-    /// Marks all slots as used, so that tests can see how a full table refuses calls.
-    #[cfg(test)]
-    pub(super) fn mark_all_used(&mut self) {
-        self.in_use = MAX_SLOTS as usize;
     }
 }
 
@@ -115,7 +104,7 @@ mod tests {
         }
         // A round takes at least the 500 that are free when it starts.
         assert!(rounds <= 20, "{rounds}");
-        assert_eq!(free.in_use(), 1_000);
+        assert_eq!(free.in_use, 1_000);
         assert_eq!(free.used_slots().into_iter().collect::<HashSet<_>>(), in_use);
     }
 

@@ -16,9 +16,8 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
     let table = PendingTable::new(Initiator::Client);
     let [waits, resent, new] = [(); 3].map(|()| register_with(&table, Mode::Each));
     for id in [waits, resent] {
-        assert!(
-            table.mark_sent(id, Ordinal(0), Epoch(1)) && table.mark_requeued(id, Ordinal(0), Epoch(1), true)
-        );
+        assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
+        assert!(table.with_entry(id, |entry| entry.mark_requeued(Ordinal(0), Epoch(1), true)).unwrap());
     }
     assert!(!reply(&table, waits, 0), "a reply of a stream that has ended");
     assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)) && table.mark_sent(new, Ordinal(0), Epoch(2)));
