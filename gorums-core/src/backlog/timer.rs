@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
 
@@ -48,37 +48,27 @@ pub(crate) struct Check {
     next_at: Option<Instant>,
 }
 
-/// Locks the backlog of an owner, and calls [`Backlog::check_for_timer`] with the timer's waker.
-type CheckOwner<O> = fn(&Arc<O>, &Waker) -> Check;
+/// Keeps a backlog behind a lock.
+pub(crate) trait Owner: Send + Sync + 'static {
+    /// Locks the backlog, and calls [`Backlog::check_for_timer`] with the timer's waker.
+    fn check(self: Arc<Self>, timer: &Waker) -> Check;
+}
 
 impl<W: Work> Backlog<W> {
     /// Starts the timers that the backlog needs: one on the current runtime, and one on its owner's `home`. Blocked calls need the
     /// first, because the home runtime may not be running. A lag needs the second, because it may outlast the caller's runtime.
     #[inline]
-    pub(crate) fn start_timer<O: Send + Sync + 'static>(
-        &mut self,
-        owner: &Arc<O>,
-        check: CheckOwner<O>,
-        home: Option<&Handle>,
-        now: Instant,
-    ) {
+    pub(crate) fn start_timer(&mut self, owner: &Arc<impl Owner>, home: Option<&Handle>, now: Instant) {
         if self.needs_settling || self.work.load().is_backlog_long() {
             for runtime in Handle::try_current().iter().chain(home) {
-                self.start_timer_on(runtime, owner, check, now);
+                self.start_timer_on(runtime, owner, now);
             }
         }
     }
 
-    fn start_timer_on<O: Send + Sync + 'static>(
-        &mut self,
-        runtime: &Handle,
-        owner: &Arc<O>,
-        check: CheckOwner<O>,
-        now: Instant,
-    ) {
+    fn start_timer_on<O: Owner>(&mut self, runtime: &Handle, owner: &Arc<O>, now: Instant) {
         if !self.timers.runs_on(runtime) && (self.is_eventful() || self.next_check(now).is_some()) {
-            let owner = Arc::downgrade(owner);
-            self.timers.start(runtime, Box::new(move |timer| Some(check(&owner.upgrade()?, timer))), W::NAME);
+            self.timers.start(runtime, Arc::<O>::downgrade(owner), W::NAME);
             self.needs_settling = true;
         }
     }
@@ -156,8 +146,8 @@ impl Timers {
         self.0.iter().any(|timer| timer.runtime == runtime.id() && !timer.task.is_finished())
     }
 
-    fn start(&mut self, runtime: &Handle, check: CheckBacklog, work: &'static str) {
-        let task = AbortOnDropHandle::new(crate::task::spawn_on(runtime, Box::pin(run(check, work))));
+    fn start(&mut self, runtime: &Handle, owner: Weak<dyn Owner>, work: &'static str) {
+        let task = AbortOnDropHandle::new(crate::task::spawn_on(runtime, Box::pin(run(owner, work))));
         self.0.retain(|timer| !timer.task.is_finished());
         self.0.push(Timer { task, runtime: runtime.id(), due: None, waker: None });
     }
@@ -174,14 +164,12 @@ impl Timers {
     }
 }
 
-/// Checks a backlog for the timer with this waker; `None` if its owner is gone.
-type CheckBacklog = Box<dyn Fn(&Waker) -> Option<Check> + Send + Sync>;
-
 /// The task of a timer. Its backlog aborts it.
-async fn run(check: CheckBacklog, work: &'static str) {
+async fn run(owner: Weak<dyn Owner>, work: &'static str) {
     let (mut alarm, mut missed_before) = (Alarm::default(), None);
     poll_fn(|cx| {
-        while let Some(Check { lag_change, woken, address_and_missed, node, next_at }) = check(cx.waker()) {
+        while let Some(owner) = owner.upgrade() {
+            let Check { lag_change, woken, address_and_missed, node, next_at } = owner.check(cx.waker());
             let (address, missed) = address_and_missed.unzip();
             let (node, address) = (node.map(NodeId::get), address.map(tracing::field::display));
             if lag_change == Some(true) {
@@ -234,7 +222,7 @@ impl<W: Work<Key: Send> + Send + 'static> SharedBacklog<W> {
     fn settle_and_unlock(&self, mut backlog: MutexGuard<'_, Backlog<W>>, now: Instant) {
         let woken = backlog.settle(|| now);
         // This lag is not part of the node's state, and the next change ends it. So it needs no timer that outlasts its callers.
-        backlog.start_timer(&self.0, Self::check, None, now);
+        backlog.start_timer(&self.0, None, now);
         drop(backlog);
         wake_all(&woken);
     }
@@ -243,9 +231,11 @@ impl<W: Work<Key: Send> + Send + 'static> SharedBacklog<W> {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Backlog<W>> {
         self.0.lock()
     }
+}
 
-    fn check(backlog: &Arc<Mutex<Backlog<W>>>, timer: &Waker) -> Check {
-        let (mut backlog, now) = Self::lock_and_expire(backlog);
+impl<W: Work<Key: Send> + Send + 'static> Owner for Mutex<Backlog<W>> {
+    fn check(self: Arc<Self>, timer: &Waker) -> Check {
+        let (mut backlog, now) = SharedBacklog::lock_and_expire(&self);
         backlog.check_for_timer(timer, now)
     }
 }

@@ -6,7 +6,7 @@ use std::task::Waker;
 use tokio::time::Instant;
 
 use super::Channel;
-use crate::backlog::timer::Check;
+use crate::backlog::timer::{Check, Owner};
 use crate::backlog::{Detach, wake_all};
 use crate::link::node::state::Connectivity;
 use crate::link::queue::{Queue, UnsentRequest};
@@ -26,7 +26,7 @@ impl Channel {
     pub(super) fn change_queue<T>(self: &Arc<Self>, now: Instant, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let (output, woken) = (change(&mut queue), queue.backlog.settle(|| now));
-        queue.backlog.start_timer(self, Self::check_queue, self.pool.home_runtime(), now);
+        queue.backlog.start_timer(self, self.pool.home_runtime(), now);
         drop(queue);
         wake_all(&woken);
         output
@@ -38,8 +38,10 @@ impl Channel {
         wake_all(&admitted);
         output
     }
+}
 
-    fn check_queue(self: &Arc<Self>, timer: &Waker) -> Check {
+impl Owner for Channel {
+    fn check(self: Arc<Self>, timer: &Waker) -> Check {
         let now = Instant::now();
         let (mut check, is_at_rest) = self.with_queue(|queue| {
             queue.backlog.set_node(self.id(), self.counters().round_trip());
