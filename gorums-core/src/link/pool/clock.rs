@@ -5,11 +5,12 @@
 //! whose deadlines are near. These then set timers. Calls on another runtime than the clock always set timers, because
 //! the clock's runtime may not be running.
 
-use std::hash::{Hash, Hasher};
+use std::hash::BuildHasher;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use foldhash::fast::FixedState;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
@@ -46,28 +47,9 @@ impl Pool {
     }
 }
 
-/// The id of the current Tokio runtime, as an integer.
+/// A number other than 0 that identifies the current Tokio runtime. It is a hash, because Tokio hides the number in its ids.
 fn current_runtime_id() -> u64 {
-    let mut number = RuntimeIdHasher(0);
-    Handle::current().id().hash(&mut number);
-    number.0
-}
-
-/// Extracts the integer from a Tokio runtime id, which exposes it through `Hash`.
-struct RuntimeIdHasher(u64);
-
-impl Hasher for RuntimeIdHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.iter().fold(self.0, |number, byte| number.rotate_left(8) ^ u64::from(*byte));
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = number;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
+    FixedState::default().hash_one(Handle::current().id()).max(1)
 }
 
 async fn run_clock(clock: ClockGuard) {
