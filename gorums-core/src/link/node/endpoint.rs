@@ -133,7 +133,8 @@ impl Endpoint {
             wait = wait.max(key.reported_wait);
             missed += queue.missed_one_way_count();
         }
-        NodeStats { wait, ..self.counters.snapshot(counts, pending_calls, missed) }
+        let counted = self.counters.snapshot();
+        NodeStats { queue: counts, pending: pending_calls, missed: missed + counted.missed, wait, ..counted }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::method::CallType;
 use crate::method::cache::MethodCache;
 use crate::observe::metrics::describe;
 use crate::observe::metrics::facade::{Counter, Histogram, SharedString, counter, histogram};
-use crate::observe::metrics::gauges::Gauges;
+use crate::observe::metrics::gauges::{Gauges, Labels};
 use crate::observe::{CallOutcome, type_label};
 use crate::ordered::OrderedMap;
 use crate::sync::Mutex;
@@ -36,25 +36,15 @@ struct NodeMetrics {
     gauges: Arc<Gauges>,
     /// The counter values that were last published. Only increments are published, because the recorder may continue
     /// the counters of an earlier node with the same labels.
-    published_counts: [u64; NODE_COUNTER_NAMES.len()],
+    published_counts: [u64; NODE_COUNTERS],
 }
 
-const NODE_COUNTER_NAMES: [&str; 8] = [
-    "gorums_node_requests_offered_total",
-    "gorums_node_requests_sent_total",
-    "gorums_node_requests_dropped_total",
-    "gorums_node_requests_failed_total",
-    "gorums_node_requests_missed_total",
-    "gorums_node_late_replies_total",
-    "gorums_node_connections_total",
-    "gorums_node_calls_refused_total",
-];
+/// How many counters are published for each node.
+const NODE_COUNTERS: usize = 8;
 
 /// The metrics of the calls of one method.
 pub(crate) struct MethodMetrics {
-    configuration: SharedString,
-    method: &'static str,
-    call_type: &'static str,
+    labels: Labels,
     calls_by_outcome: [OnceLock<Counter>; CallOutcome::COUNT],
     retries: OnceLock<Counter>,
     duration: Histogram,
@@ -84,8 +74,7 @@ impl Metrics {
             ("address", node.address.to_string().into()),
         ]);
         node.counters.set_latency_histogram(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
-        let published =
-            NodeMetrics { endpoint: node.clone(), gauges, published_counts: [0; NODE_COUNTER_NAMES.len()] };
+        let published = NodeMetrics { endpoint: node.clone(), gauges, published_counts: [0; NODE_COUNTERS] };
         self.nodes.lock().insert(ordinal, published);
     }
 
@@ -129,19 +118,17 @@ impl NodeMetrics {
     }
 
     fn publish_counters(&mut self, stats: &NodeStats) {
-        let counted = [
-            stats.queue.offered,
-            stats.queue.sent,
-            stats.queue.dropped,
-            stats.queue.failed,
-            stats.missed,
-            stats.late_replies,
-            stats.connections,
-            stats.refused,
+        let counts: [_; NODE_COUNTERS] = [
+            ("gorums_node_requests_offered_total", stats.queue.offered),
+            ("gorums_node_requests_sent_total", stats.queue.sent),
+            ("gorums_node_requests_dropped_total", stats.queue.dropped),
+            ("gorums_node_requests_failed_total", stats.queue.failed),
+            ("gorums_node_requests_missed_total", stats.missed),
+            ("gorums_node_late_replies_total", stats.late_replies),
+            ("gorums_node_connections_total", stats.connections),
+            ("gorums_node_calls_refused_total", stats.refused),
         ];
-        for ((name, before), now) in
-            NODE_COUNTER_NAMES.into_iter().zip(&mut self.published_counts).zip(counted)
-        {
+        for ((name, now), before) in counts.into_iter().zip(&mut self.published_counts) {
             // The count of sent requests falls when requests are requeued after a reconnect, but a published counter
             // must never fall.
             let added = now.saturating_sub(*before);
@@ -153,39 +140,27 @@ impl NodeMetrics {
 
 impl MethodMetrics {
     fn new(configuration: SharedString, method: &'static str, call_type: &'static str) -> Self {
-        let duration = histogram!(
-            "gorums_client_call_duration_seconds",
-            "configuration" => configuration.clone(), "method" => method, "type" => call_type
-        );
+        let labels =
+            vec![("configuration", configuration), ("method", method.into()), ("type", call_type.into())];
         Self {
-            configuration,
-            method,
-            call_type,
+            duration: histogram!("gorums_client_call_duration_seconds", &labels),
+            labels,
             calls_by_outcome: [const { OnceLock::new() }; CallOutcome::COUNT],
             retries: OnceLock::new(),
-            duration,
         }
     }
 
     /// Counts one retry of a request.
     pub(crate) fn record_retry(&self) {
-        let counter = self.retries.get_or_init(|| {
-            counter!(
-                "gorums_client_retries_total",
-                "configuration" => self.configuration.clone(), "method" => self.method, "type" => self.call_type
-            )
-        });
-        counter.increment(1);
+        self.retries.get_or_init(|| counter!("gorums_client_retries_total", &self.labels)).increment(1);
     }
 
     /// Records the outcome and duration of a call that has ended.
     pub(crate) fn record_call_end(&self, outcome: CallOutcome, started: Option<Instant>) {
         let counter = self.calls_by_outcome[outcome as usize].get_or_init(|| {
-            counter!(
-                "gorums_client_calls_total",
-                "configuration" => self.configuration.clone(), "method" => self.method, "type" => self.call_type,
-                "outcome" => outcome.label()
-            )
+            let mut labels = self.labels.clone();
+            labels.push(("outcome", outcome.label().into()));
+            counter!("gorums_client_calls_total", &labels)
         });
         counter.increment(1);
         if let Some(started) = started {

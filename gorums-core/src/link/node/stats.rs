@@ -208,23 +208,17 @@ impl Counters {
         is_recent
     }
 
-    pub(crate) fn snapshot(
-        &self,
-        queue: QueueCounts,
-        pending_calls: usize,
-        missed_in_queues_and_ledger: u64,
-    ) -> NodeStats {
+    /// The part of a node's statistics that is counted here.
+    pub(crate) fn snapshot(&self) -> NodeStats {
         NodeStats {
-            queue,
-            pending: pending_calls,
-            missed: missed_in_queues_and_ledger + self.missed_so_far(),
+            missed: self.missed_so_far(),
             late_replies: self.late_replies.load(Relaxed),
             connections: self.connections_made.load(Relaxed),
             latency: self.latency(),
             ping: load_duration(&self.last_ping_nanos),
             refused: self.refused_calls.load(Relaxed),
-            wait: Duration::ZERO,
             window: Some(self.granted_window_bytes.load(Relaxed)).filter(|window| *window > 0),
+            ..NodeStats::default()
         }
     }
 }
