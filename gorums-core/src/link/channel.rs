@@ -32,7 +32,7 @@ use crate::link::flow::uploads::Uploads;
 use crate::link::ids::{Epoch, Ordinal};
 use crate::link::node::endpoint::{Endpoint, SharedQueue};
 use crate::link::node::roster::{Roster, TargetChannel};
-use crate::link::node::state::{Connectivity, NodeState};
+use crate::link::node::state::Connectivity;
 use crate::link::node::stats::{Counters, NodeStats};
 use crate::link::pool::Pool;
 use crate::link::queue::Queue;
@@ -48,6 +48,7 @@ pub(crate) struct Channel {
     ordinal: Ordinal,
     /// Whether the channel leads to the handlers of this process, without a network.
     is_local: bool,
+    created: Instant,
     /// The cached list of targets for calls that use only this channel.
     single_node_roster: OnceLock<Arc<Roster>>,
     queue: SharedQueue,
@@ -68,12 +69,12 @@ pub(crate) struct Channel {
 }
 
 /// Whether the channel has a stream, or needs one.
+#[derive(Default)]
 struct Liveness {
     connectivity: Mutex<Connectivity>,
-    /// A copy of `connectivity` as a [`NodeState`], which calls can read without a lock.
+    /// A copy of `connectivity` as a [`NodeState`](crate::NodeState), which calls can read without a lock. 0 is `Idle`.
     state: AtomicU8,
-    created: Instant,
-    /// When data last arrived from the node, in milliseconds after `created`.
+    /// When data last arrived from the node, in milliseconds after the channel was created.
     last_received_millis: AtomicU64,
     /// Whether the channel should connect even if its queue is empty.
     is_connection_requested: AtomicBool,
@@ -105,21 +106,13 @@ impl Channel {
         let queue = Arc::new(CachePadded(Mutex::new(queue)));
         let ordinal = pool.next_ordinal();
         endpoint.register_channel(order_key, ordinal, queue.clone());
-        let liveness = Liveness {
-            connectivity: Mutex::new(Connectivity::Waiting),
-            state: AtomicU8::new(NodeState::Idle as u8),
-            created: Instant::now(),
-            last_received_millis: AtomicU64::new(0),
-            is_connection_requested: AtomicBool::new(false),
-            is_redial_requested: AtomicBool::new(false),
-            refused_metadata: Mutex::default(),
-        };
         Self {
             pool,
             endpoint,
             order_key,
             ordinal,
             is_local,
+            created: Instant::now(),
             single_node_roster: OnceLock::new(),
             queue,
             drop_log: DropLog::default(),
@@ -127,7 +120,7 @@ impl Channel {
             stream_outboxes: Mutex::default(),
             next_epoch: AtomicU32::new(1),
             uploads: Uploads::new(short_pauses, queue_limit),
-            liveness,
+            liveness: Liveness::default(),
             reported_load: ReportedLoad::default(),
             closed_at: OnceLock::new(),
             keep_open_guard_count: AtomicUsize::new(0),

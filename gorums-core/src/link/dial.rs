@@ -235,7 +235,7 @@ impl Dialler {
             self.opener.ping_policy.complained();
         }
         let (channel, now) = (&self.channel, Instant::now());
-        channel.remove_expired_requests(now);
+        channel.make_room(|queue| queue.expire(now));
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
         let mut redial = self.redial_state.record_failure(now, jitter);

@@ -254,7 +254,7 @@ impl Node {
 
     /// Why the node is [unreachable](NodeState::Unreachable); `None` if it is not.
     pub fn connect_error(&self) -> Option<Arc<dyn std::error::Error + Send + Sync>> {
-        self.base_node().channel().disconnect_cause()
+        self.main_channel().disconnect_cause()
     }
 
     /// The counters of the node, as they are at this moment.
@@ -290,7 +290,7 @@ async fn next_state(watched: StateWatch) -> Option<(NodeState, StateWatch)> {
 
 impl PartialEq for Node {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(self.base_node().channel(), other.base_node().channel())
+        Arc::ptr_eq(self.main_channel(), other.main_channel())
     }
 }
 
@@ -298,7 +298,7 @@ impl Eq for Node {}
 
 impl Hash for Node {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        Arc::as_ptr(self.base_node().channel()).hash(state);
+        Arc::as_ptr(self.main_channel()).hash(state);
     }
 }
 

@@ -33,7 +33,7 @@ impl Channel {
     }
 
     /// Runs a `change` that can only make room, and so needs no new timer. Then wakes the calls that it lets in.
-    pub(super) fn make_room<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+    pub(crate) fn make_room<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let (output, admitted) = self.with_queue(|queue| (change(queue), queue.unblock_calls()));
         wake_all(&admitted);
         output

@@ -45,11 +45,7 @@ impl Channel {
         self.set_connectivity_if(|_| true, to);
     }
 
-    pub(super) fn set_connectivity_if(
-        &self,
-        condition: impl FnOnce(&Connectivity) -> bool,
-        new_state: Connectivity,
-    ) {
+    pub(super) fn set_connectivity_if(&self, condition: fn(&Connectivity) -> bool, new_state: Connectivity) {
         let mut state = self.liveness.connectivity.lock();
         if condition(&state) {
             self.liveness.state.store(NodeState::from(&new_state) as u8, Relaxed);
@@ -87,15 +83,14 @@ impl Channel {
     /// Whether the node is connected, does not lag, and is local or has recently sent data.
     #[inline]
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
-        let until = self.liveness.created
-            + (Duration::from_millis(self.liveness.last_received_millis.load(Relaxed))
-                + MAX_SILENCE_WHILE_RESPONSIVE);
+        let last_received = Duration::from_millis(self.liveness.last_received_millis.load(Relaxed));
+        let until = self.created + (last_received + MAX_SILENCE_WHILE_RESPONSIVE);
         self.keeps_up() && (self.is_local() || now <= until || now <= until + self.counters().round_trip())
     }
 
     /// Records that data has arrived from the node.
     pub(crate) fn record_data_received(&self, now: Instant) {
-        let last_received_millis = (now - self.liveness.created).as_millis() as u64;
+        let last_received_millis = (now - self.created).as_millis() as u64;
         // Update the timestamp only in coarse steps, because each write invalidates a cache line that every call reads.
         if last_received_millis
             >= self.liveness.last_received_millis.load(Relaxed) + LAST_RECEIVED_RESOLUTION_MILLIS

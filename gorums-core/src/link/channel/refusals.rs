@@ -27,7 +27,7 @@ impl Channel {
             return;
         }
         self.record_missed(&"it refused a one-way message");
-        let age = (now - self.liveness.created).as_millis() as u64;
+        let age = (now - self.created).as_millis() as u64;
         if age >= self.next_refusal_warning.load(Relaxed) {
             self.next_refusal_warning.store(age + WARNING_INTERVAL.as_millis() as u64, Relaxed);
             let (node, address, code, reason) = (self.id(), self.address(), status.code(), status.message());

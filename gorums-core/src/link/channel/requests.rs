@@ -120,11 +120,6 @@ impl Channel {
             .for_each(|stream| stream.push_signal(id, &Signal::Credit(credit)));
     }
 
-    /// Removes the queued requests whose deadlines have passed.
-    pub(crate) fn remove_expired_requests(&self, now: Instant) {
-        self.make_room(|queue| queue.expire(now));
-    }
-
     /// Delivers a streamed reply from the node, or the end of its stream. Returns false if no call waits for it.
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
         debug_assert!(!matches!(incoming, Incoming::Failure(_)), "failures go through `deliver_fault`");

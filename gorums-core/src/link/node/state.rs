@@ -45,9 +45,10 @@ impl From<&Connectivity> for NodeState {
 }
 
 /// The state of the connection.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) enum Connectivity {
     /// No connection was requested yet, or it is being dialled.
+    #[default]
     Waiting,
     Up,
     /// There is a connection, but the node does not keep up with the requests.
