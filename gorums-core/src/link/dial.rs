@@ -65,7 +65,6 @@ pub(crate) fn channel_task_factory(listing: Arc<Listing>, settings: DialSettings
 
 struct Dialler {
     channel: Arc<Channel>,
-    node: Arc<DialledNode>,
     opener: Opener,
     redial_state: RedialState,
     /// Whether calls have cut the last pause of the current outage short.
@@ -85,7 +84,7 @@ impl Dialler {
         let options = channel.pool().options();
         let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal().0)));
         Self {
-            opener: Opener::new(channel.clone(), node.clone()),
+            opener: Opener::new(channel.clone(), node),
             redial_state: RedialState::new(options.backoff.unwrap_or_default()),
             has_dialled_on_demand: false,
             was_refusal_outdated: false,
@@ -93,7 +92,6 @@ impl Dialler {
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
             channel,
-            node,
         }
     }
 
@@ -191,7 +189,7 @@ impl Dialler {
     /// channel.
     fn publish_main_connection(&self, state: MainConnection) {
         if self.channel.is_main() {
-            self.node.main_connection.send_replace(state);
+            self.opener.node.main_connection.send_replace(state);
         }
     }
 

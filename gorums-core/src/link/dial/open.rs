@@ -35,7 +35,7 @@ pub(super) struct DialledNode {
 
 pub(super) struct Opener {
     channel: Arc<Channel>,
-    node: Arc<DialledNode>,
+    pub(super) node: Arc<DialledNode>,
     /// A random token that tells the server which streams belong to this channel. No other node learns the token, so
     /// none can use it to replace a stream.
     channel_token: Token,

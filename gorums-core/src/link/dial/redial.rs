@@ -41,13 +41,8 @@ impl Default for Backoff {
 impl Backoff {
     /// The wait after this many failures in a row, from 1 up. `jitter` is evenly distributed from 0 to 1.
     pub(crate) fn jittered_delay(&self, failures: u32, jitter: f64) -> Duration {
-        self.max_delay(failures).mul_f64(jitter.clamp(0.0, 1.0))
-    }
-
-    /// The longest wait after this many failures in a row, from 1 up.
-    fn max_delay(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(20);
-        self.initial.saturating_mul(1 << doublings).min(self.max)
+        self.initial.saturating_mul(1 << doublings).min(self.max).mul_f64(jitter.clamp(0.0, 1.0))
     }
 }
 
@@ -127,14 +122,10 @@ impl RedialState {
     /// to 1.
     pub(crate) fn record_failure(&mut self, now: Instant, jitter: f64) -> Redial {
         if mem::take(&mut self.has_stream_proved_healthy) {
-            self.consecutive_failures = 0;
             self.down_since = Some(now);
-            let after = if self.is_stream_stable(now) {
-                Duration::ZERO
-            } else {
-                self.backoff.jittered_delay(1, jitter)
-            };
-            return Redial { delay: after, fail_fast: false };
+            let is_stable = self.is_stream_stable(now);
+            let delay = if is_stable { Duration::ZERO } else { self.backoff.jittered_delay(1, jitter) };
+            return Redial { delay, fail_fast: false };
         }
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let down_for = self.down_since.map_or(Duration::ZERO, |since| now - since);
@@ -151,12 +142,18 @@ mod tests {
     use proptest::prelude::*;
 
     const MS: Duration = Duration::from_millis(1);
+    const AT_ONCE: Redial = Redial { delay: Duration::ZERO, fail_fast: false };
+
+    fn dialling(now: Instant) -> RedialState {
+        let mut link = RedialState::new(Backoff::default());
+        link.record_dial_start(now);
+        link
+    }
 
     #[test]
     fn waits_longer_and_longer_up_to_the_maximum() {
         let now = Instant::now();
-        let mut link = RedialState::new(Backoff::default());
-        link.record_dial_start(now);
+        let mut link = dialling(now);
         let waits: Vec<_> = (0..9).map(|_| link.record_failure(now, 1.0).delay).collect();
         assert_eq!(waits, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000, 5_000].map(|ms| ms * MS));
     }
@@ -164,26 +161,20 @@ mod tests {
     #[test]
     fn the_first_failure_is_forgiven_unless_it_took_long() {
         let now = Instant::now();
-        let mut quick = RedialState::new(Backoff::default());
-        quick.record_dial_start(now);
+        let mut quick = dialling(now);
         assert!(!quick.record_failure(now + MS, 0.5).fail_fast);
         assert!(quick.record_failure(now + 2 * MS, 0.5).fail_fast);
-        let mut slow = RedialState::new(Backoff::default());
-        slow.record_dial_start(now);
+        let mut slow = dialling(now);
         assert!(slow.record_failure(now + 2_000 * MS, 0.5).fail_fast);
     }
 
     #[test]
     fn a_stream_that_lived_is_dialled_again_at_once() {
         let now = Instant::now();
-        let mut link = RedialState::new(Backoff::default());
-        link.record_dial_start(now);
+        let mut link = dialling(now);
         link.record_connected(now);
         link.record_answer(now, true);
-        assert_eq!(
-            link.record_failure(now + STABLE_STREAM_AGE, 1.0),
-            Redial { delay: Duration::ZERO, fail_fast: false }
-        );
+        assert_eq!(link.record_failure(now + STABLE_STREAM_AGE, 1.0), AT_ONCE);
         link.record_connected(now);
         link.record_answer(now, true);
         assert_eq!(link.record_failure(now, 1.0), Redial { delay: 100 * MS, fail_fast: false });
@@ -197,24 +188,18 @@ mod tests {
             link.record_dial_start(now);
             link.record_connected(now);
             link.record_answer(now + STABLE_STREAM_AGE / 2, false);
-            assert_eq!(
-                link.record_failure(now + STABLE_STREAM_AGE / 2, 1.0),
-                Redial { delay: after, fail_fast }
-            );
+            let redial = link.record_failure(now + STABLE_STREAM_AGE / 2, 1.0);
+            assert_eq!(redial, Redial { delay: after, fail_fast });
         }
         link.record_connected(now);
         link.record_answer(now + STABLE_STREAM_AGE, false);
-        assert_eq!(
-            link.record_failure(now + STABLE_STREAM_AGE, 1.0),
-            Redial { delay: Duration::ZERO, fail_fast: false }
-        );
+        assert_eq!(link.record_failure(now + STABLE_STREAM_AGE, 1.0), AT_ONCE);
     }
 
     #[test]
     fn a_sighting_forgives_what_was_before() {
         let now = Instant::now();
-        let mut link = RedialState::new(Backoff::default());
-        link.record_dial_start(now);
+        let mut link = dialling(now);
         for _ in 0..5 {
             link.record_failure(now, 1.0);
         }
@@ -229,13 +214,10 @@ mod tests {
     fn a_stream_that_the_peer_never_answered_counts_as_a_failure() {
         let now = Instant::now();
         let mut link = RedialState::new(Backoff::default());
-        for failures in 1..4 {
+        for delay in [100 * MS, 200 * MS, 400 * MS] {
             link.record_dial_start(now);
             link.record_connected(now);
-            assert_eq!(
-                link.record_failure(now + STABLE_STREAM_AGE, 1.0).delay,
-                100 * MS * (1 << (failures - 1))
-            );
+            assert_eq!(link.record_failure(now + STABLE_STREAM_AGE, 1.0).delay, delay);
         }
     }
 
@@ -243,8 +225,7 @@ mod tests {
         #[test]
         fn never_longer_than_the_maximum(failures in 1..200_u32, jitter in 0.0..=1.0) {
             let now = Instant::now();
-            let mut link = RedialState::new(Backoff::default());
-            link.record_dial_start(now);
+            let mut link = dialling(now);
             for _ in 0..failures {
                 prop_assert!(link.record_failure(now, jitter).delay <= Duration::from_secs(5));
             }
