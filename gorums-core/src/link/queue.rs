@@ -290,7 +290,12 @@ impl Queue {
     /// Takes the request at the front.
     #[cfg(test)]
     pub(crate) fn pop(&mut self) -> Option<Outgoing> {
-        let request = self.backlog.work.pop()?;
+        let mut taken = VecDeque::new();
+        let copied = self.backlog.work.take(0, &mut taken);
+        let mut request = taken.pop_front()?;
+        if let Body::Copied(_) = request.body {
+            request.body = Body::Short(copied);
+        }
         self.counts.sent += 1;
         self.driver_holds_batch = true;
         Some(request)
@@ -341,7 +346,7 @@ impl Queue {
 
     /// Removes the requests for which `predicate` is true, and counts them as failed.
     fn fail_matching(&mut self, predicate: &dyn Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        let failed = self.backlog.work.remove_matching(predicate);
+        let failed = self.backlog.work.remove_matching(0, predicate);
         self.record_failed(&failed);
         failed
     }

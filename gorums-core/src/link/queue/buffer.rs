@@ -26,13 +26,9 @@ impl Buffer {
     /// Lets `encode` append a message. If `encode` panics, the partial message is removed.
     #[inline(always)]
     pub(crate) fn append(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        let mut guard = TruncateOnPanic {
-            start: self.bytes.len(),
-            buffer: self.reserve_for_append(),
-            is_message_complete: false,
-        };
+        let guard = TruncateOnDrop { start: self.bytes.len(), buffer: self.reserve_for_append() };
         encode(guard.buffer);
-        guard.is_message_complete = true;
+        std::mem::forget(guard);
     }
 
     /// Takes all messages.
@@ -67,17 +63,14 @@ impl Buffer {
 }
 
 /// A guard that removes a partly written message from the buffer if encoding panics.
-struct TruncateOnPanic<'a> {
+struct TruncateOnDrop<'a> {
     buffer: &'a mut BytesMut,
     start: usize,
-    is_message_complete: bool,
 }
 
-impl Drop for TruncateOnPanic<'_> {
+impl Drop for TruncateOnDrop<'_> {
     fn drop(&mut self) {
-        if !self.is_message_complete {
-            self.buffer.truncate(self.start);
-        }
+        self.buffer.truncate(self.start);
     }
 }
 

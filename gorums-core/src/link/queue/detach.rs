@@ -30,7 +30,7 @@ impl Queue {
         let Some(index) = self.backlog.work.find(id, place) else {
             return if self.take_unreported_failure(id, place) { Detach::Dropped } else { Detach::Accepted };
         };
-        let request = self.backlog.work.request_mut(index);
+        let request = &mut self.backlog.work.requests[index];
         let event = match request.holder {
             Holder::Call => Event::Added { work: request.memory_size(), started },
             Holder::BlockedCall => Event::Other,

@@ -27,9 +27,10 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(crate) struct RequestList {
-    requests: VecDeque<Outgoing>,
+    /// The requests, including tombstones.
+    pub(super) requests: VecDeque<Outgoing>,
     /// The encoded bytes of short requests, back to back in queue order.
-    copied_messages: Buffer,
+    pub(super) copied_messages: Buffer,
     bytes: usize,
     /// The total [memory size](Outgoing::memory_size) of the requests that no call holds. They count against the
     /// queue's limit.
@@ -74,22 +75,6 @@ impl RequestList {
     /// queue's limit.
     pub(super) fn detached_bytes(&self) -> usize {
         self.detached_bytes
-    }
-
-    #[cfg(test)]
-    pub(super) fn requests(&self) -> impl Iterator<Item = &Outgoing> {
-        self.requests.iter().filter(|request| request.holder != Holder::Nobody)
-    }
-
-    /// The requests, including tombstones.
-    #[cfg(test)]
-    pub(super) fn requests_with_tombstones(&self) -> &VecDeque<Outgoing> {
-        &self.requests
-    }
-
-    #[cfg(test)]
-    pub(super) fn copied_len(&self) -> usize {
-        self.copied_messages.bytes.len()
     }
 
     /// Whether a request of `memory_size` bytes can be detached without exceeding the limit. If no other request is detached,
@@ -154,11 +139,6 @@ impl RequestList {
         low
     }
 
-    /// The request at this index.
-    pub(super) fn request_mut(&mut self, index: usize) -> &mut Outgoing {
-        &mut self.requests[index]
-    }
-
     pub(super) fn has_probe(&self) -> bool {
         self.has_probe
     }
@@ -192,17 +172,16 @@ impl RequestList {
     }
 
     fn remove_tombstones(&mut self) {
-        self.remove_matching_from(self.first_index_at_or_after(self.first_tombstone), &|_| false);
+        self.remove_matching(self.first_index_at_or_after(self.first_tombstone), &|_| false);
     }
 
-    /// Removes and returns the requests for which `predicate` is true.
-    pub(super) fn remove_matching(&mut self, predicate: &dyn Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        self.remove_matching_from(0, predicate)
-    }
-
-    /// Like [`remove_matching`](Self::remove_matching), from this index on. Also removes the tombstones there.
-    fn remove_matching_from(&mut self, index: usize, predicate: &dyn Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        let behind = self.requests.split_off(index);
+    /// Removes and returns the requests for which `predicate` is true, from the index `start` on. Also removes the tombstones there.
+    pub(super) fn remove_matching(
+        &mut self,
+        start: usize,
+        predicate: &dyn Fn(&Outgoing) -> bool,
+    ) -> Vec<Outgoing> {
+        let behind = self.requests.split_off(start);
         let mut copied = self.copied_messages.take_tail(behind.iter().map(Outgoing::copied_len).sum());
         let mut taken = Vec::new();
         for request in behind {
@@ -237,7 +216,7 @@ impl RequestList {
         };
         let probe = self.requests.iter().find(is_probe).and_then(|request| request.place);
         let expired =
-            self.remove_matching(&|request| request.is_past_deadline(now) && request.place != probe);
+            self.remove_matching(0, &|request| request.is_past_deadline(now) && request.place != probe);
         self.earliest_deadline = self.earliest_deadline_after(Some(now));
         (self.last_expiry_scan, self.has_probe) = (Some(now), probe.is_some());
         expired
@@ -296,18 +275,6 @@ impl RequestList {
         self.bytes -= bytes;
         debug_assert!(!self.requests.is_empty() || (self.bytes, self.detached_bytes) == (0, 0));
         self.copied_messages.bytes.split_to(copied)
-    }
-
-    /// Takes the request at the front.
-    #[cfg(test)]
-    pub(super) fn pop(&mut self) -> Option<Outgoing> {
-        let mut taken = VecDeque::new();
-        let copied = self.take(0, &mut taken);
-        let mut request = taken.pop_front()?;
-        if let Body::Copied(_) = request.body {
-            request.body = Body::Short(copied);
-        }
-        Some(request)
     }
 
     /// Returns already sent requests to the front of the queue, in their original order. Returns how many there were.

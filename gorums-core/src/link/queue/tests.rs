@@ -30,6 +30,11 @@ fn ids(queue: &mut Queue) -> Vec<u64> {
     std::iter::from_fn(|| queue.pop()).map(|request| request.id.sequence()).collect()
 }
 
+/// The requests in a queue, without tombstones.
+fn waiting(queue: &Queue) -> impl Iterator<Item = &Outgoing> {
+    queue.backlog.work.requests.iter().filter(|request| request.holder != Holder::Nobody)
+}
+
 /// A queue that holds so many short requests.
 fn room_for(messages: usize) -> Queue {
     Queue::new(messages * request(1, 1).memory_size())
@@ -282,7 +287,7 @@ fn withdrawn_requests_leave_no_trace() {
         assert!(push(&mut queue, call(id)) && push(&mut queue, call(id + 1_000_000)));
         assert!(queue.withdraw(client(id), None) && queue.withdraw(client(id + 1_000_000), None));
     }
-    let kept = queue.backlog.work.requests_with_tombstones().len();
+    let kept = queue.backlog.work.requests.len();
     assert!(kept < 10_200, "{kept}");
     assert_eq!(ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
 }
@@ -444,9 +449,7 @@ proptest! {
                     queue.withdraw(client(id), None);
                 }
                 Step::Leave { id, needed } => {
-                    let mut waiting = queue.backlog.work.requests();
-                    let place = waiting.find(|request| request.id == client(id)).and_then(|request| request.place);
-                    drop(waiting);
+                    let place = waiting(&queue).find(|request| request.id == client(id)).and_then(|request| request.place);
                     let left = UnsentRequest { place, awaits: Awaits::NoLonger, ..unsent(id, needed) };
                     let left = queue.detach(left, Waker::noop(), now);
                     prop_assert!(left != Detach::Dropped || !needed);
@@ -467,13 +470,13 @@ proptest! {
             let counts = queue.counts();
             prop_assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
             let backlog = &queue.backlog.work;
-            let held = || backlog.requests().filter(|request| request.holder == Holder::Queue);
+            let held = || waiting(&queue).filter(|request| request.holder == Holder::Queue);
             let weight: usize = held().map(Outgoing::memory_size).sum();
             prop_assert_eq!(backlog.detached_bytes(), weight);
             prop_assert!(held().count() <= 1 || weight <= limit || requeued);
-            prop_assert!(backlog.requests().map(|request| request.id).is_sorted());
-            prop_assert_eq!(backlog.copied_len(), backlog.requests_with_tombstones().iter().map(Outgoing::copied_len).sum::<usize>());
-            prop_assert_eq!(counts.queued_bytes as usize, backlog.requests().map(Outgoing::len).sum::<usize>());
+            prop_assert!(waiting(&queue).map(|request| request.id).is_sorted());
+            prop_assert_eq!(backlog.copied_messages.len(), backlog.requests.iter().map(Outgoing::copied_len).sum::<usize>());
+            prop_assert_eq!(counts.queued_bytes as usize, waiting(&queue).map(Outgoing::len).sum::<usize>());
             prop_assert_eq!(counts.queued as usize, backlog.len());
         }
     }
