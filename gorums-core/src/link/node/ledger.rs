@@ -141,26 +141,23 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    fn queued(deadline: Instant) -> Straggler {
+        Straggler { channel: Ordinal(0), sent_on_stream: None, deadline: Some(deadline), is_one_way: false }
+    }
+
     #[test]
     fn a_straggler_is_missed_once_whatever_ends_it() {
         let (now, id) = (Instant::now(), MessageId::from_wire(1));
-        let (channel, deadline) = (Ordinal(0), Some(now + SECOND));
         let ends: [&dyn Fn(&mut Ledger); 3] = [
             &|ledger| _ = ledger.record_missed(id),
-            &|ledger| _ = ledger.end_stream(channel, Epoch(1)),
-            &|ledger| {
-                ledger.expire(now + SECOND + REPLY_GRACE);
-            },
+            &|ledger| _ = ledger.end_stream(Ordinal(0), Epoch(1)),
+            &|ledger| ledger.expire(now + SECOND + REPLY_GRACE),
         ];
         for (first, is_confirmed) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
             let mut ledger = Ledger::default();
-            ledger.insert(
-                id,
-                Straggler { channel, sent_on_stream: None, deadline, is_one_way: false },
-                || now,
-            );
+            ledger.insert(id, queued(now + SECOND), || now);
             ledger.mark_sent(id, Epoch(1));
-            ledger.end_stream(channel, Epoch(2));
+            ledger.end_stream(Ordinal(0), Epoch(2));
             ledger.end_stream(Ordinal(1), Epoch(1));
             ledger.expire(now + SECOND);
             assert_eq!(ledger.missed_count(), 0);
@@ -179,9 +176,7 @@ mod tests {
     #[test]
     fn expired_stragglers_are_removed_although_nobody_reads_the_counters() {
         let (mut ledger, now) = (Ledger::default(), Instant::now());
-        let late =
-            Straggler { channel: Ordinal(0), sent_on_stream: None, deadline: Some(now), is_one_way: false };
-        (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), late, || now));
+        (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), queued(now), || now));
         assert!(ledger.stragglers.len() <= SMALL_LEDGER_LEN + 1);
         assert_eq!(ledger.missed_count() + ledger.stragglers.len() as u64, 10_000);
     }

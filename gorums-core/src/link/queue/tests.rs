@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use proptest::sample::select;
 
 use super::*;
 use crate::backlog::Detach;
@@ -381,13 +382,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let overflow = prop_oneof![
-        Just(Overflow::Fail),
-        Just(Overflow::Wait),
-        Just(Overflow::DropNewest),
-        Just(Overflow::DropOldest)
-    ];
-    let awaits = prop_oneof![Just(Awaits::Reply), Just(Awaits::Handover), Just(Awaits::Nothing)];
+    let overflow = select(&[Overflow::Fail, Overflow::Wait, Overflow::DropNewest, Overflow::DropOldest]);
+    let awaits = select(&[Awaits::Reply, Awaits::Handover, Awaits::Nothing]);
     prop_oneof![
         4 => (0..60_usize, overflow, any::<bool>(), awaits).prop_map(
             |(len, overflow, wait_for_ready, awaits)| Step::Push { len, overflow, wait_for_ready, awaits }

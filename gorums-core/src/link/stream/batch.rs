@@ -213,16 +213,11 @@ mod tests {
             (8, 7, true),
         ] {
             let message = vec![number; len];
-            let body = || {
-                if shared {
-                    Body::Shared(message.clone().into())
-                } else {
-                    Body::Short(BytesMut::from(&message[..]))
-                }
-            };
+            let bytes = BytesMut::from(&message[..]);
+            let body = if shared { Body::Shared(bytes.freeze()) } else { Body::Short(bytes) };
             for late in [false, true] {
                 // Whoever is late is so when the batch is made, not yet when the request is offered.
-                let mut request = request(channel, body(), late);
+                let mut request = request(channel, body.clone(), late);
                 assert!(channel.offer(&mut request, now - Duration::from_secs(1)).is_ok());
             }
             expected.extend(message);

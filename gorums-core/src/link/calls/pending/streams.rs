@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-use super::tests::{lost, register_with, reply};
+use super::tests::{lost, register_sent, register_with, reply};
 use super::*;
 use crate::error::NodeErrorKind;
 use crate::link::calls::entry::{MailboxOverflow, Mode};
@@ -34,8 +34,7 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
 #[test]
 fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
     let table = PendingTable::new(Initiator::Client);
-    let [cancelled, other] = [(); 2].map(|()| register_with(&table, Mode::Each));
-    assert!(table.mark_sent(cancelled, Ordinal(0), Epoch(1)) && table.mark_sent(other, Ordinal(0), Epoch(1)));
+    let [cancelled, other] = [(); 2].map(|()| register_sent(&table));
     assert!(table.end(cancelled, |_| ()).is_some());
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
     assert!(table.end(cancelled, |_| ()).is_none());

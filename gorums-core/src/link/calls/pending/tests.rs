@@ -14,6 +14,13 @@ pub(super) fn register_with(table: &PendingTable, mode: Mode) -> MessageId {
     table.register(|entry| entry.begin(targets.roster(), mode, Instant::now())).unwrap()
 }
 
+/// Registers a call, and sends its request to the first node on the first stream.
+pub(super) fn register_sent(table: &PendingTable) -> MessageId {
+    let id = register(table);
+    assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
+    id
+}
+
 pub(super) fn lost() -> Fault {
     Fault::sent(crate::NodeErrorKind::ConnectionLost, None)
 }
@@ -29,8 +36,7 @@ pub(super) fn reply(table: &PendingTable, id: MessageId, ordinal: u32) -> bool {
 #[test]
 fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
     let table = PendingTable::new(Initiator::Client);
-    let old = register(&table);
-    assert!(table.mark_sent(old, Ordinal(0), Epoch(1)));
+    let old = register_sent(&table);
     assert!(reply(&table, old, 0));
     end(&table, old).unwrap();
     let new = register(&table);
@@ -59,8 +65,7 @@ fn ids_stay_unique_and_calls_stay_in_flight_while_pages_are_freed() {
 #[test]
 fn ids_that_were_never_given_find_nothing() {
     let table = PendingTable::new(Initiator::Client);
-    let id = register(&table);
-    assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
+    let id = register_sent(&table);
     for wrong in [
         MessageId::from_wire(0),
         MessageId::from_wire(u64::MAX),
@@ -78,12 +83,9 @@ fn ids_that_were_never_given_find_nothing() {
 #[test]
 fn only_what_was_sent_on_the_stream_that_broke_fails() {
     let table = PendingTable::new(Initiator::Client);
-    let [queued, sent, resent] = [(); 3].map(|()| register(&table));
-    assert!(
-        table.mark_sent(sent, Ordinal(0), Epoch(1))
-            && table.mark_sent(resent, Ordinal(0), Epoch(1))
-            && table.mark_sent(resent, Ordinal(0), Epoch(2))
-    );
+    let queued = register(&table);
+    let [sent, resent] = [(); 2].map(|()| register_sent(&table));
+    assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)));
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
     let failed = |id| !table.awaits_answer(id, Ordinal(0));
     assert_eq!([queued, sent, resent].map(failed), [false, true, false]);
@@ -94,12 +96,8 @@ fn each_node_owes_the_calls_that_it_was_asked() {
     let table = PendingTable::new(Initiator::Client);
     let owed = || table.unanswered_calls_by_channel().iter().copied().collect::<Vec<_>>();
     assert_eq!(owed(), []);
-    let [both, one, ended] = [(); 3].map(|()| register(&table));
-    assert!(
-        table.mark_sent(both, Ordinal(0), Epoch(1))
-            && table.mark_sent(one, Ordinal(1), Epoch(1))
-            && reply(&table, one, 1)
-    );
+    let [_both, one, ended] = [register_sent(&table), register(&table), register(&table)];
+    assert!(table.mark_sent(one, Ordinal(1), Epoch(1)) && reply(&table, one, 1));
     end(&table, ended).unwrap();
     assert_eq!(owed(), [(Ordinal(0), 2), (Ordinal(1), 1)]);
 }
@@ -110,8 +108,7 @@ async fn a_wait_for_calls_ends_with_the_last_reply_end_or_deadline() {
     const STEP: Duration = Duration::from_millis(777);
     let table = PendingTable::new(Initiator::Client);
     for way in ["reply", "failure", "end", "deadline"] {
-        let (start, [first, last]) = (Instant::now(), [(); 2].map(|()| register(&table)));
-        assert!([first, last].iter().all(|id| table.mark_sent(*id, Ordinal(0), Epoch(1))));
+        let (start, [first, last]) = (Instant::now(), [(); 2].map(|()| register_sent(&table)));
         table.with_entry(last, |entry| entry.set_deadline((way == "deadline").then(|| start + 2 * STEP)));
         let answers = async {
             tokio::time::sleep(STEP).await;
@@ -138,8 +135,7 @@ async fn a_wait_for_calls_ends_with_the_last_reply_end_or_deadline() {
 fn exactly_one_of_many_ends_a_call() {
     let table = PendingTable::new(Initiator::Client);
     for _ in 0..2_000 {
-        let id = register(&table);
-        assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
+        let id = register_sent(&table);
         let ended = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             scope.spawn(|| ended.fetch_add(usize::from(reply(&table, id, 0)), Relaxed));
@@ -173,8 +169,7 @@ fn pruning_keeps_exactly_the_calls_that_wait_on_the_stream() {
             table.register(|entry| entry.begin(None, Mode::Each, Instant::now())).unwrap();
         }
         for number in 0..100 {
-            let id = register(&table);
-            assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
+            let id = register_sent(&table);
             sent.add(id);
             if number % 10 == 9 { waiting.push(id) } else { end(&table, id).map(drop).unwrap() }
         }
