@@ -269,8 +269,7 @@ impl MessageRouter {
         Ok(())
     }
 
-    /// Records received bytes that belong to no request. Waiting requests may keep them in memory, by sharing their
-    /// receive buffer.
+    /// See [`Dispatch::record_non_request_bytes`].
     pub(crate) fn record_non_request_bytes(&mut self, bytes: usize) {
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.record_non_request_bytes(bytes);
@@ -364,8 +363,7 @@ impl MessageRouter {
         true
     }
 
-    /// Whether so many requests wait for their turn that a caller in this process should keep further ones in its own
-    /// queue.
+    /// See [`Dispatch::has_too_many_waiting_requests`].
     pub(crate) fn has_too_many_waiting_requests(&self) -> bool {
         self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.has_too_many_waiting_requests())
     }

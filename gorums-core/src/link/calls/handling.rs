@@ -5,8 +5,7 @@
 //! nothing.
 
 use std::cell::RefCell;
-use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -64,13 +63,12 @@ struct TurnHeld {
     method: &'static str,
 }
 
-/// Runs the future `handling`, with `request` as the thread's current request during each poll.
-pub(crate) async fn scope<F: Future>(request: Arc<impl CurrentRequest + 'static>, handling: F) -> F::Output {
-    let mut handling = pin!(handling);
-    let mut request: Option<Arc<dyn CurrentRequest>> = Some(request);
+/// Runs `work`, with `request` as the thread's current request during each poll.
+async fn scope<T>(request: Arc<dyn CurrentRequest>, mut work: BoxFuture<'static, T>) -> T {
+    let mut request = Some(request);
     poll_fn(|cx| {
         let _guard = CurrentRequestGuard::new(&mut request);
-        handling.as_mut().poll(cx)
+        work.as_mut().poll(cx)
     })
     .await
 }

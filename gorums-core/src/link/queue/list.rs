@@ -71,8 +71,6 @@ impl RequestList {
         self.bytes
     }
 
-    /// The total [memory size](Outgoing::memory_size) of the requests that no call holds. They count against the
-    /// queue's limit.
     pub(super) fn detached_bytes(&self) -> usize {
         self.detached_bytes
     }

@@ -279,14 +279,12 @@ impl Transport for Network {
     fn abandon(&mut self, _: &Channel, end: &End) -> Unanswered {
         match end {
             End::Closed if !self.has_closed_gracefully() => self.duplex.reset(),
-            End::Closed => {}
-            End::Lost(error) => {
-                if let Some(status) =
-                    error.status().filter(|_| self.is_server_end() && !self.has_output_ended)
-                {
+            End::Lost(error) if self.is_server_end() && !self.has_output_ended => {
+                if let Some(status) = error.status() {
                     self.duplex.finish_with_status(&status);
                 }
             }
+            End::Closed | End::Lost(_) => {}
         }
         mem::take(&mut self.outgoing_batch.unanswered)
     }

@@ -130,9 +130,8 @@ impl Entry {
                 }
             }
             _ => {
-                let Windows { by_target: of_targets, unread_reply_costs: costs } =
-                    self.get_or_create_windows();
-                let (window, mut len) = (&mut of_targets[target.index()], local_len);
+                let Windows { by_target, unread_reply_costs } = self.get_or_create_windows();
+                let (window, mut len) = (&mut by_target[target.index()], local_len);
                 // Only a node that ignores its credit can fill the largest window. Fail its request, to bound the
                 // memory.
                 if window.unread_bytes() >= MAX_WINDOW {
@@ -143,7 +142,7 @@ impl Entry {
                     len = bytes.len();
                 }
                 window.record_arrival(cost(len));
-                costs.push_back(cost(len));
+                unread_reply_costs.push_back(cost(len));
             }
         }
         self.unread_replies.push_back(RawReply { target, result: Ok(payload) });
