@@ -36,15 +36,12 @@ impl Schedule {
                     }
                 }
                 (ReplyPoll::Reply(reply), Self::Upload(feed)) => feed.record_answer(flight, reply),
+                (ReplyPoll::Done, _) => {}
+                (ReplyPoll::Wait, _) if flight.id().is_none() || flight.is_past_deadline() => {}
                 // There is no need to check for replies again after sending: a request that fails at once wakes the
                 // call.
-                (ReplyPoll::Wait, schedule) if flight.id().is_some() && !flight.is_past_deadline() => {
-                    match schedule {
-                        Self::Attempts(attempts) => attempts.poll(flight, cx),
-                        Self::Upload(feed) => feed.poll(flight, rule, cx),
-                    }
-                }
-                (ReplyPoll::Wait | ReplyPoll::Done, _) => {}
+                (ReplyPoll::Wait, Self::Attempts(attempts)) => attempts.poll(flight, cx),
+                (ReplyPoll::Wait, Self::Upload(feed)) => feed.poll(flight, rule, cx),
             }
             return look;
         }

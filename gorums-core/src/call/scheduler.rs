@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::alarm::Alarm;
 use crate::call::stage::{Selection, WouldDecide};
-use crate::error::NodeError;
+use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
 use crate::link::calls::options::Retry;
 use crate::ordered::OrderedMap;
@@ -71,7 +71,7 @@ struct Retries {
 struct NodeRetries {
     /// How many attempts have failed and were followed by another.
     retried_failures: u32,
-    last_error: Option<NodeError>,
+    last_fault: Option<Fault>,
     next_step: Option<(Instant, Step)>,
 }
 
@@ -201,16 +201,16 @@ impl Scheduler {
             policy.retry_delay(failures, jitter.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64));
         *node = NodeRetries {
             retried_failures: failures,
-            last_error: Some(error.clone()),
+            last_fault: Some(error.fault().clone()),
             next_step: Some((Instant::now() + delay, Step::Start)),
         };
         Some(delay)
     }
 
-    /// The error after which a node was last scheduled for a retry.
-    pub(super) fn last_error(&self, node: usize) -> Option<&NodeError> {
+    /// The fault after which a node was last scheduled for a retry.
+    pub(super) fn last_fault(&self, node: usize) -> Option<&Fault> {
         let Plan::Retries(retries) = &self.plan else { return None };
-        retries.nodes.get(&node)?.last_error.as_ref()
+        retries.nodes.get(&node)?.last_fault.as_ref()
     }
 
     /// Takes all retries and timeouts that are scheduled, if there are any, and then `is_cancelled` returns true.

@@ -260,11 +260,10 @@ impl<'a, T> Run<'a, T> {
                 State::Waiting if self.refused_until.is_some() => {
                     Fault::unsent(NodeErrorKind::Overloaded, None)
                 }
-                State::Waiting => match scheduler.as_ref().and_then(|scheduler| scheduler.last_error(target))
-                {
-                    Some(error) => error.fault().clone(),
-                    None => Fault::unsent(NodeErrorKind::Cancelled, None),
-                },
+                State::Waiting => {
+                    let last_fault = scheduler.as_ref().and_then(|scheduler| scheduler.last_fault(target));
+                    last_fault.cloned().unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None))
+                }
                 State::Running(since) => {
                     if self.options.stage.is_some() {
                         // Raise the node's latency estimate, or later calls would keep choosing a hung node for their

@@ -81,7 +81,7 @@ impl Reader {
     fn take_unanswered_errors(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
         self.flight.take_unanswered_errors(kind, &|target| {
             let Schedule::Attempts(attempts) = self.schedule.as_deref()? else { return None };
-            Some(attempts.scheduler.last_error(target.index())?.fault().clone())
+            attempts.scheduler.last_fault(target.index()).cloned()
         })
     }
 }

@@ -108,7 +108,7 @@ impl Attempts {
                     time_out_attempt(flight, target);
                     continue;
                 }
-                if self.scheduler.last_error(index).is_some() {
+                if self.scheduler.last_fault(index).is_some() {
                     flight.node(target).channel().forget_deferred_cancellation(id);
                 }
                 self.scheduler.watch_attempt(index, now);
