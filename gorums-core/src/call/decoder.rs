@@ -9,20 +9,10 @@ use crate::codec::payload::Payload;
 use crate::error::NodeError;
 
 pub(super) struct Decoder<Resp> {
-    decode: fn(Payload) -> Result<Resp, MessageError>,
-    interceptors: Option<Box<dyn ReplyChain<Resp>>>,
+    pub(super) decode: fn(Payload) -> Result<Resp, MessageError>,
+    pub(super) interceptors: Option<Box<dyn ReplyChain<Resp>>>,
     /// Replies that were decoded before the caller asked for them, because the call has ended.
-    set_aside: Vec<Option<Resp>>,
-}
-
-impl<Resp> Decoder<Resp> {
-    #[inline]
-    pub(super) fn new(
-        decode: fn(Payload) -> Result<Resp, MessageError>,
-        interceptors: Option<Box<dyn ReplyChain<Resp>>>,
-    ) -> Self {
-        Self { decode, interceptors, set_aside: Vec::new() }
-    }
+    pub(super) set_aside: Vec<Option<Resp>>,
 }
 
 /// A decoder together with the place of its current reply. A rule takes the reply from there, while the decoder is in use.

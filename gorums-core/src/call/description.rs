@@ -60,7 +60,8 @@ impl<Req, Resp> Description<Req, Resp> {
             Some(chain) => chain.intercept_requests(&self.setup, &self.request),
             None => (Requests::same_for_all(&self.request), None),
         };
-        (&mut self.setup, requests, Decoder::new(self.method.response.open, interceptors))
+        let decoder = Decoder { decode: self.method.response.open, interceptors, set_aside: Vec::new() };
+        (&mut self.setup, requests, decoder)
     }
 }
 

@@ -89,7 +89,7 @@ impl Setup {
     /// Succeeds if a quorum of the nodes' queues has accepted the message, and then counts a miss for each node that
     /// refused it.
     fn check_quorum_queued(&mut self, quorum: Quorum, offered: OfferedMessage) -> Result<(), QuorumError> {
-        let (size, errors) = (self.node_count(), offered.errors);
+        let (size, errors) = (self.targets.len(), offered.errors);
         let skipped = errors.iter().filter(|error| error.is_left_out()).count();
         let needed = self.needed_nodes(quorum, skipped);
         let queued = size - errors.len();
@@ -116,13 +116,13 @@ impl Setup {
             debug_assert!(result.is_ok(), "a call that needs no node cannot fail");
             return None;
         }
-        let tally = Tally::new(Quorum::Threshold(needed), self.node_count());
+        let tally = Tally::new(Quorum::Threshold(needed), self.targets.len());
         Some((self.start(Kind::OneWay, Mode::Handover(tally), requests), needed))
     }
 
     /// How many nodes have to take the message. `Quorum::All` means all nodes that are not `skipped`.
     fn needed_nodes(&self, quorum: Quorum, skipped: usize) -> usize {
-        quorum.needed(self.node_count()) - if quorum == Quorum::All { skipped } else { 0 }
+        quorum.needed(self.targets.len()) - if quorum == Quorum::All { skipped } else { 0 }
     }
 }
 

@@ -65,10 +65,6 @@ impl Setup {
         self.options.order_key.unwrap_or(0)
     }
 
-    pub(super) fn node_count(&self) -> usize {
-        self.targets.len()
-    }
-
     /// Applies the order key, and begins to observe the call.
     pub(super) fn prepare(&mut self) {
         if let Some(key) = self.options.order_key {
@@ -99,7 +95,7 @@ impl Setup {
             return call;
         }
         let mode = match quorum.filter(|_| wakes_once && !requests.are_replies_intercepted) {
-            Some(quorum) => Mode::Counted(Tally::new(quorum, self.node_count())),
+            Some(quorum) => Mode::Counted(Tally::new(quorum, self.targets.len())),
             None => Mode::Each,
         };
         self.start(Kind::Unary, mode, &requests)
