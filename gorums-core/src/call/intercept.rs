@@ -1,7 +1,7 @@
 //! Interceptors of one call, which see the request for each node, and each reply.
 
 use std::cell::Cell;
-use std::fmt;
+use std::fmt::Debug;
 
 use sync_wrapper::SyncWrapper;
 use tonic::metadata::MetadataMap;
@@ -104,14 +104,9 @@ impl<'a, Req> NodeRequest<'a, Req> {
     }
 }
 
-impl<Req: fmt::Debug> fmt::Debug for NodeRequest<'_, Req> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeRequest")
-            .field("node", &self.node)
-            .field("message", self.message())
-            .field("skipped", &self.node_override.skipped)
-            .finish_non_exhaustive()
-    }
+impl_debug! {
+    NodeRequest<'_, Req: Debug>, |request| node = request.node, message = request.message(),
+    skipped = request.node_override.skipped
 }
 
 /// The interceptors of one call, in order.

@@ -126,8 +126,4 @@ impl<T> Stream for Stragglers<'_, T> {
     }
 }
 
-impl<T> fmt::Debug for Stragglers<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stragglers").finish_non_exhaustive()
-    }
-}
+impl_debug! { Stragglers<'_, T> }
