@@ -1,5 +1,6 @@
 //! A configuration: the nodes that calls are made on.
 
+mod addition;
 mod algebra;
 mod builder;
 mod committee;
@@ -16,8 +17,8 @@ mod watch;
 use std::fmt;
 use std::sync::Arc;
 
+pub(crate) use self::addition::NodeSpec;
 pub use self::builder::ConfigurationBuilder;
-pub(crate) use self::builder::NodeSpec;
 pub use self::committee::Committee;
 pub use self::ext::ConfigurationExt;
 pub use self::order::{id, last_error, latency};
@@ -26,7 +27,6 @@ pub use self::quorum::QuorumConfiguration;
 pub use self::report::{ConfigurationStats, NodeReport};
 pub(crate) use self::scope::sealed::Sealed;
 pub use self::scope::{NodeTarget, QuorumTarget};
-use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
 use crate::link::calls::options::CallOptions;
 use crate::link::node::Node;
@@ -168,20 +168,6 @@ impl Configuration {
             None => options,
         };
         Self::from_members(self.members().with_nodes(self.nodes().to_vec(), Some(Arc::new(options))))
-    }
-
-    /// Connects to all nodes, and waits until every node is connected.
-    ///
-    /// # Errors
-    ///
-    /// [`ConfigError::Connect`] names the nodes that could not be reached, once the last of them is known to
-    /// be down.
-    ///
-    /// # Cancel safety
-    ///
-    /// You can drop the future and call this again.
-    pub async fn wait_connected(&self) -> Result<(), ConfigError> {
-        builder::wait_connected(self.nodes()).await
     }
 
     /// How many calls are in flight, including one-way calls that somebody awaits. Calls on other

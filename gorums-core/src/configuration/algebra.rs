@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
+use crate::configuration::addition::{NodeSpec, add_nodes, check_distinct};
+use crate::configuration::{Configuration, ConfigurationExt};
 use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
 use crate::id::{AsNodeId, NodeId};
 use crate::link::dial::claims::IdSource;
@@ -11,8 +12,14 @@ use crate::link::node::Node;
 use crate::ordered::OrderedSet;
 
 impl Configuration {
-    pub(super) fn with_nodes(&self, nodes: Vec<Node>) -> Self {
+    fn with_nodes(&self, nodes: Vec<Node>) -> Self {
         Self::from_members(self.members().with_nodes(nodes, self.members().call_options().cloned()))
+    }
+
+    /// A configuration of the same pool, with `nodes` and the added ones.
+    pub(super) fn with_added(&self, nodes: &[Node], specs: Vec<NodeSpec>) -> Result<Self, ConfigError> {
+        let directory = self.members().directory().ok_or(ConfigError::Inbound)?;
+        Ok(self.with_nodes(add_nodes(directory, nodes, specs)?))
     }
 
     /// The nodes whose ids are among `ids` if `keeps_them`, and otherwise the others.
@@ -40,7 +47,7 @@ impl Configuration {
         if !self.pool().is_inbound() {
             // Another node may have taken over the first address of the local one.
             let dialled = nodes.iter().filter(|node| !node.channel().is_local());
-            builder::check_distinct(dialled.map(|node| (node.id(), node.address())))?;
+            check_distinct(dialled.map(|node| (node.id(), node.address())))?;
         }
         Ok(self.with_nodes(nodes))
     }
@@ -122,14 +129,14 @@ impl Configuration {
         A: ToString,
     {
         let specs = nodes.into_iter().map(|(id, address)| NodeSpec::new(id.number(), address.to_string()));
-        Ok(self.with_nodes(builder::add_nodes(self.members().directory(), self.nodes(), specs.collect())?))
+        self.with_added(self.nodes(), specs.collect())
     }
 
     /// The nodes with these ids and addresses. Those that are in use keep their connections.
     pub(crate) fn with_members(&self, members: &BTreeMap<u32, String>) -> Result<Self, ConfigError> {
         let specs =
             members.iter().map(|(id, address)| NodeSpec::new(*id, address.clone()).named(IdSource::Member));
-        let members = self.with_nodes(builder::add_nodes(self.members().directory(), &[], specs.collect())?);
+        let members = self.with_added(&[], specs.collect())?;
         members.set_id_source(IdSource::Member);
         Ok(members)
     }

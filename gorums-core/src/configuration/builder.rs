@@ -1,82 +1,26 @@
 //! Configurations from addresses.
 
-use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 
+use crate::configuration::addition::{NodeSpec, add_nodes};
 use crate::configuration::{Committee, Configuration};
-use crate::cooperation::cooperate;
-use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
-use crate::id::{AsNodeId, Initiator, NodeId};
+use crate::error::ConfigError;
+use crate::id::{AsNodeId, Initiator};
 use crate::link::calls::options::CallOptions;
-use crate::link::channel::Channel;
 use crate::link::dial::DialSettings;
 use crate::link::dial::claims::IdSource;
 use crate::link::dial::redial::Backoff;
+use crate::link::node::ChannelTaskFactory;
 use crate::link::node::directory::Directory;
-use crate::link::node::state::Connectivity;
-use crate::link::node::{ChannelTaskFactory, Node};
 use crate::link::pool::{Pool, PoolOptions};
 use crate::link::stream::serving::Callbacks;
 use crate::observe::Propagator;
-use crate::ordered::OrderedMap;
 use crate::peer::identity::ClusterId;
 use crate::transport::Connector;
-
-/// A node that is to be added.
-pub(crate) struct NodeSpec {
-    id: u32,
-    address: String,
-    /// Absent if the id means as much as those of the first nodes.
-    naming: Option<IdSource>,
-    /// Whether the address may be malformed, or that of another node. Of new nodes, only those with pinned keys may have this set.
-    is_lenient: bool,
-    /// For a node in this process.
-    pub(crate) handles: Option<ChannelTaskFactory>,
-}
-
-impl fmt::Debug for NodeSpec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.id, self.address())
-    }
-}
-
-impl NodeSpec {
-    pub(crate) fn new(id: u32, address: String) -> Self {
-        Self { id, address, naming: None, is_lenient: false, handles: None }
-    }
-
-    pub(crate) fn lenient(self, is_lenient: bool) -> Self {
-        Self { is_lenient, ..self }
-    }
-
-    pub(crate) fn named(self, naming: IdSource) -> Self {
-        Self { naming: Some(naming), ..self }
-    }
-
-    /// Adds nodes with these addresses. Their ids follow the highest id so far.
-    pub(crate) fn append<A: ToString>(nodes: &mut Vec<Self>, addresses: impl IntoIterator<Item = A>) {
-        let highest = nodes.iter().map(Self::id).max().unwrap_or(0);
-        let ids = highest.saturating_add(1)..;
-        nodes.extend(
-            ids.zip(addresses)
-                .map(|(id, address)| Self::new(id, address.to_string()).named(IdSource::Position)),
-        );
-    }
-
-    pub(crate) fn id(&self) -> u32 {
-        self.id
-    }
-
-    pub(crate) fn address(&self) -> &str {
-        &self.address
-    }
-}
 
 /// Sets the nodes and options of a [`Configuration`], and creates it.
 ///
@@ -128,7 +72,7 @@ impl ConfigurationBuilder {
     }
 
     /// Adds a node with this id, from 1 up, and this address. If the address leads to another member of the cluster, that
-    /// server handles nothing, and calls on the node fail as [`Unavailable`](NodeErrorKind::Unavailable).
+    /// server handles nothing, and calls on the node fail as [`Unavailable`](crate::NodeErrorKind::Unavailable).
     #[expect(clippy::needless_pass_by_value, reason = "strings and socket addresses are given as they are")]
     pub fn node(self, id: impl AsNodeId, address: impl ToString) -> Self {
         self.add(NodeSpec::new(id.number(), address.to_string()))
@@ -176,7 +120,7 @@ impl ConfigurationBuilder {
     }
 
     /// Uses only servers of this cluster, and those that have no cluster id. Any other handles nothing, and calls on its node
-    /// fail as [`Unavailable`](NodeErrorKind::Unavailable).
+    /// fail as [`Unavailable`](crate::NodeErrorKind::Unavailable).
     pub fn cluster_id(mut self, id: ClusterId) -> Self {
         self.cluster = Some(id);
         self
@@ -220,7 +164,7 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Sets whether calls are refused as [`Overloaded`](NodeErrorKind::Overloaded) when they would miss their deadlines in the
+    /// Sets whether calls are refused as [`Overloaded`](crate::NodeErrorKind::Overloaded) when they would miss their deadlines in the
     /// queues of the nodes; they are by default. Turn this off only if you limit the calls in flight yourself.
     pub fn admission_control(mut self, enabled: bool) -> Self {
         self.options.admission_control = enabled;
@@ -254,7 +198,7 @@ impl ConfigurationBuilder {
     }
 
     /// The longest message, in bytes; 4 MiB by default. A longer request fails as `OUT_OF_RANGE` without
-    /// being sent. A longer reply fails as [`Decode`](NodeErrorKind::Decode).
+    /// being sent. A longer reply fails as [`Decode`](crate::NodeErrorKind::Decode).
     pub fn max_message_size(mut self, bytes: usize) -> Self {
         self.options.transport.max_message_size = bytes;
         self
@@ -361,17 +305,13 @@ impl ConfigurationBuilder {
         if self.nodes.is_empty() {
             return Err(ConfigError::NoNodes);
         }
-        let pool = Pool::new(Initiator::Client, self.options);
         let has_positions = self.nodes.iter().any(|node| node.naming == Some(IdSource::Position));
-        let directory = Directory::new(
-            pool,
-            if has_positions { IdSource::Position } else { IdSource::Given },
-            self.settings,
-        );
+        let naming = if has_positions { IdSource::Position } else { IdSource::Given };
+        let directory = Directory::new(Pool::new(Initiator::Client, self.options), naming, self.settings);
         if let Some(cluster) = self.cluster {
             directory.claims.set_cluster(cluster);
         }
-        let nodes = add_nodes(Some(&directory), &[], self.nodes)?;
+        let nodes = add_nodes(&directory, &[], self.nodes)?;
         if let Some(committee) = self.committee {
             let pins = directory.pool.options().security.pins();
             committee.check_pins(pins)?;
@@ -408,170 +348,3 @@ impl ConfigurationBuilder {
 }
 
 impl_debug! { ConfigurationBuilder, |builder| nodes = builder.nodes }
-
-/// A node of a configuration that is being made.
-struct Member {
-    id: NodeId,
-    spec: NodeSpec,
-    /// `None` if the pool does not have the node yet.
-    known: Option<Node>,
-    /// Whether the node is one of those to add.
-    is_given: bool,
-}
-
-/// Adds nodes to `nodes`. One that has the id of a present node takes its place. Connections that the pool has
-/// already are shared: a node is dialled only if its id or its address is new. Nothing is opened if there is an error.
-pub(crate) fn add_nodes(
-    directory: Option<&Arc<Directory>>,
-    nodes: &[Node],
-    specs: Vec<NodeSpec>,
-) -> Result<Vec<Node>, ConfigError> {
-    let directory = directory.ok_or(ConfigError::Inbound)?;
-    let settings = directory.lock_for_adding();
-    let (mut members, mut places) = (Vec::new(), OrderedMap::default());
-    for node in nodes {
-        let (id, address) = (node.id(), node.address());
-        // The local node keeps its first address, which another node may have taken over since.
-        let is_taken_over = node.channel().is_local()
-            && nodes.iter().any(|other| other.id() != id && other.address() == address);
-        let spec = NodeSpec::new(id.get(), address.to_owned()).lenient(is_taken_over);
-        places.insert(id, members.len());
-        members.push(Member { id, spec, known: Some(node.clone()), is_given: false });
-    }
-    for spec in specs {
-        let Some(id) = NodeId::new(spec.id) else {
-            return Err(ConfigError::ZeroId { address: spec.address });
-        };
-        if !spec.is_lenient && spec.handles.is_none() && directory.uses_tcp {
-            check_address(&spec.address)?;
-        }
-        // The node in this process is called here, at whatever address others reach it.
-        let is_it = |node: &Node| node.channel().is_local() || node.address() == spec.address;
-        let known = directory.nodes_with_id(id).into_iter().find(is_it);
-        let member = Member { id, spec, known, is_given: true };
-        let place = *places.get_or_insert_with(id, || members.len());
-        match members.get_mut(place) {
-            Some(first) if first.is_given => {
-                let (first, second) = (first.spec.address.clone(), member.spec.address);
-                return Err(ConfigError::DuplicateId { id, first, second });
-            }
-            Some(present) => *present = member,
-            None => members.push(member),
-        }
-    }
-    let checked = members.iter().filter(|member| !member.spec.is_lenient);
-    check_distinct(checked.map(|member| (member.id, member.spec.address())))?;
-    let mut nodes = Vec::with_capacity(members.len());
-    for Member { id, spec: NodeSpec { address, naming, handles, .. }, known, .. } in members {
-        nodes.push(match known {
-            Some(node) => node,
-            None if handles.is_some() => {
-                directory.add(Channel::local(directory.pool.clone(), id, address.into()), handles, None)
-            }
-            None => directory.add_remote(&settings, id, &address, naming.unwrap_or(directory.naming)),
-        });
-    }
-    Ok(nodes)
-}
-
-/// Refuses two nodes with one address.
-pub(crate) fn check_distinct<'a>(
-    nodes: impl IntoIterator<Item = (NodeId, &'a str)>,
-) -> Result<(), ConfigError> {
-    let nodes = nodes.into_iter();
-    let mut seen = HashMap::with_capacity(nodes.size_hint().0);
-    for (second, address) in nodes {
-        if let Some(first) = seen.insert(address, second) {
-            return Err(ConfigError::DuplicateAddress { address: address.to_owned(), first, second });
-        }
-    }
-    Ok(())
-}
-
-/// Whether an address has the form `host:port`.
-fn check_address(address: &str) -> Result<(), ConfigError> {
-    let bad = |reason| Err(ConfigError::BadAddress { address: address.to_owned(), reason });
-    // `contains` would compile a large search for substrings.
-    if address.as_bytes().windows(3).any(|bytes| bytes == b"://") {
-        return bad("it has a scheme: only `host:port` is wanted");
-    }
-    let Some((host, port)) = address.rsplit_once(':') else {
-        return bad("it has no port");
-    };
-    match port.parse::<u16>() {
-        Ok(0) => return bad("port 0 cannot be dialled"),
-        Ok(_) => {}
-        Err(_) => return bad("its port is not a number from 1 to 65535"),
-    }
-    if host.is_empty() {
-        return bad("it has no host");
-    }
-    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        return bad("an IPv6 address needs brackets");
-    }
-    match address.parse::<http::uri::Authority>() {
-        Ok(authority) if authority.as_str().contains('@') => bad("it must not have a user"),
-        Ok(_) => Ok(()),
-        Err(_) => bad("its host is not a name or an IP address"),
-    }
-}
-
-/// Waits until each node is connected or known not to be.
-pub(crate) async fn wait_connected(nodes: &[Node]) -> Result<(), ConfigError> {
-    let errors: Vec<NodeError> = join_all(nodes.iter().map(wait_one)).await.into_iter().flatten().collect();
-    cooperate().await;
-    if errors.is_empty() { Ok(()) } else { Err(ConfigError::Connect(errors)) }
-}
-
-async fn wait_one(node: &Node) -> Option<NodeError> {
-    let mut connectivity = node.channel().endpoint().connectivity();
-    node.channel().request_connection();
-    let error = |kind, source| Some(Fault::unsent(kind, source).into_node_error(node));
-    // A node that is already down gets one more dial.
-    let mut was_down = matches!(*connectivity.borrow(), Connectivity::Down(_));
-    loop {
-        match &*connectivity.borrow_and_update() {
-            Connectivity::Up | Connectivity::Lagging => return None,
-            Connectivity::Closed => return error(NodeErrorKind::Closed, None),
-            Connectivity::Down(source) if !was_down => {
-                return error(NodeErrorKind::Unavailable, Some(source.clone()));
-            }
-            Connectivity::Down(_) | Connectivity::Waiting => was_down = false,
-        }
-        if connectivity.changed().await.is_err() {
-            return error(NodeErrorKind::Closed, None);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses() {
-        for good in ["10.0.0.1:80", "localhost:65535", "[::1]:8080", "a-b.example.org:1"] {
-            assert!(check_address(good).is_ok(), "{good}");
-        }
-        for (bad, reason) in [
-            ("", "it has no port"),
-            ("localhost", "it has no port"),
-            ("localhost:", "its port is not a number from 1 to 65535"),
-            ("localhost:http", "its port is not a number from 1 to 65535"),
-            ("localhost:65536", "its port is not a number from 1 to 65535"),
-            ("localhost:0", "port 0 cannot be dialled"),
-            (":80", "it has no host"),
-            ("http://localhost:80", "it has a scheme: only `host:port` is wanted"),
-            ("::1:80", "an IPv6 address needs brackets"),
-            ("a b:80", "its host is not a name or an IP address"),
-            ("me@host:80", "it must not have a user"),
-        ] {
-            match check_address(bad) {
-                Err(ConfigError::BadAddress { address, reason: found }) => {
-                    assert_eq!((address.as_str(), found), (bad, reason));
-                }
-                other => panic!("{bad:?}: {other:?}"),
-            }
-        }
-    }
-}

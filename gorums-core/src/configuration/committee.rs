@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
+use crate::configuration::addition::{NodeSpec, check_distinct};
+use crate::configuration::{Configuration, ConfigurationExt};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
 use crate::link::dial::claims::IdSource;
@@ -93,7 +94,7 @@ impl Committee {
         members: impl IntoIterator<Item = (I, A)>,
     ) -> Result<Self, ConfigError> {
         let committee = Self::with_addresses(members)?;
-        builder::check_distinct(committee.ids.iter().map(|id| (*id, committee.addresses[id].as_str())))?;
+        check_distinct(committee.ids.iter().map(|id| (*id, committee.addresses[id].as_str())))?;
         Ok(Self { is_lenient: false, ..committee })
     }
 
@@ -150,10 +151,9 @@ impl Committee {
     }
 
     pub(crate) fn specs(&self) -> impl Iterator<Item = NodeSpec> {
-        self.ids.iter().map(|id| {
-            NodeSpec::new(id.get(), self.addresses[id].clone())
-                .named(IdSource::Given)
-                .lenient(self.is_lenient)
+        self.ids.iter().map(|id| NodeSpec {
+            is_lenient: self.is_lenient,
+            ..NodeSpec::new(id.get(), self.addresses[id].clone()).named(IdSource::Given)
         })
     }
 
@@ -243,6 +243,6 @@ impl Configuration {
     pub(crate) fn of_committee(&self, committee: &Committee) -> Result<Self, ConfigError> {
         tokio::runtime::Handle::try_current().map_err(|_| ConfigError::NoRuntime)?;
         committee.check_pins(self.pool().options().security.pins())?;
-        Ok(self.with_nodes(builder::add_nodes(self.members().directory(), &[], committee.specs().collect())?))
+        self.with_added(&[], committee.specs().collect())
     }
 }

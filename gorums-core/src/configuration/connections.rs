@@ -1,13 +1,56 @@
-//! Notices of new connections, for protocols that have to repeat what an old connection may have lost.
+//! Waits for the connections to nodes: for the first ones, and for those that replace them.
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use futures_util::{Stream, stream};
 
-use crate::configuration::ConfigurationExt;
+use crate::configuration::{Configuration, ConfigurationExt};
+use crate::cooperation::cooperate;
+use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::link::node::Node;
 use crate::link::node::state::Connectivity;
+
+impl Configuration {
+    /// Connects to all nodes, and waits until every node is connected.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError::Connect`] names the nodes that could not be reached, once the last of them is known to
+    /// be down.
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future and call this again.
+    pub async fn wait_connected(&self) -> Result<(), ConfigError> {
+        let errors: Vec<_> = join_all(self.iter().map(wait_one)).await.into_iter().flatten().collect();
+        cooperate().await;
+        if errors.is_empty() { Ok(()) } else { Err(ConfigError::Connect(errors)) }
+    }
+}
+
+/// Waits until the node is connected or known not to be.
+async fn wait_one(node: &Node) -> Option<NodeError> {
+    let mut connectivity = node.channel().endpoint().connectivity();
+    node.channel().request_connection();
+    let error = |kind, source| Some(Fault::unsent(kind, source).into_node_error(node));
+    // A node that is already down gets one more dial.
+    let mut was_down = matches!(*connectivity.borrow(), Connectivity::Down(_));
+    loop {
+        match &*connectivity.borrow_and_update() {
+            Connectivity::Up | Connectivity::Lagging => return None,
+            Connectivity::Closed => return error(NodeErrorKind::Closed, None),
+            Connectivity::Down(source) if !was_down => {
+                return error(NodeErrorKind::Unavailable, Some(source.clone()));
+            }
+            Connectivity::Down(_) | Connectivity::Waiting => was_down = false,
+        }
+        if connectivity.changed().await.is_err() {
+            return error(NodeErrorKind::Closed, None);
+        }
+    }
+}
 
 impl ConfigurationExt {
     /// A stream that yields the id of a node after each new connection to it. One-way messages that you sent to that node before

@@ -133,8 +133,8 @@ impl SystemBuilder {
     ///
     /// If something is wrong with the members or options, or if it cannot listen on the address.
     pub async fn bind(self) -> Result<BoundSystem, SystemError> {
-        let own = self.own_address()?.to_owned();
-        let address = self.listen.clone().unwrap_or(own);
+        let own = self.own_member()?;
+        let address = self.listen.as_ref().unwrap_or(&own.address).clone();
         let incoming = TcpIncoming::bind(&address, &address).await?;
         self.over_tcp(incoming)
     }
@@ -218,22 +218,20 @@ impl SystemBuilder {
         Ok(Self { server, configuration, ..self })
     }
 
-    /// The address of this member in the list.
-    fn own_address(&self) -> Result<&str, SystemError> {
-        let own = self.own_id()?;
-        let found = self.members.iter().find(|member| member.id() == own);
-        found.map(NodeSpec::address).ok_or_else(|| SystemError::NotAMember {
-            id: own,
-            members: self.members.iter().map(NodeSpec::id).collect(),
-        })
+    /// The entry of this member in the list.
+    fn own_member(&self) -> Result<&NodeSpec, SystemError> {
+        let id = self.own_id()?;
+        let ids = || self.members.iter().map(|member| member.id).collect();
+        let found = self.members.iter().find(|member| member.id == id);
+        found.ok_or_else(|| SystemError::NotAMember { id, members: ids() })
     }
 
     fn assemble(
         self,
         incoming: BoxStream<'static, io::Result<Incoming>>,
     ) -> Result<BoundSystem, SystemError> {
-        let address = self.own_address()?.to_owned();
-        let (own, builder) = (self.own_id()?, self);
+        let (own, address) = self.own_member().map(|own| (own.id, own.address.clone()))?;
+        let builder = self;
         #[cfg(feature = "_tls")]
         let builder = builder.with_pinned_tls()?;
         let Self { members, committee, server, mut configuration, .. } = builder;
@@ -241,7 +239,7 @@ impl SystemBuilder {
             return Err(SystemError::NodesTwice);
         }
         let id = member(own).ok_or(ServerError::BadId { id: own })?;
-        let (acceptor, methods) = server.membership(id, members.iter().map(NodeSpec::id))?.into_bound();
+        let (acceptor, methods) = server.membership(id, members.iter().map(|member| member.id))?.into_bound();
         let shared = &acceptor.server;
         if let Some(committee) = committee {
             shared.check_committee(&committee)?;
@@ -251,7 +249,7 @@ impl SystemBuilder {
         }
         configuration.options.access = shared.pool.options().access.clone();
         for member in members {
-            configuration = if member.id() == id.get() {
+            configuration = if member.id == id.get() {
                 configuration.member(id, address.clone(), &shared.services, &shared.registry)
             } else {
                 configuration.add(member.named(IdSource::Given))

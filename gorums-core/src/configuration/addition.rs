@@ -1,0 +1,187 @@
+//! Adds nodes to a pool: checks their ids and addresses, and finds those that it has already.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::error::ConfigError;
+use crate::id::NodeId;
+use crate::link::channel::Channel;
+use crate::link::dial::claims::IdSource;
+use crate::link::node::directory::Directory;
+use crate::link::node::{ChannelTaskFactory, Node};
+use crate::ordered::OrderedMap;
+
+/// A node that is to be added.
+pub(crate) struct NodeSpec {
+    pub(crate) id: u32,
+    pub(crate) address: String,
+    /// Absent if the id means as much as those of the first nodes.
+    pub(crate) naming: Option<IdSource>,
+    /// Whether the address may be malformed, or that of another node. Of new nodes, only those with pinned keys may have this set.
+    pub(crate) is_lenient: bool,
+    /// For a node in this process.
+    pub(crate) handles: Option<ChannelTaskFactory>,
+}
+
+impl fmt::Debug for NodeSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.id, self.address)
+    }
+}
+
+impl NodeSpec {
+    pub(crate) fn new(id: u32, address: String) -> Self {
+        Self { id, address, naming: None, is_lenient: false, handles: None }
+    }
+
+    pub(crate) fn named(self, naming: IdSource) -> Self {
+        Self { naming: Some(naming), ..self }
+    }
+
+    /// Adds nodes with these addresses. Their ids follow the highest id so far.
+    pub(crate) fn append<A: ToString>(nodes: &mut Vec<Self>, addresses: impl IntoIterator<Item = A>) {
+        let highest = nodes.iter().map(|node| node.id).max().unwrap_or(0);
+        for (id, address) in (highest.saturating_add(1)..).zip(addresses) {
+            nodes.push(Self::new(id, address.to_string()).named(IdSource::Position));
+        }
+    }
+}
+
+/// A node of a configuration that is being made.
+struct Member {
+    id: NodeId,
+    spec: NodeSpec,
+    /// `None` if the pool does not have the node yet.
+    known: Option<Node>,
+    /// Whether the node is one of those to add.
+    is_given: bool,
+}
+
+/// Adds nodes to `nodes`. One that has the id of a present node takes its place. Connections that the pool has
+/// already are shared: a node is dialled only if its id or its address is new. Nothing is opened if there is an error.
+pub(super) fn add_nodes(
+    directory: &Arc<Directory>,
+    nodes: &[Node],
+    specs: Vec<NodeSpec>,
+) -> Result<Vec<Node>, ConfigError> {
+    let settings = directory.lock_for_adding();
+    let (mut members, mut places) = (Vec::new(), OrderedMap::default());
+    for node in nodes {
+        let (id, address) = (node.id(), node.address());
+        // The local node keeps its first address, which another node may have taken over since.
+        let is_taken_over = node.channel().is_local()
+            && nodes.iter().any(|other| other.id() != id && other.address() == address);
+        let spec = NodeSpec { is_lenient: is_taken_over, ..NodeSpec::new(id.get(), address.to_owned()) };
+        places.insert(id, members.len());
+        members.push(Member { id, spec, known: Some(node.clone()), is_given: false });
+    }
+    for spec in specs {
+        let Some(id) = NodeId::new(spec.id) else {
+            return Err(ConfigError::ZeroId { address: spec.address });
+        };
+        if !spec.is_lenient && spec.handles.is_none() && directory.uses_tcp {
+            check_address(&spec.address)?;
+        }
+        // The node in this process is called here, at whatever address others reach it.
+        let is_it = |node: &Node| node.channel().is_local() || node.address() == spec.address;
+        let known = directory.nodes_with_id(id).into_iter().find(is_it);
+        let member = Member { id, spec, known, is_given: true };
+        let place = *places.get_or_insert_with(id, || members.len());
+        match members.get_mut(place) {
+            Some(first) if first.is_given => {
+                let (first, second) = (first.spec.address.clone(), member.spec.address);
+                return Err(ConfigError::DuplicateId { id, first, second });
+            }
+            Some(present) => *present = member,
+            None => members.push(member),
+        }
+    }
+    let checked = members.iter().filter(|member| !member.spec.is_lenient);
+    check_distinct(checked.map(|member| (member.id, member.spec.address.as_str())))?;
+    let mut nodes = Vec::with_capacity(members.len());
+    for Member { id, spec: NodeSpec { address, naming, handles, .. }, known, .. } in members {
+        nodes.push(match known {
+            Some(node) => node,
+            None if handles.is_some() => {
+                directory.add(Channel::local(directory.pool.clone(), id, address.into()), handles, None)
+            }
+            None => directory.add_remote(&settings, id, &address, naming.unwrap_or(directory.naming)),
+        });
+    }
+    Ok(nodes)
+}
+
+/// Refuses two nodes with one address.
+pub(super) fn check_distinct<'a>(
+    nodes: impl IntoIterator<Item = (NodeId, &'a str)>,
+) -> Result<(), ConfigError> {
+    let nodes = nodes.into_iter();
+    let mut seen = HashMap::with_capacity(nodes.size_hint().0);
+    for (second, address) in nodes {
+        if let Some(first) = seen.insert(address, second) {
+            return Err(ConfigError::DuplicateAddress { address: address.to_owned(), first, second });
+        }
+    }
+    Ok(())
+}
+
+/// Whether an address has the form `host:port`.
+fn check_address(address: &str) -> Result<(), ConfigError> {
+    let bad = |reason| Err(ConfigError::BadAddress { address: address.to_owned(), reason });
+    // `contains` would compile a large search for substrings.
+    if address.as_bytes().windows(3).any(|bytes| bytes == b"://") {
+        return bad("it has a scheme: only `host:port` is wanted");
+    }
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return bad("it has no port");
+    };
+    match port.parse::<u16>() {
+        Ok(0) => return bad("port 0 cannot be dialled"),
+        Ok(_) => {}
+        Err(_) => return bad("its port is not a number from 1 to 65535"),
+    }
+    if host.is_empty() {
+        return bad("it has no host");
+    }
+    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
+        return bad("an IPv6 address needs brackets");
+    }
+    match address.parse::<http::uri::Authority>() {
+        Ok(authority) if authority.as_str().contains('@') => bad("it must not have a user"),
+        Ok(_) => Ok(()),
+        Err(_) => bad("its host is not a name or an IP address"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses() {
+        for good in ["10.0.0.1:80", "localhost:65535", "[::1]:8080", "a-b.example.org:1"] {
+            assert!(check_address(good).is_ok(), "{good}");
+        }
+        for (bad, reason) in [
+            ("", "it has no port"),
+            ("localhost", "it has no port"),
+            ("localhost:", "its port is not a number from 1 to 65535"),
+            ("localhost:http", "its port is not a number from 1 to 65535"),
+            ("localhost:65536", "its port is not a number from 1 to 65535"),
+            ("localhost:0", "port 0 cannot be dialled"),
+            (":80", "it has no host"),
+            ("http://localhost:80", "it has a scheme: only `host:port` is wanted"),
+            ("::1:80", "an IPv6 address needs brackets"),
+            ("a b:80", "its host is not a name or an IP address"),
+            ("me@host:80", "it must not have a user"),
+        ] {
+            match check_address(bad) {
+                Err(ConfigError::BadAddress { address, reason: found }) => {
+                    assert_eq!((address.as_str(), found), (bad, reason));
+                }
+                other => panic!("{bad:?}: {other:?}"),
+            }
+        }
+    }
+}
