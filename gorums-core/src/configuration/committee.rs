@@ -18,6 +18,10 @@ use crate::transport::tls::{KeyMap, PublicKey};
 #[cfg(feature = "_tls")]
 const MAX_ADDRESS_LEN: usize = 260;
 
+/// There are no keys without TLS.
+#[cfg(not(feature = "_tls"))]
+type KeyMap = std::convert::Infallible;
+
 /// The members of a system for some time, such as the validators of an epoch: their ids, addresses and public keys. It is
 /// immutable, and cheap to clone.
 ///
@@ -30,7 +34,6 @@ pub struct Committee {
     addresses: Arc<HashMap<NodeId, String>>,
     /// Whether malformed and repeated addresses are accepted.
     is_lenient: bool,
-    #[cfg(feature = "_tls")]
     keys: Option<Arc<KeyMap>>,
 }
 
@@ -45,7 +48,7 @@ impl Committee {
     pub fn new<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
     ) -> Result<Self, ConfigError> {
-        Self::with_keys(members, Self::without_keys)
+        Self::with_keys(members, false)
     }
 
     /// Does the same as [`new`](Self::new), but accepts any address. Use it if members register their own addresses, so that
@@ -67,20 +70,17 @@ impl Committee {
         // Addresses appear in errors, logs and metrics.
         let printable =
             |address: A| format!("{:.MAX_ADDRESS_LEN$}", address.to_string().replace(char::is_control, "?"));
-        Self::with_keys(
-            members.into_iter().map(|(id, address, key)| (id, printable(address), key)),
-            Self::with_addresses,
-        )
+        Self::with_keys(members.into_iter().map(|(id, address, key)| (id, printable(address), key)), true)
     }
 
     #[cfg(feature = "_tls")]
     fn with_keys<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
-        from_addresses: impl FnOnce(Vec<(u32, A)>) -> Result<Self, ConfigError>,
+        is_lenient: bool,
     ) -> Result<Self, ConfigError> {
         let (addresses, keys): (Vec<_>, Vec<_>) =
             members.into_iter().map(|(id, address, key)| ((id.number(), address), (id, key))).unzip();
-        let committee = from_addresses(addresses)?;
+        let committee = Self::with_addresses(addresses, is_lenient)?;
         let keys = KeyMap::new(keys).map_err(ConfigError::bad_committee)?;
         Ok(Self { keys: Some(Arc::new(keys)), ..committee })
     }
@@ -93,14 +93,13 @@ impl Committee {
     pub fn without_keys<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A)>,
     ) -> Result<Self, ConfigError> {
-        let committee = Self::with_addresses(members)?;
-        check_distinct(committee.ids.iter().map(|id| (*id, committee.addresses[id].as_str())))?;
-        Ok(Self { is_lenient: false, ..committee })
+        Self::with_addresses(members, false)
     }
 
-    /// Checks the ids, but not the addresses.
+    /// Checks the ids and, unless `is_lenient`, that the addresses differ.
     fn with_addresses<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A)>,
+        is_lenient: bool,
     ) -> Result<Self, ConfigError> {
         let (mut ids, mut addresses) = (Vec::new(), HashMap::new());
         for (id, address) in members {
@@ -114,13 +113,10 @@ impl Committee {
         if ids.is_empty() {
             return Err(ConfigError::bad_committee("it needs at least one member"));
         }
-        Ok(Self {
-            ids: ids.into(),
-            addresses: Arc::new(addresses),
-            is_lenient: true,
-            #[cfg(feature = "_tls")]
-            keys: None,
-        })
+        if !is_lenient {
+            check_distinct(ids.iter().map(|id| (*id, addresses[id].as_str())))?;
+        }
+        Ok(Self { ids: ids.into(), addresses: Arc::new(addresses), is_lenient, keys: None })
     }
 
     /// The ids of the members, in the order in which they were given.
@@ -157,15 +153,8 @@ impl Committee {
         })
     }
 
-    #[cfg_attr(
-        not(feature = "_tls"),
-        expect(clippy::unused_self, reason = "there are none without the feature")
-    )]
     pub(crate) fn has_keys(&self) -> bool {
-        #[cfg(feature = "_tls")]
-        return self.keys.is_some();
-        #[cfg(not(feature = "_tls"))]
-        false
+        self.keys.is_some()
     }
 
     /// Refuses keys that nothing would check, and members whose keys are needed but missing.
