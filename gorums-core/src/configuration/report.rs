@@ -56,85 +56,42 @@ impl Configuration {
     /// Takes a snapshot of all nodes, which prints as a table. This looks at every call in flight once.
     pub fn stats(&self) -> ConfigurationStats {
         let owed = self.pool().pending().unanswered_calls_by_channel();
-        let report =
-            |node: &Node| NodeReport::of(node, node.channel().endpoint().unanswered_call_count(&owed));
+        let report = |node: &Node| {
+            let endpoint = node.channel().endpoint();
+            NodeReport {
+                id: node.id(),
+                address: node.address().to_owned(),
+                state: node.state(),
+                stats: endpoint.stats(endpoint.unanswered_call_count(&owed)),
+                last_error: node.last_error(),
+            }
+        };
         ConfigurationStats { nodes: self.iter().map(report).collect(), pending: self.pending() }
     }
 }
 
-impl NodeReport {
-    fn of(node: &Node, owed: usize) -> Self {
-        Self {
-            id: node.id(),
-            address: node.address().to_owned(),
-            state: node.state(),
-            stats: node.channel().endpoint().stats(owed),
-            last_error: node.last_error(),
-        }
-    }
+/// The heading of a column, and its cell for a node.
+type Column = (&'static str, fn(&NodeReport) -> String);
 
-    fn row(&self) -> [String; COLUMNS.len()] {
-        let NodeStats {
-            queue,
-            pending,
-            missed,
-            late_replies,
-            connections,
-            latency,
-            ping,
-            refused,
-            wait,
-            window,
-        } = self.stats;
-        let state = match self.state {
-            NodeState::Idle => "idle",
-            NodeState::Connected => "connected",
-            NodeState::Lagging => "lagging",
-            NodeState::Unreachable => "unreachable",
-            NodeState::Closed => "closed",
-        };
-        [
-            self.id.to_string(),
-            self.address.clone(),
-            state.to_owned(),
-            time(latency),
-            time(ping),
-            pending.to_string(),
-            queue.queued.to_string(),
-            queue.queued_bytes.to_string(),
-            queue.sent.to_string(),
-            queue.dropped.to_string(),
-            queue.failed.to_string(),
-            missed.to_string(),
-            late_replies.to_string(),
-            connections.to_string(),
-            refused.to_string(),
-            time(Some(wait).filter(|wait| !wait.is_zero())),
-            window.map_or_else(|| "-".to_owned(), |bytes| bytes.to_string()),
-            self.last_error.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
-        ]
-    }
-}
-
-const COLUMNS: [&str; 18] = [
-    "node",
-    "address",
-    "state",
-    "latency",
-    "ping",
-    "owed",
-    "queued",
-    "bytes",
-    "sent",
-    "dropped",
-    "failed",
-    "missed",
-    "late",
-    "connections",
-    "refused",
-    "wait",
-    "window",
-    "last error",
+const COLUMNS: [Column; 18] = [
+    ("node", |node| node.id.to_string()),
+    ("address", |node| node.address.clone()),
+    ("state", |node| format!("{:?}", node.state).to_ascii_lowercase()),
+    ("latency", |node| time(node.stats.latency)),
+    ("ping", |node| time(node.stats.ping)),
+    ("owed", |node| node.stats.pending.to_string()),
+    ("queued", |node| node.stats.queue.queued.to_string()),
+    ("bytes", |node| node.stats.queue.queued_bytes.to_string()),
+    ("sent", |node| node.stats.queue.sent.to_string()),
+    ("dropped", |node| node.stats.queue.dropped.to_string()),
+    ("failed", |node| node.stats.queue.failed.to_string()),
+    ("missed", |node| node.stats.missed.to_string()),
+    ("late", |node| node.stats.late_replies.to_string()),
+    ("connections", |node| node.stats.connections.to_string()),
+    ("refused", |node| node.stats.refused.to_string()),
+    ("wait", |node| time(Some(node.stats.wait).filter(|wait| !wait.is_zero()))),
+    ("window", |node| node.stats.window.map_or_else(|| "-".to_owned(), |bytes| bytes.to_string())),
+    ("last error", |node| node.last_error.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)),
 ];
 
 /// A duration with three digits.
@@ -152,8 +109,8 @@ fn time(duration: Option<Duration>) -> String {
 
 impl fmt::Display for ConfigurationStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rows = vec![COLUMNS.map(str::to_owned)];
-        rows.extend(self.nodes.iter().map(NodeReport::row));
+        let mut rows = vec![COLUMNS.map(|(heading, _)| heading.to_owned())];
+        rows.extend(self.nodes.iter().map(|node| COLUMNS.map(|(_, cell)| cell(node))));
         let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let widths: [usize; COLUMNS.len()] = std::array::from_fn(width);
         for (index, row) in rows.iter().enumerate() {
@@ -181,6 +138,26 @@ mod tests {
             .into();
         assert_eq!(shown, ["0.95 µs", "1.23 µs", "45.7 µs", "988 µs", "12.3 ms", "4.00 s"]);
         assert_eq!(time(None), "-");
+    }
+
+    #[tokio::test]
+    async fn each_counter_has_its_column() {
+        let mut all = Node::detached(1).stats();
+        // Names all fields, so that a new one is not left without a column.
+        all.nodes[0].stats = NodeStats {
+            queue: all.nodes[0].stats.queue,
+            pending: 2,
+            missed: 3,
+            late_replies: 4,
+            connections: 5,
+            latency: Some(Duration::from_secs(6)),
+            ping: Some(Duration::from_secs(7)),
+            refused: 8,
+            wait: Duration::from_secs(9),
+            window: Some(10),
+        };
+        let row = COLUMNS.map(|(_, cell)| cell(&all.nodes[0])).join("|");
+        assert_eq!(row, "1|node1:1|idle|6.00 s|7.00 s|2|0|0|0|0|0|3|4|5|8|9.00 s|10|-");
     }
 
     #[tokio::test]
