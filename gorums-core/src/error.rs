@@ -23,11 +23,10 @@ use std::fmt;
 use std::iter::successors;
 
 pub(crate) use self::ambiguity::{
-    details, never_sent, never_started, of_nested_call, unfinished, with_detail,
+    details, for_remote_caller, never_sent, never_started, of_nested_call, with_detail,
 };
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
-pub(crate) use self::forward::for_remote_caller;
 pub(crate) use self::node::{Fault, Source, StreamStatus};
 pub use self::node::{NodeError, NodeErrorKind};
 pub use self::quorum::{QuorumError, QuorumErrorKind};

@@ -6,6 +6,8 @@
 //! request was not handled because its deadline had passed. Peers that ignore the details see an ordinary
 //! status.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use prost::Message;
 use tonic::{Code, Status};
@@ -22,9 +24,10 @@ pub(super) fn may_have_run(status: &Status) -> bool {
     states_doubt(status) || broken_call::may_have_run(status)
 }
 
-/// Whether the request may have taken effect, although a peer could not tell that from the status.
-pub(super) fn has_unstated_doubt(status: &Status) -> bool {
-    broken_call::may_have_run(status) && !states_doubt(status)
+/// Prepares a status for a caller in another process, who cannot see the sources that make it ambiguous.
+pub(crate) fn for_remote_caller(status: &Status) -> Cow<'_, Status> {
+    let has_unstated_doubt = broken_call::may_have_run(status) && !states_doubt(status);
+    if has_unstated_doubt { Cow::Owned(with_doubt(status.clone())) } else { Cow::Borrowed(status) }
 }
 
 /// Makes a status say that the request may have taken effect. Its code, its text and the user's details stay.
@@ -62,11 +65,6 @@ pub(crate) fn never_sent(code: Code, text: String) -> Status {
 
 pub(super) fn is_unsent(status: &Status) -> bool {
     reason(status).is_some_and(|reason| reason == NEVER_SENT)
-}
-
-/// The status of work that has failed, but may have taken effect or still do so.
-pub(crate) fn unfinished(text: String) -> Status {
-    with_reason(Code::Aborted, text, MAY_HAVE_RUN)
 }
 
 /// The status of work whose nested call failed. `may_have_run` says whether that may have taken effect.
@@ -112,12 +110,10 @@ fn reason(status: &Status) -> Option<String> {
     RpcStatus::decode(status.details()).ok()?.details.iter().find_map(ErrorInfo::reason)
 }
 
-/// The valid details of a status that are of the type with this URL.
-pub(crate) fn details<M: Message + Default>(status: &Status, type_url: &str) -> impl Iterator<Item = M> {
+/// The valid details of a status.
+pub(crate) fn details(status: &Status) -> impl Iterator<Item = Any> {
     let all = RpcStatus::decode(status.details()).unwrap_or_default().details;
-    all.into_iter().filter_map(move |any| {
-        M::decode(Any::decode(any).ok().filter(|any| any.type_url == type_url)?.value).ok()
-    })
+    all.into_iter().filter_map(|detail| Any::decode(detail).ok())
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! The status with which a handler passes on a failure to its own caller.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
@@ -44,15 +42,6 @@ impl QuorumError {
             Some(status) => forwarded(status, self.is_ambiguous()),
             None => self.into(),
         }
-    }
-}
-
-/// Prepares a status for a caller in another process, who cannot see the sources that make it ambiguous.
-pub(crate) fn for_remote_caller(status: &Status) -> Cow<'_, Status> {
-    if ambiguity::has_unstated_doubt(status) {
-        Cow::Owned(ambiguity::with_doubt(status.clone()))
-    } else {
-        Cow::Borrowed(status)
     }
 }
 

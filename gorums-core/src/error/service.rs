@@ -3,13 +3,12 @@
 use std::fmt::Display;
 
 use bytes::Bytes;
-use prost::Message;
 use tonic::{Code, Status};
 
 use crate::codec::custom::Codec;
 use crate::error::{NodeError, QuorumError, ambiguity};
 use crate::id::NodeId;
-use crate::wire::{Any, MAX_STATUS, RpcStatus};
+use crate::wire::{Any, MAX_STATUS};
 
 /// An error type of your own that a handler can return, and that its caller gets back typed.
 ///
@@ -91,11 +90,9 @@ pub trait ServiceError: Display + Sized {
 
     /// The error that a status carries. `None` if it has none with this [name](Self::NAME), or if that cannot be decoded.
     fn from_status(status: &Status) -> Option<Self> {
-        let details = RpcStatus::decode(status.details()).ok()?.details;
-        let mut details = details.into_iter().filter_map(|detail| Any::decode(detail).ok());
         let is_own =
             |any: &Any| any.type_url.strip_suffix(Self::NAME).is_some_and(|host| host.ends_with('/'));
-        Self::Codec::decode_shared(details.find(is_own)?.value).ok()
+        Self::Codec::decode_shared(ambiguity::details(status).find(is_own)?.value).ok()
     }
 }
 

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::configuration::{Configuration, QuorumTarget};
-use crate::error::{ErrorClass, NodeError, NodeErrorKind, QuorumError, of_nested_call, unfinished};
+use crate::error::{ErrorClass, NodeError, NodeErrorKind, QuorumError, of_nested_call};
 use crate::link::calls::options::Retry;
 use crate::link::node::Node;
 use crate::membership::change::Change;
@@ -132,10 +132,8 @@ impl Member {
 
     async fn copy_to_next(&self) -> Result<(), Status> {
         let Some(transfer) = &self.transfer else { return Ok(()) };
-        let transferred = transfer(self.members.for_transfer()).await;
-        // The next change may finish this one.
-        transferred.map_err(|error| {
-            unfinished(format!(
+        transfer(self.members.for_transfer()).await.map_err(|error| {
+            Status::aborted(format!(
                 "the transfer to the next members failed, and the change is still under way: {error}"
             ))
         })

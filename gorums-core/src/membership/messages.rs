@@ -1,5 +1,6 @@
 //! The messages between callers and members.
 
+use prost::Message;
 use tonic::{Code, Status};
 
 use crate::error::{NodeError, details, with_detail};
@@ -90,5 +91,5 @@ pub(super) fn no_member(id: u32) -> String {
 
 /// The view of a node that has rejected a request because of its epoch or cluster.
 pub(super) fn refused_by(error: &NodeError) -> Option<View> {
-    details(error.status()?, TYPE).next()
+    details(error.status()?).filter(|any| any.type_url == TYPE).find_map(|any| View::decode(any.value).ok())
 }
