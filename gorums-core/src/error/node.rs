@@ -212,30 +212,22 @@ struct Details {
 impl NodeError {
     /// The same error, in place of a reply, or of the error `replaced`.
     pub(crate) fn in_place_of(mut self, replaced: Option<&Self>) -> Self {
-        match replaced {
-            // The node has handled the request all the same.
-            None => (self.0.fault.sent, self.0.fault.handled) = (true, true),
-            Some(replaced) => {
-                self.0.fault.earlier |= replaced.0.fault.earlier;
-                if replaced.is_ambiguous() && !self.is_ambiguous() {
-                    (self.0.fault.sent, self.0.fault.handled) = (true, true);
-                }
-            }
+        self.0.fault.earlier |= replaced.is_some_and(|replaced| replaced.0.fault.earlier);
+        // After a reply, the node has handled the request all the same.
+        if replaced.is_none_or(|replaced| replaced.is_ambiguous() && !self.is_ambiguous()) {
+            (self.0.fault.sent, self.0.fault.handled) = (true, true);
         }
         self
     }
 
     /// The error of a call that has failed on another node before.
-    pub(crate) fn after(mut self, other: Option<Self>) -> Self {
-        match other {
-            // This node was not asked any more.
-            Some(other) if matches!(self.0.fault.kind, NodeErrorKind::Cancelled) => other,
-            Some(other) => {
-                self.0.fault.earlier |= other.is_ambiguous();
-                self
-            }
-            None => self,
+    pub(crate) fn after(self, other: Option<Self>) -> Self {
+        let Some(other) = other else { return self };
+        // This node was not asked any more.
+        if matches!(self.0.fault.kind, NodeErrorKind::Cancelled) {
+            return other;
         }
+        if other.is_ambiguous() { self.after_earlier() } else { self }
     }
 
     /// The same error, where an earlier attempt of the call may have taken effect.

@@ -54,10 +54,8 @@ impl Reason {
             }
             Self::Neither(first, second) => {
                 let classes = [first.class()?, second.class()?];
-                let easier = [ErrorClass::Transient, ErrorClass::SteppedDown];
-                Some(
-                    easier.into_iter().find(|class| classes.contains(class)).unwrap_or(ErrorClass::Permanent),
-                )
+                let easiest_first = [ErrorClass::Transient, ErrorClass::SteppedDown, ErrorClass::Permanent];
+                easiest_first.into_iter().find(|class| classes.contains(class))
             }
             Self::TooFewLeft | Self::Other(_) => None,
         }
