@@ -298,8 +298,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
                 break;
             }
         }
-        let adopt =
-            |view: Option<View>| members.adopt(&view.unwrap_or_default()).map_err(|error| error.to_string());
+        let adopt = |view: View| members.adopt(&view).map_err(|error| error.to_string());
         let Err(reason) = offers.choose(&members.configuration()).and_then(adopt) else {
             return Ok(replies);
         };

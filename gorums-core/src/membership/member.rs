@@ -1,7 +1,6 @@
 //! The service of a member: it stores the view, rejects requests with other epochs, and makes changes.
 
 use std::error::Error;
-use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex as BlockingMutex, OnceLock};
 use std::time::Duration;
@@ -122,20 +121,14 @@ impl Member {
         let saved = storage.load()?.map(|state| format::decode(&state)).transpose()?;
         let mut is_new = saved.is_none() && first.epoch > 0;
         let mut acceptor = saved.unwrap_or_else(|| Acceptor::new(first));
+        let view = &mut acceptor.view;
         // A single founder has nobody to agree with.
-        if acceptor.view.is_lone_founder()
-            && acceptor.view.contains(id)
-            && acceptor.view.cluster_id().is_none()
-        {
-            acceptor.view.cluster = members.new_id();
+        if view.is_lone_founder() && view.contains(id) && view.cluster_id().is_none() {
+            view.cluster = members.new_id();
             is_new = true;
         }
-        if !members
-            .bind(&acceptor.view)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?
-        {
-            let reason =
-                format!("the storage is of {}, and the `Members` of another", acceptor.view.lineage());
+        if !members.bind(view).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))? {
+            let reason = format!("the storage is of {}, and the `Members` of another", view.lineage());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         if is_new {
@@ -424,8 +417,4 @@ impl Service for Member {
     }
 }
 
-impl fmt::Debug for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member").field("id", &self.id).field("view", &self.view()).finish_non_exhaustive()
-    }
-}
+impl_debug! { Member, |member| id = member.id, view = member.view() }

@@ -43,9 +43,9 @@ impl Offers {
         self.until = Some(self.until.map_or(until, |earlier| earlier.min(until)));
     }
 
-    /// The newest view of those that most seeds support. Fails if the seeds are, or may be, of different clusters, and the
-    /// caller has not said which one it expects.
-    pub(super) fn choose(mut self, seeds: &Configuration) -> Result<Option<View>, String> {
+    /// The newest view of those that most seeds support, or else the default view. Fails if the seeds are, or may be, of
+    /// different clusters, and the caller has not said which one it expects.
+    pub(super) fn choose(mut self, seeds: &Configuration) -> Result<View, String> {
         let expected = seeds.cluster_id();
         sort_by_node(&mut self.views);
         if expected.is_some() && self.views.iter().any(|(_, view)| view.cluster_id() == expected) {
@@ -61,11 +61,11 @@ impl Offers {
             ));
         }
         let rank = |view: &&View| (count(view, Relation::Same), view.epoch, view.cluster_id().is_some());
-        let Some(view) = views().max_by_key(rank) else { return Ok(None) };
+        let Some(view) = views().max_by_key(rank) else { return Ok(View::default()) };
         if expected.is_none() || view.cluster_id() != expected {
             self.check_silent(view, seeds)?;
         }
-        Ok(Some(view.clone()))
+        Ok(view.clone())
     }
 
     /// Fails if the view has half of the seeds elsewhere, and they are silent: those that have answered may be the strangers.
