@@ -3,7 +3,7 @@
 //! After "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995).
 
 use std::cmp::Reverse;
-use std::fmt;
+use std::fmt::Debug;
 
 use crate::error::NodeError;
 use crate::essential;
@@ -194,11 +194,7 @@ where
     }
 }
 
-impl<R: fmt::Debug, W: fmt::Debug, F, Resp> fmt::Debug for NewestRule<R, W, F, Resp> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NewestRule").field("write", &self.write).finish_non_exhaustive()
-    }
-}
+impl_debug! { NewestRule<R: Debug, W: Debug, F, Resp>, |rule| write = rule.write }
 
 type VersionOf<Resp> = fn(&Resp) -> <Resp as Versioned>::Version;
 
@@ -232,13 +228,9 @@ impl<Resp: Versioned> QuorumRule<Resp> for NewestReply<Resp> {
     }
 
     fn output(self) -> Option<Resp> {
+        let replies = self.rule.gather.output()?;
         // Of equal replies, the first is returned.
-        self.rule
-            .gather
-            .output()?
-            .into_iter()
-            .map(|(_, reply)| reply)
-            .min_by_key(|reply| Reverse(reply.version()))
+        replies.into_iter().map(|(_, reply)| reply).min_by_key(|reply| Reverse(reply.version()))
     }
 
     fn counts(&self) -> Option<Quorum> {

@@ -9,7 +9,7 @@ use crate::id::NodeId;
 type NodeIds = SmallVec<[NodeId; 7]>;
 
 /// Tells whether a node is in a set.
-type Has<'a> = &'a dyn Fn(NodeId) -> bool;
+pub(super) type Has<'a> = &'a dyn Fn(NodeId) -> bool;
 
 /// Counts each node once, and ignores nodes that are not in the call.
 #[derive(Clone, Debug, Default)]

@@ -122,8 +122,7 @@ pub struct Byzantine {
 
 impl QuorumSystem for Byzantine {
     fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
-        let enough = nodes.len() > self.faults.saturating_mul(3);
-        enough && nodes.iter().filter(|node| has(**node)).count() > usize::midpoint(nodes.len(), self.faults)
+        self.count_among(nodes.len()).is_some_and(|needed| Quorum::Threshold(needed).is_quorum(nodes, has))
     }
 
     fn count_among(&self, nodes: usize) -> Option<usize> {

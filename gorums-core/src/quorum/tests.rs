@@ -12,6 +12,7 @@ use crate::Quorum;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::quorum::newest::Versioned;
+use crate::quorum::outstanding::Has;
 
 /// What a node says, or that it failed.
 type Said = (NodeId, Option<u8>);
@@ -118,6 +119,15 @@ fn check_gather<S: QuorumSystem>(
 fn most(replies: &[Said], key: impl Fn(u8) -> u8) -> usize {
     let of = |wanted| successes(replies).iter().filter(|(_, value)| key(*value) == wanted).count();
     (0..VALUES).map(of).max().unwrap_or(0)
+}
+
+/// A system that is given by a function, and so hides whether it only counts.
+struct Opaque<'a>(&'a dyn Fn(&[NodeId], Has<'_>) -> bool);
+
+impl QuorumSystem for Opaque<'_> {
+    fn is_quorum(&self, nodes: &[NodeId], has: Has<'_>) -> bool {
+        self.0(nodes, has)
+    }
 }
 
 fn quorums() -> impl Strategy<Value = Vec<Vec<NodeId>>> {
@@ -311,23 +321,11 @@ fn two_byzantine_quorums_have_a_correct_node_in_common() {
         // Even if the nodes that lie are in both, which is as if they were in neither configuration.
         let (liars, correct) = nodes.split_at(faults);
         let system = Byzantine { faults };
-        let with_liars = WithLiars(system, nodes.len(), liars.to_vec());
-        assert_eq!(
-            disjoint_quorums((&with_liars, correct), (&with_liars, correct)),
-            Ok(None),
-            "{faults} of {size}"
-        );
+        let with_liars =
+            Opaque(&|_, has| system.is_quorum(&nodes, &|node| liars.contains(&node) || has(node)));
+        let found = disjoint_quorums((&with_liars, correct), (&with_liars, correct));
+        assert_eq!(found, Ok(None), "{faults} of {size}");
         assert!(system.is_quorum(&nodes, &|node| correct.contains(&node)), "liars cannot hold it up");
-    }
-}
-
-/// Quorums in which nodes that lie always take part.
-struct WithLiars(Byzantine, usize, Vec<NodeId>);
-
-impl QuorumSystem for WithLiars {
-    fn is_quorum(&self, _: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
-        let all: Vec<_> = (1..).map(node).take(self.1).collect();
-        self.0.is_quorum(&all, &|node| self.2.contains(&node) || has(node))
     }
 }
 

@@ -34,15 +34,6 @@ fn check_agreement(system: &impl QuorumSystem, replies: &[Said]) -> Result<(), T
     Ok(())
 }
 
-/// Hides that a system only counts.
-struct Searched<S>(S);
-
-impl<S: QuorumSystem> QuorumSystem for Searched<S> {
-    fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
-        self.0.is_quorum(nodes, has)
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
@@ -97,7 +88,10 @@ proptest! {
         for first in systems {
             prop_assert!(first.count_among(old.len()).is_some());
             for second in systems {
-                let searched = disjoint_quorums((&Searched(first), &old), (&Searched(second), &new));
+                let searched = disjoint_quorums(
+                    (&Opaque(&|nodes, has| first.is_quorum(nodes, has)), &old),
+                    (&Opaque(&|nodes, has| second.is_quorum(nodes, has)), &new),
+                );
                 prop_assert_eq!(disjoint_quorums((&first, &old), (&second, &new)), searched);
             }
         }
