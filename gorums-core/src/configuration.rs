@@ -117,8 +117,7 @@ impl Configuration {
     /// The node with this id, if there is one.
     ///
     /// ```
-    /// # use gorums_core as gorums;
-    /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn run(configuration: gorums_core::Configuration) -> Result<(), Box<dyn std::error::Error>> {
     /// let node = configuration.node(2).ok_or("there is no node 2")?;
     /// println!("node 2 is at {}", node.address());
     /// # Ok(()) }

@@ -61,8 +61,7 @@ impl Configuration {
     /// All nodes except those with these ids. Ids that no node has are ignored.
     ///
     /// ```
-    /// # use gorums_core as gorums;
-    /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn run(configuration: gorums_core::Configuration) -> Result<(), Box<dyn std::error::Error>> {
     /// let followers = configuration.without([1]);
     /// assert!(!followers.contains(1));
     /// # Ok(()) }

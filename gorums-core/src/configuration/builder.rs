@@ -87,9 +87,7 @@ impl ConfigurationBuilder {
     ///
     /// ```
     /// # use gorums_core as gorums;
-    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// let builder = gorums::Configuration::builder().node_map([(4, "10.0.0.4:8080"), (7, "10.0.0.7:8080")]);
-    /// # Ok(()) }
     /// ```
     pub fn node_map<I: AsNodeId, A: ToString>(self, nodes: impl IntoIterator<Item = (I, A)>) -> Self {
         nodes.into_iter().fold(self, |builder, (id, address)| builder.node(id, address))

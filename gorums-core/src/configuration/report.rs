@@ -20,8 +20,7 @@ use crate::link::node::stats::NodeStats;
 /// ```
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # fn run(nodes: gorums::Configuration) {
+/// # fn run(nodes: gorums_core::Configuration) {
 /// let stats = nodes.stats();
 /// println!("{stats}");
 /// let missed: u64 = stats.nodes.iter().map(|node| node.stats.missed).sum();

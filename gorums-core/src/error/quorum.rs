@@ -58,8 +58,7 @@ impl QuorumErrorKind {
 /// [source](Error::source), because the nodes may have failed for different reasons.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+/// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
 /// # async fn run(nodes: impl Register) {
 /// if let Err(error) = nodes.write(7).majority().await {
 ///     println!("{} of {} replies", error.replies(), error.needed());
@@ -188,8 +187,7 @@ impl QuorumError {
     /// call again.
     ///
     /// ```
-    /// # use gorums_core as gorums;
-    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+    /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
     /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
     /// match nodes.write(7).majority().await {
     ///     Ok(()) => println!("a majority has the value"),

@@ -14,7 +14,6 @@ use crate::membership::view::Nodes;
 /// let joins = Change::join(4, "10.0.0.4:8080");
 /// let leaves = Change::leave(1);
 /// let takes_the_place = Change::replace(2, 5, "10.0.0.5:8080");
-/// # let _ = (joins, leaves, takes_the_place);
 /// ```
 ///
 /// A node id belongs to the stored data. A node that has lost its data needs a new id, even at its old address.
