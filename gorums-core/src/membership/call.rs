@@ -13,7 +13,7 @@ use crate::error::{NodeError, QuorumError, QuorumErrorKind, Reason};
 use crate::id::NodeId;
 use crate::membership::members::{Current, Members};
 use crate::membership::messages::{LEARN, Learned, refused_by};
-use crate::membership::request::{MemberRequest, ReplySource};
+use crate::membership::request::{CallFacts, MemberRequest, ReplySource};
 use crate::membership::seeds::Offers;
 use crate::membership::view::View;
 use crate::quorum::function::NodeReply;
@@ -185,7 +185,7 @@ where
                     }
                     None if views.has_changed().unwrap_or(false) => break,
                     None if asked.unconfirmed().any(|view| self.members.adopt_unchecked(&view)) => break,
-                    None if self.members.rediscover(&asked.failures, asked.deadline).await => break,
+                    None if self.members.rediscover(&asked.failures, asked.facts.deadline).await => break,
                     None => return Err(asked.failed(current.nodes.len(), verdict)),
                 }
             }
@@ -222,7 +222,7 @@ where
         if is_behind {
             // It takes requests of one key in their order, and so learns the view before it gets the next one.
             let lesson = QuorumTarget::quorum_call(&node, &LEARN, (*current.view).clone());
-            asked.lessons.push((reply.node, lesson.order_key(asked.order_key).send()));
+            asked.lessons.push((reply.node, lesson.order_key(asked.facts.order_key).send()));
         }
         asked.forget(reply.node);
         asked.ask(&node, &mut self.make);
@@ -248,12 +248,10 @@ struct Asked<Resp, S> {
     failures: Vec<NodeError>,
     /// The nodes that were behind, and the calls that teach them the view.
     lessons: Vec<(NodeId, Replies<Learned>)>,
-    method: &'static str,
-    is_idempotent: bool,
+    /// Those of the last call, with the deadline of the first.
+    facts: CallFacts,
     /// Nodes may have handled requests in older views whose replies no longer count.
     may_have_run: bool,
-    order_key: u8,
-    deadline: Option<Instant>,
 }
 
 impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
@@ -265,11 +263,8 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
             successes: Vec::new(),
             failures: Vec::new(),
             lessons: Vec::new(),
-            method: "",
-            is_idempotent: false,
+            facts: CallFacts::default(),
             may_have_run: false,
-            order_key: 0,
-            deadline: None,
         }
     }
 
@@ -289,7 +284,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
             };
             let Some((_, reply)) = next else { break };
             if let Some(view) = reply.result.as_ref().err().and_then(refused_by) {
-                offers.add(reply.node, view, self.nodes.len(), self.deadline);
+                offers.add(reply.node, view, self.nodes.len(), self.facts.deadline);
             }
             // Servers without a `Member` handle the call.
             let is_handled = reply.result.is_ok() && offers.until.is_none();
@@ -303,8 +298,8 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
             return Ok(replies);
         };
         let failures = replies.into_iter().filter_map(|reply| reply.result.err()).collect();
-        let error =
-            QuorumError::new(QuorumErrorKind::Incomplete, self.method, (0, 0, self.nodes.len()), failures);
+        let counts = (0, 0, self.nodes.len());
+        let error = QuorumError::new(QuorumErrorKind::Incomplete, self.facts.method, counts, failures);
         Err(error.because(Some(Reason::Other(reason.into()))))
     }
 
@@ -315,7 +310,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
 
     fn heard(&mut self, reply: &NodeReply<Resp>) {
         match &reply.result {
-            Ok(_) if self.is_idempotent => {}
+            Ok(_) if self.facts.is_repeatable => {}
             Ok(_) => self.successes.push(reply.clone()),
             Err(error) => self.failures.push(error.clone()),
         }
@@ -324,7 +319,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
     /// Continues in this view. Returns the replies that count there, and drops the others, so that those nodes are asked again.
     fn enter(&mut self, view: &View) -> Vec<NodeReply<Resp>> {
         // No node handles a request with epoch 0.
-        if self.is_idempotent || self.epoch == 0 {
+        if self.facts.is_repeatable || self.epoch == 0 {
             let refused = self.failures.iter().filter(|error| !error.is_ambiguous()).count();
             self.may_have_run |= self.epoch > 0 && self.nodes.len() > refused;
             (self.nodes, self.sent, self.failures) = (Vec::new(), Vec::new(), Vec::new());
@@ -355,13 +350,13 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         make: &mut impl FnMut(&Configuration) -> C,
     ) {
         let rest = if self.nodes.is_empty() { nodes.clone() } else { nodes.without(&self.nodes) };
-        let sent = make(&rest).send_within(self.deadline.map(|deadline| deadline - Instant::now()));
-        (self.is_idempotent, self.order_key, self.method) = (sent.is_repeatable, sent.order_key, sent.method);
-        self.deadline = self.deadline.or(sent.deadline);
+        let deadline = self.facts.deadline;
+        let (source, facts) = make(&rest).send_within(deadline.map(|deadline| deadline - Instant::now()));
+        self.facts = CallFacts { deadline: deadline.or(facts.deadline), ..facts };
         self.nodes.extend(rest.node_ids());
         // There is seldom a second one. Room for four is over 1 KiB, for which glibc first sorts all its free memory.
         self.sent.reserve_exact(1);
-        self.sent.push((self.epoch, sent.source));
+        self.sent.push((self.epoch, source));
     }
 
     /// The next reply, and the epoch of its request; `None` when every node that was asked has answered or failed.
@@ -395,7 +390,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         if self.may_have_run {
             self.failures = self.failures.into_iter().map(NodeError::after_earlier).collect();
         }
-        let error = QuorumError::new(kind, self.method, (0, replies, size), self.failures);
+        let error = QuorumError::new(kind, self.facts.method, (0, replies, size), self.failures);
         #[cfg(feature = "testing")]
         crate::call::blame::report_quorum_error(&error);
         error.because(reason)

@@ -30,12 +30,12 @@ pub trait MemberRequest {
     type Source;
 
     /// Sends the call. `timeout` replaces its own, if it is given.
-    fn send_within(self, timeout: Option<Duration>) -> Sent<Self::Source>;
+    fn send_within(self, timeout: Option<Duration>) -> (Self::Source, CallFacts);
 }
 
-/// A call that was sent to some of the members.
-pub struct Sent<S> {
-    pub(super) source: S,
+/// The properties of a call that decide how it continues in another view.
+#[derive(Default)]
+pub struct CallFacts {
     pub(super) method: &'static str,
     pub(super) deadline: Option<Instant>,
     /// Whether the call may start again in a new view.
@@ -57,14 +57,14 @@ impl<Req, Resp> MemberRequest for QuorumCall<Req, Resp> {
     type Reply = Resp;
     type Source = Replies<Resp>;
 
-    fn send_within(self, timeout: Option<Duration>) -> Sent<Replies<Resp>> {
+    fn send_within(self, timeout: Option<Duration>) -> (Replies<Resp>, CallFacts) {
         let (is_repeatable, order_key) =
             (self.description().setup.method.idempotent, self.description().setup.order_key());
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
         };
-        Sent::new(call.send(), is_repeatable, order_key)
+        with_facts(call.send(), is_repeatable, order_key)
     }
 }
 
@@ -73,21 +73,19 @@ impl<Resp> MemberRequest for QuorumUpload<Resp> {
     type Reply = Resp;
     type Source = Replies<Resp>;
 
-    fn send_within(self, timeout: Option<Duration>) -> Sent<Replies<Resp>> {
+    fn send_within(self, timeout: Option<Duration>) -> (Replies<Resp>, CallFacts) {
         let order_key = self.description().setup.order_key();
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
         };
-        Sent::new(call.replies(), false, order_key)
+        with_facts(call.replies(), false, order_key)
     }
 }
 
-impl<Resp> Sent<Replies<Resp>> {
-    fn new(source: Replies<Resp>, is_repeatable: bool, order_key: u8) -> Self {
-        let (method, deadline) = (source.flight().method, source.flight().deadline());
-        Self { source, method, deadline, is_repeatable, order_key }
-    }
+fn with_facts<T>(replies: Replies<T>, is_repeatable: bool, order_key: u8) -> (Replies<T>, CallFacts) {
+    let (method, deadline) = (replies.flight().method, replies.flight().deadline());
+    (replies, CallFacts { method, deadline, is_repeatable, order_key })
 }
 
 impl<Resp> ReplySource<Resp> for Replies<Resp> {
@@ -109,7 +107,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> MemberRequ
     type Reply = T;
     type Source = Functions<'a, T>;
 
-    fn send_within(self, timeout: Option<Duration>) -> Sent<Functions<'a, T>> {
+    fn send_within(self, timeout: Option<Duration>) -> (Functions<'a, T>, CallFacts) {
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
@@ -118,7 +116,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> MemberRequ
         run.start(None, &|_, _| None);
         let (deadline, order_key) = (run.deadline(), run.order_key());
         // Any step of a function may be the one that a node refuses, so the function can only start again.
-        Sent { source: Functions(run), method: "each", deadline, is_repeatable: true, order_key }
+        (Functions(run), CallFacts { method: "each", deadline, is_repeatable: true, order_key })
     }
 }
 
