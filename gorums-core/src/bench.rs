@@ -2,7 +2,7 @@
 //! covered by semantic versioning.
 
 use std::collections::VecDeque;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::codec::payload::Payload;
 use crate::id::{Initiator, MessageId};
-use crate::link::calls::entry::{Entry, Incoming, Mode, ReplyPoll};
+use crate::link::calls::entry::{Entry, Incoming, Mode};
 use crate::link::calls::pending::PendingTable;
 use crate::link::ids::Epoch;
 use crate::link::node::Node;
@@ -99,15 +99,15 @@ impl Calls {
         for ordinal in ordinals() {
             self.table.mark_sent(id, ordinal, Epoch(1));
         }
-        self.table.poll_reply(id, Waker::noop());
+        let _ = self.table.poll_reply(id, Waker::noop());
         for ordinal in ordinals() {
             if self.table.deliver(id, ordinal, || Incoming::Reply(Payload::default()), self.now).is_err() {
                 return 0;
             }
         }
         let replies = std::iter::from_fn(|| match self.table.poll_reply(id, Waker::noop()) {
-            ReplyPoll::Reply(reply) => Some(reply),
-            ReplyPoll::Wait | ReplyPoll::Done => None,
+            Poll::Ready(reply) => reply,
+            Poll::Pending => None,
         });
         let replies = replies.count();
         self.table.end(id, |_| ());

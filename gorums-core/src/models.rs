@@ -16,7 +16,7 @@ use crate::backlog::Detach;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::calls::entry::{Entry, Incoming, Mode, Progress, RawReply, ReplyPoll};
+use crate::link::calls::entry::{Entry, Incoming, Mode, Progress, RawReply};
 use crate::link::channel::Channel;
 use crate::link::ids::{Epoch, Target};
 use crate::link::node::Node;
@@ -95,11 +95,7 @@ impl Client {
 
     /// What a caller does: waits until there is something to take.
     fn reply(&self, id: MessageId) -> Option<RawReply> {
-        block_on(poll_fn(|cx| match self.pool().pending().poll_reply(id, cx.waker()) {
-            ReplyPoll::Wait => Poll::Pending,
-            ReplyPoll::Reply(reply) => Poll::Ready(Some(reply)),
-            ReplyPoll::Done => Poll::Ready(None),
-        }))
+        block_on(poll_fn(|cx| self.pool().pending().poll_reply(id, cx.waker())))
     }
 
     /// What a driver does: takes the next request, or waits for one; `None` once the channel is closed.
@@ -169,10 +165,8 @@ fn a_reply_is_taken_or_late() {
         let id = client.register();
         assert!(client.sent(id, FIRST_STREAM));
         let reader = client.spawn(move |client| client.deliver(id));
-        let looked = match client.pool().pending().poll_reply(id, futures_util::task::noop_waker_ref()) {
-            ReplyPoll::Reply(_) => 1,
-            ReplyPoll::Wait | ReplyPoll::Done => 0,
-        };
+        let polled = client.pool().pending().poll_reply(id, Waker::noop());
+        let looked = usize::from(matches!(polled, Poll::Ready(Some(_))));
         let last = |entry: &mut Entry| (entry.progress(Target::at(0)), entry.take_replies().len());
         let (progress, left) = client.pool().pending().end(id, last).unwrap();
         let (settled, taken) = (progress == Progress::Replied, looked + left);

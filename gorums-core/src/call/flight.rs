@@ -20,7 +20,7 @@ use crate::call::observed::CallTelemetry;
 use crate::call::stage::Order;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
 use crate::id::MessageId;
-use crate::link::calls::entry::{Entry, Progress, Records, ReplyPoll};
+use crate::link::calls::entry::{Entry, Progress, RawReply, Records};
 use crate::link::calls::handling;
 use crate::link::calls::pending::PendingTable;
 use crate::link::ids::{Place, Target};
@@ -243,7 +243,7 @@ impl Flight {
 
     /// Takes the next reply, or registers `waker` for it.
     #[inline(always)]
-    pub(super) fn poll_reply(&mut self, waker: &Waker) -> ReplyPoll {
+    pub(super) fn poll_reply(&mut self, waker: &Waker) -> Poll<Option<RawReply>> {
         let (Some(id), Some(pool)) = (self.id(), self.targets.pool()) else {
             return self.poll_reply_without_entry(waker);
         };
@@ -255,20 +255,25 @@ impl Flight {
 
     /// The same for a call that a handler makes, which may wait for that handler itself.
     #[inline(never)]
-    fn poll_reply_in_handler(&self, table: &PendingTable, id: MessageId, waker: &Waker) -> ReplyPoll {
+    fn poll_reply_in_handler(
+        &self,
+        table: &PendingTable,
+        id: MessageId,
+        waker: &Waker,
+    ) -> Poll<Option<RawReply>> {
         match table.poll_reply(id, waker) {
-            ReplyPoll::Wait if self.fail_if_self_deadlocked() => table.poll_reply(id, waker),
+            Poll::Pending if self.fail_if_self_deadlocked() => table.poll_reply(id, waker),
             polled => polled,
         }
     }
 
     #[cold]
-    fn poll_reply_without_entry(&mut self, waker: &Waker) -> ReplyPoll {
-        let Phase::Refused(refusal) = &mut self.phase else { return ReplyPoll::Done };
+    fn poll_reply_without_entry(&mut self, waker: &Waker) -> Poll<Option<RawReply>> {
+        let Phase::Refused(refusal) = &mut self.phase else { return Poll::Ready(None) };
         let cx = &mut Context::from_waker(waker);
         let is_pausing =
             refusal.error_delay.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_pending());
-        if is_pausing { ReplyPoll::Wait } else { ReplyPoll::Done }
+        if is_pausing { Poll::Pending } else { Poll::Ready(None) }
     }
 
     /// Ready, with the reason, when the call has to end without its replies. Check for replies first, so that a reply which has

@@ -23,7 +23,7 @@ use crate::codec::payload::Payload;
 use crate::cooperation::Cooperation;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
 use crate::id::NodeId;
-use crate::link::calls::entry::{Entry, RawReply, ReplyPoll};
+use crate::link::calls::entry::{Entry, RawReply};
 use crate::link::ids::Target;
 use crate::link::node::Node;
 use crate::observe::CallOutcome;
@@ -222,7 +222,7 @@ impl Reader {
                 None => self.flight.poll_reply(cx.waker()),
             };
             match polled {
-                ReplyPoll::Reply(reply) => {
+                Poll::Ready(Some(reply)) => {
                     if is_streaming {
                         self.return_credit_or_cancel_overrun(&reply);
                     }
@@ -231,7 +231,7 @@ impl Reader {
                         return Poll::Ready(Some((node, result)));
                     }
                 }
-                ReplyPoll::Done => {
+                Poll::Ready(None) => {
                     let omitted = self.flight.take_errors_of_unasked_nodes();
                     self.buffer_errors(decoder, omitted);
                     self.has_call_ended = true;
@@ -241,7 +241,7 @@ impl Reader {
                         self.flight.end();
                     }
                 }
-                ReplyPoll::Wait => {
+                Poll::Pending => {
                     let reason = ready!(self.flight.poll_expiry(cx));
                     self.expire(decoder, reason);
                 }

@@ -3,13 +3,13 @@
 
 mod attempts;
 
-use std::task::Context;
+use std::task::{Context, Poll};
 
 pub(super) use self::attempts::Attempts;
 use crate::call::feed::Feed;
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
-use crate::link::calls::entry::ReplyPoll;
+use crate::link::calls::entry::RawReply;
 
 #[allow(clippy::large_enum_variant, reason = "a call keeps its schedule in a box")]
 pub(super) enum Schedule {
@@ -26,22 +26,22 @@ impl Schedule {
         flight: &mut Flight,
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
-    ) -> ReplyPoll {
+    ) -> Poll<Option<RawReply>> {
         loop {
             let look = flight.poll_reply(cx.waker());
             match (&look, &mut *self) {
-                (ReplyPoll::Reply(reply), Self::Attempts(attempts)) => {
+                (Poll::Ready(Some(reply)), Self::Attempts(attempts)) => {
                     if attempts.retry_if_failed(flight, reply) {
                         continue;
                     }
                 }
-                (ReplyPoll::Reply(reply), Self::Upload(feed)) => feed.record_answer(flight, reply),
-                (ReplyPoll::Done, _) => {}
-                (ReplyPoll::Wait, _) if flight.id().is_none() || flight.is_past_deadline() => {}
+                (Poll::Ready(Some(reply)), Self::Upload(feed)) => feed.record_answer(flight, reply),
+                (Poll::Ready(None), _) => {}
+                (Poll::Pending, _) if flight.id().is_none() || flight.is_past_deadline() => {}
                 // There is no need to check for replies again after sending: a request that fails at once wakes the
                 // call.
-                (ReplyPoll::Wait, Self::Attempts(attempts)) => attempts.poll(flight, cx),
-                (ReplyPoll::Wait, Self::Upload(feed)) => feed.poll(flight, rule, cx),
+                (Poll::Pending, Self::Attempts(attempts)) => attempts.poll(flight, cx),
+                (Poll::Pending, Self::Upload(feed)) => feed.poll(flight, rule, cx),
             }
             return look;
         }

@@ -9,7 +9,7 @@ mod streamed;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use tokio::time::Instant;
 
@@ -97,16 +97,6 @@ pub(crate) struct Entry {
     replaced_reply_count: usize,
     /// The flow control of a streaming call.
     reply_windows: Option<Box<streamed::Windows>>,
-}
-
-/// The result of checking a call's entry for the next reply.
-pub(crate) enum ReplyPoll {
-    /// No reply is ready yet. The caller's waker was registered.
-    Wait,
-    /// The next reply, in order of arrival.
-    Reply(RawReply),
-    /// All replies were taken, and the call needs no more.
-    Done,
 }
 
 impl Entry {
@@ -381,13 +371,14 @@ impl Entry {
     }
 
     /// Takes the next reply, or registers `waker` for it. With a tally, replies are held back until it is decided.
+    /// `None` means that all replies were taken, and the call needs no more.
     #[inline]
-    pub(crate) fn poll_reply(&mut self, waker: &Waker) -> ReplyPoll {
+    pub(crate) fn poll_reply(&mut self, waker: &Waker) -> Poll<Option<RawReply>> {
         if self.should_wake_caller() {
-            return self.unread_replies.pop_front().map_or(ReplyPoll::Done, ReplyPoll::Reply);
+            return Poll::Ready(self.unread_replies.pop_front());
         }
         register_waker(&mut self.caller_waker, waker);
-        ReplyPoll::Wait
+        Poll::Pending
     }
 
     /// Whether the caller should be woken: it has a reply to take, or its tally is decided.

@@ -12,7 +12,7 @@ mod sent;
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -22,7 +22,7 @@ use self::pages::Pages;
 pub(crate) use self::sent::SentCalls;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
-use crate::link::calls::entry::{Entry, EntryUpdate, Incoming, ReplyPoll, StartTimes};
+use crate::link::calls::entry::{Entry, EntryUpdate, Incoming, RawReply, StartTimes};
 use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::link::node::stats::RequestStart;
 use crate::ordered::OrderedMap;
@@ -273,10 +273,10 @@ impl PendingTable {
 
     /// Takes the next reply of a call, or registers `waker` for it.
     #[inline(always)]
-    pub(crate) fn poll_reply(&self, id: MessageId, waker: &Waker) -> ReplyPoll {
+    pub(crate) fn poll_reply(&self, id: MessageId, waker: &Waker) -> Poll<Option<RawReply>> {
         match self.lock_call_slot(id) {
             Some(mut slot) => slot.entry.poll_reply(waker),
-            None => ReplyPoll::Done,
+            None => Poll::Ready(None),
         }
     }
 

@@ -24,7 +24,7 @@ impl Caller {
     /// Polls for a reply, and has to wait.
     fn waiting_on(entry: &mut Entry) -> Arc<Self> {
         let caller = Arc::<Self>::default();
-        assert!(matches!(entry.poll_reply(&caller.clone().into()), ReplyPoll::Wait));
+        assert!(matches!(entry.poll_reply(&caller.clone().into()), Poll::Pending));
         caller
     }
 
@@ -68,8 +68,8 @@ fn fail(entry: &mut Entry, target: usize) -> bool {
 /// All that there is to report.
 fn replies(entry: &mut Entry) -> Vec<(usize, bool)> {
     let next = || match entry.poll_reply(Waker::noop()) {
-        ReplyPoll::Reply(reply) => Some((reply.target.index(), reply.result.is_ok())),
-        ReplyPoll::Wait | ReplyPoll::Done => None,
+        Poll::Ready(Some(reply)) => Some((reply.target.index(), reply.result.is_ok())),
+        Poll::Pending | Poll::Ready(None) => None,
     };
     std::iter::from_fn(next).collect()
 }
@@ -172,5 +172,5 @@ fn a_streaming_call_is_done_when_every_node_has_ended() {
     assert_eq!(caller.times_woken(), 0);
     wake(entry.deliver(Target::at(1), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 1);
-    assert!(matches!(entry.poll_reply(Waker::noop()), ReplyPoll::Done));
+    assert!(matches!(entry.poll_reply(Waker::noop()), Poll::Ready(None)));
 }

@@ -38,7 +38,7 @@ fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
     assert!(table.end(cancelled, |_| ()).is_some());
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
     assert!(table.end(cancelled, |_| ()).is_none());
-    let ReplyPoll::Reply(reply) = table.poll_reply(other, Waker::noop()) else { panic!("stranded") };
+    let Poll::Ready(Some(reply)) = table.poll_reply(other, Waker::noop()) else { panic!("stranded") };
     assert!(matches!(&reply.result, Err(fault) if matches!(fault.kind, NodeErrorKind::ConnectionLost)));
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::codec::payload::Payload;
-use crate::link::calls::entry::{Mode, RawReply};
+use crate::link::calls::entry::Mode;
 use crate::sync::AtomicUsize;
 
 fn register(table: &PendingTable) -> MessageId {
