@@ -298,18 +298,11 @@ impl Accounts {
 
     /// Removes the unused accounts. Returns the time after which the account of a departed peer may next become unused.
     pub(super) fn prune(&mut self, now: Instant) -> Option<Duration> {
-        let mut soonest = None;
-        self.peers.retain(|_, account| {
-            let is_kept = !account.is_unused(now);
-            if is_kept && account.is_departed() {
-                let ban = account.remaining_ban(now).unwrap_or_default();
-                soonest = Some(ban.min(soonest.unwrap_or(ban)));
-            }
-            is_kept
-        });
+        self.peers.retain(|_, account| !account.is_unused(now));
         self.prune_threshold = 2 * self.peers.len();
         self.peers.shrink_to(self.prune_threshold);
-        soonest
+        let departed = self.peers.values().filter(|account| account.is_departed());
+        departed.map(|account| account.remaining_ban(now).unwrap_or_default()).min()
     }
 
     /// Bounds the accounts of a flood of peers between two timed passes.
