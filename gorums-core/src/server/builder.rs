@@ -18,7 +18,7 @@ use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::link::pool::{Pool, PoolOptions};
 use crate::ordered::OrderedSet;
 use crate::peer::access::{Access, Limits, PeerLimits};
-use crate::peer::identity::ClusterId;
+use crate::peer::identity::{ClusterId, NodeName};
 use crate::server::accept::connection::Acceptor;
 use crate::server::accept::incoming::{Incoming, TcpIncoming};
 use crate::server::accept::listen::BoundServer;
@@ -531,8 +531,10 @@ impl ServerBuilder {
         self.grpc.add_reflection();
         #[cfg(feature = "health")]
         self.grpc.add_health(&services, pool.closing());
+        let name =
+            NodeName { node: self.node_id.or(self.membership.own), cluster: *self.cluster_id.borrow() };
         let shared = Shared {
-            registry: Registry::new(pool.clone(), self.membership),
+            registry: Registry::new(pool.clone(), self.membership, name),
             pool,
             options: self.options,
             tasks: Tasks::default(),
@@ -542,12 +544,6 @@ impl ServerBuilder {
             refusals: Refusals::default(),
             changing_committee: Mutex::default(),
         };
-        if let Some(id) = self.node_id {
-            shared.registry.set_node_id(id);
-        }
-        if let Some(id) = *self.cluster_id.borrow() {
-            shared.registry.set_cluster_id(id);
-        }
         let server = Serving {
             shared: Arc::new(shared),
             services,

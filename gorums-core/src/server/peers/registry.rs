@@ -80,9 +80,7 @@ pub(crate) struct Registry {
     changed: [watch::Sender<()>; 2],
     /// The configuration with which this process dials the members, if it is a system. The system owns it.
     configuration: OnceLock<Weak<Mutex<Configuration>>>,
-    identity: Mutex<ServerIdentity>,
-    /// Signals that the identity has changed.
-    renamed: watch::Sender<()>,
+    identity: watch::Sender<ServerIdentity>,
 }
 
 #[derive(Default)]
@@ -106,30 +104,25 @@ pub(crate) struct Registration {
 }
 
 impl Registry {
-    pub(crate) fn new(pool: Arc<Pool>, Membership { own, known }: Membership) -> Arc<Self> {
+    pub(crate) fn new(pool: Arc<Pool>, Membership { own, known }: Membership, name: NodeName) -> Arc<Self> {
         let state = Mutex::new(State { known, ..State::default() });
-        let identity =
-            ServerIdentity { instance: Token::random(), name: NodeName { node: own, cluster: None } };
-        let (changed, configuration, renamed) = Default::default();
-        Arc::new(Self { pool, own, state, changed, configuration, identity: Mutex::new(identity), renamed })
+        let identity = watch::Sender::new(ServerIdentity { instance: Token::random(), name });
+        let (changed, configuration) = Default::default();
+        Arc::new(Self { pool, own, state, changed, configuration, identity })
     }
 
     /// Who this server says it is.
     pub(crate) fn identity(&self) -> ServerIdentity {
-        *self.identity.lock()
+        *self.identity.borrow()
     }
 
     pub(crate) fn set_node_id(&self, id: NodeId) {
-        if self.identity.lock().name.node.replace(id) != Some(id) {
-            self.renamed.send_replace(());
-        }
+        self.identity.send_if_modified(|identity| identity.name.node.replace(id) != Some(id));
     }
 
     /// Sets the cluster of this server, and of the members that it dials.
     pub(crate) fn set_cluster_id(&self, id: ClusterId) {
-        if self.identity.lock().name.cluster.replace(id) != Some(id) {
-            self.renamed.send_replace(());
-        }
+        self.identity.send_if_modified(|identity| identity.name.cluster.replace(id) != Some(id));
         self.dialled().inspect(|dialled| dialled.set_cluster(id));
     }
 
@@ -143,13 +136,13 @@ impl Registry {
 
     /// Resolves when this server gets an id that fails the [check](Self::check).
     pub(crate) async fn contradicts(&self, expected: NodeName, claim: Claim) -> WrongServer {
-        let mut renamed = self.renamed.subscribe();
+        let mut identity = self.identity.subscribe();
         loop {
             if let Err(wrong) = self.check(expected, claim) {
                 return wrong;
             }
             // Cannot fail, as `self` keeps the sender.
-            let _ = renamed.changed().await;
+            let _ = identity.changed().await;
         }
     }
 
@@ -374,7 +367,7 @@ mod tests {
     fn registry() -> Arc<Registry> {
         let known = [1, 2, 3].into_iter().filter_map(NodeId::new).collect();
         let membership = Membership { own: NodeId::new(1), known };
-        let registry = Registry::new(Pool::for_tests(), membership);
+        let registry = Registry::new(Pool::for_tests(), membership, NodeName::default());
         registry.add_local(Channel::new(registry.pool.clone(), NodeId::new(1).unwrap(), ADDRESS.into()));
         registry
     }
