@@ -1,0 +1,175 @@
+//! Makes a server from the settings of its builder, and starts it.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::Stream;
+use tokio::net::ToSocketAddrs;
+
+use super::ServerBuilder;
+use crate::error::ServerError;
+use crate::id::Initiator;
+use crate::link::pool::{Pool, PoolOptions};
+use crate::peer::access::Access;
+use crate::peer::identity::NodeName;
+use crate::server::accept::connection::Acceptor;
+use crate::server::accept::incoming::{Incoming, TcpIncoming};
+use crate::server::accept::listen::BoundServer;
+use crate::server::handler::Methods;
+use crate::server::handler::services::Services;
+use crate::server::peers::refusal_log::Refusals;
+use crate::server::peers::registry::Registry;
+use crate::server::serving::{Serving, Shared};
+use crate::server::tasks::Tasks;
+use crate::sync::Mutex;
+
+impl ServerBuilder {
+    /// Binds to an address, without serving yet. With port 0, the operating system picks a free port, which
+    /// [`local_addr`](BoundServer::local_addr) returns.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
+    /// let server = gorums::Server::builder().add_service(storage).bind("127.0.0.1:0").await?;
+    /// println!("listening on {}", server.local_addr());
+    /// server.serve().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`ServerError::Bind`] if the server cannot listen on this address.
+    pub async fn bind(self, address: impl ToSocketAddrs) -> Result<BoundServer<TcpIncoming>, ServerError> {
+        Ok(self.with_incoming(TcpIncoming::bind(address, "the given address").await?))
+    }
+
+    /// Accepts connections from an existing `TcpListener` of Tokio or of the standard library. Use it to pick a
+    /// free port first, or for a listener that the process has inherited. Its backlog is raised to the limit of the
+    /// operating system.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    /// let server = gorums::Server::builder().with_listener(listener)?;
+    /// println!("listening on {}", server.local_addr());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`ServerError::Bind`] if the address of the listener cannot be determined, or if you pass a listener of
+    /// the standard library outside of a Tokio runtime.
+    pub fn with_listener(
+        self,
+        listener: impl TryInto<TcpIncoming, Error = io::Error>,
+    ) -> Result<BoundServer<TcpIncoming>, ServerError> {
+        Ok(self.with_incoming(TcpIncoming::of(listener)?))
+    }
+
+    /// Accepts connections from a stream, for example of another transport or of a simulated network.
+    /// [`Incoming`] has an example.
+    pub fn with_incoming<S, I>(self, incoming: S) -> BoundServer<S>
+    where
+        S: Stream<Item = io::Result<I>>,
+        I: Into<Incoming>,
+    {
+        let (acceptor, methods) = self.into_bound();
+        let bound = BoundServer::new(acceptor, incoming);
+        bound.offer(methods);
+        bound
+    }
+
+    /// Serves on an address until the process ends or the future is dropped. Dropping the future ends the
+    /// server at once.
+    ///
+    /// To shut down gracefully, use [`bind`](Self::bind) and keep a [handle](BoundServer::handle).
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
+    /// gorums::Server::builder().add_service(storage).serve("0.0.0.0:8080").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`bind`](Self::bind). A connection that cannot be accepted is logged, and does not end the
+    /// server.
+    pub async fn serve(self, address: impl ToSocketAddrs) -> Result<(), ServerError> {
+        self.bind(address).await?.serve().await
+    }
+
+    /// Serves on an address until `signal` resolves, then shuts down gracefully. Dropping the future ends the
+    /// server at once.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`serve`](Self::serve).
+    pub async fn serve_with_shutdown(
+        self,
+        address: impl ToSocketAddrs,
+        signal: impl Future<Output = ()>,
+    ) -> Result<(), ServerError> {
+        self.bind(address).await?.serve_with_shutdown(signal).await
+    }
+
+    /// Serves the connections that `incoming` yields, until `incoming` and all connections have ended. Dropping
+    /// the future ends the server at once.
+    ///
+    /// # Errors
+    ///
+    /// None at present. A connection that cannot be accepted is logged, and does not end the server.
+    pub async fn serve_with_incoming<S, I>(self, incoming: S) -> Result<(), ServerError>
+    where
+        S: Stream<Item = io::Result<I>>,
+        I: Into<Incoming>,
+    {
+        self.with_incoming(incoming).serve().await
+    }
+
+    /// Returns what the tasks share, and the methods, which are offered later.
+    pub(crate) fn into_bound(mut self) -> (Acceptor, Methods) {
+        let mut methods = std::mem::take(&mut self.methods);
+        methods.drops_abandoned_grpc_handlers =
+            self.options.like_tonic().is_some_and(|tonic| tonic.drops_abandoned_handlers);
+        let options = PoolOptions {
+            drain_timeout: self.options.drain_timeout,
+            transport: self.transport,
+            access: Access::of_server(self.limits),
+            ..PoolOptions::default()
+        };
+        let (pool, services) = (Pool::new(Initiator::Server, options), Services::default());
+        #[cfg(feature = "reflection")]
+        self.grpc.add_reflection();
+        #[cfg(feature = "health")]
+        self.grpc.add_health(&services, pool.closing());
+        let name =
+            NodeName { node: self.node_id.or(self.membership.own), cluster: *self.cluster_id.borrow() };
+        let shared = Shared {
+            registry: Registry::new(pool.clone(), self.membership, name),
+            pool,
+            options: self.options,
+            tasks: Tasks::default(),
+            lasting_tasks: self.options.like_tonic().map(|_| Tasks::default()),
+            fences: Arc::default(),
+            security: self.security,
+            refusals: Refusals::default(),
+            changing_committee: Mutex::default(),
+        };
+        let server = Serving {
+            shared: Arc::new(shared),
+            services,
+            hooks: self.hooks,
+            cluster_id: self.cluster_id,
+            #[cfg(feature = "_metrics")]
+            metrics: self.metrics,
+        };
+        let acceptor = Acceptor {
+            server: Arc::new(server),
+            #[cfg(feature = "grpc")]
+            grpc: self.grpc,
+        };
+        (acceptor, methods)
+    }
+}
