@@ -19,7 +19,6 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::codec::payload::Payload;
 use crate::error::for_remote_caller;
 use crate::id::MessageId;
 use crate::link::channel::Channel;
@@ -394,11 +393,6 @@ impl Session {
         let outline = wire::Outline::reply(id.to_wire(), method);
         self.outbox.push(|buf| wire::encode(buf, &outline, len, encode));
         !self.is_closed()
-    }
-
-    /// Hands a reply to the caller in this process. False if it has gone.
-    pub(crate) fn reply_local(&self, id: MessageId, payload: Payload) -> bool {
-        self.channel().deliver_reply(id, || payload, Instant::now())
     }
 
     /// Sends an error reply.

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt;
-use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -318,7 +317,7 @@ fn wrap_all(table: &mut Vec<Handler>, wrap: &mut dyn FnMut(Handler) -> Handler) 
 #[inline]
 fn reply_once<Resp>(replier: &Replier, codec: &'static Format<Resp>, result: Result<Resp, Status>) {
     match result {
-        Ok(response) => drop(replier.reply(codec, response)),
+        Ok(response) => replier.reply(codec, response),
         Err(status) => replier.refuse(&status),
     }
 }

@@ -77,32 +77,31 @@ impl Replier {
         !self.is_one_way() && self.request.facts().call_type != CallType::StreamingQuorumCall
     }
 
-    /// Sends a reply. False if the caller waits for no more of them: it has gone, or has got an error instead.
+    /// Sends the only reply of a call.
     #[inline]
-    pub(crate) fn reply<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> bool {
+    pub(crate) fn reply<Resp>(&self, codec: &'static Format<Resp>, response: Resp) {
         let response = Typed { message: response, codec };
         if self.session().is_local() && !self.is_intercepted {
-            self.reply_local(response.into_payload())
+            self.reply_local(response.into_payload());
         } else {
-            self.reply_as_bytes(&response)
+            self.reply_as_bytes(&response);
         }
     }
 
-    fn reply_local(&self, response: Payload) -> bool {
-        match response.local_len() {
-            Ok(len) => self.fits(len) && self.session().reply_local(self.id(), response),
-            Err(error) => self.refuse_reply(&error),
+    fn reply_local(&self, response: Payload) {
+        let len = response.local_len().inspect_err(|error| self.refuse_reply(error));
+        if len.is_ok_and(|len| self.fits(len)) {
+            self.session().channel().deliver_reply(self.id(), || response, Instant::now());
         }
     }
 
-    fn reply_as_bytes(&self, response: &dyn AnyMessage) -> bool {
+    fn reply_as_bytes(&self, response: &dyn AnyMessage) {
         if self.is_intercepted {
             let reply = response.writable().map(Writable::into_bytes);
-            self.set_outcome(reply.map_err(|error| self.unencodable(&error)));
-            return true;
+            return self.set_outcome(reply.map_err(|error| self.unencodable(&error)));
         }
         match response.writable() {
-            Ok(reply) => self.send(reply.len(), |buf| reply.write(buf)),
+            Ok(reply) => _ = self.send(reply.len(), |buf| reply.write(buf)),
             Err(error) => self.refuse_reply(&error),
         }
     }
@@ -118,22 +117,21 @@ impl Replier {
     }
 
     fn update_local(&self, response: Payload) -> Option<usize> {
-        let len = response.local_len().inspect_err(|error| self.refuse(&self.unencodable(error))).ok()?;
+        let len = response.local_len().inspect_err(|error| self.refuse_reply(error)).ok()?;
         let update = Incoming::Update(response, len);
         (self.fits(len) && self.session().channel().deliver(self.id(), update, Instant::now())).then_some(len)
     }
 
     fn update_as_bytes(&self, response: &dyn AnyMessage) -> Option<usize> {
-        let reply = response.writable().inspect_err(|error| self.refuse(&self.unencodable(error))).ok()?;
+        let reply = response.writable().inspect_err(|error| self.refuse_reply(error)).ok()?;
         self.session().outbox().record_streamed_reply();
         self.send(reply.len(), |buf| reply.write(buf)).then(|| reply.len())
     }
 
-    /// Sends an error in place of a reply that cannot be encoded. Returns false, as this ends the call.
+    /// Sends an error in place of a reply that cannot be encoded.
     #[cold]
-    fn refuse_reply(&self, error: &MessageError) -> bool {
+    fn refuse_reply(&self, error: &MessageError) {
         self.refuse(&self.unencodable(error));
-        false
     }
 
     #[cold]
