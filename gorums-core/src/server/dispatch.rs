@@ -25,7 +25,7 @@ use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::calls::handling;
 use crate::link::queue::LocalRequest;
-use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
+use crate::link::stream::serving::{Content, Dispatch, Request};
 use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::server::dispatch::sweep::{Sweeper, Swept, expired};
 use crate::server::dispatch::time_slice::TimeSlice;
@@ -452,8 +452,7 @@ impl Dispatch for Dispatcher {
 
     fn can_start_handler(&self) -> bool {
         !self.waiting.is_empty()
-            && (self.has_startable_request()
-                || self.sweeper.awaits_room && self.session.reply_bytes() < MAX_REPLY_BYTES)
+            && (self.has_startable_request() || self.sweeper.awaits_room && !self.session.is_congested())
     }
 
     fn finish(mut self: Box<Self>) -> BoxFuture<'static, ()> {

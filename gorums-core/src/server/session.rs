@@ -375,9 +375,9 @@ impl Session {
         self.outbox.len() < self.outbox_limit
     }
 
-    /// Bytes of replies that wait to be written.
-    pub(crate) fn reply_bytes(&self) -> usize {
-        self.outbox.len()
+    /// Whether so many replies wait to be written that no answers or reports may be added: the caller does not read.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.outbox.len() >= MAX_REPLY_BYTES
     }
 
     /// Sends a reply to a caller elsewhere. `encode` writes `len` bytes. False if the caller has gone.

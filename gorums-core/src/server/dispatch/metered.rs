@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::id::MessageId;
-use crate::link::stream::serving::{Content, MAX_REPLY_BYTES, Request};
+use crate::link::stream::serving::{Content, Request};
 use crate::peer::access::{Permit, REQUEST_OVERHEAD};
 use crate::server::dispatch::Dispatcher;
 
@@ -33,14 +33,13 @@ impl Dispatcher {
     /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.
     #[cold]
     pub(super) fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
-        let session = &self.session;
         tracing::debug!(reason = status.message(), "refused a request");
-        if session.reply_bytes() < MAX_REPLY_BYTES {
-            session.reply_status(request.id, request.content.method(), &status);
-            self.waiting.record_non_request_bytes(request.size);
-        } else {
+        if self.session.is_congested() {
             request.content = Content::Refused(Box::new(status));
             self.start_or_queue(request, cx);
+        } else {
+            self.session.reply_status(request.id, request.content.method(), &status);
+            self.waiting.record_non_request_bytes(request.size);
         }
     }
 

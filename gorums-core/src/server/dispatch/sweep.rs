@@ -10,8 +10,6 @@ use tonic::Status;
 
 use crate::alarm::Alarm;
 use crate::error::never_started;
-use crate::link::stream::serving::MAX_REPLY_BYTES;
-use crate::method::CallType;
 use crate::server::dispatch::turn_queue::{TurnQueue, earlier};
 use crate::server::dispatch::watches::Watches;
 use crate::server::handler::Handler;
@@ -57,9 +55,7 @@ impl Sweeper {
     pub(super) fn record_waiting_handler(&mut self, request: &Arc<Active>) {
         let facts = request.facts();
         self.last_waiting_handler = facts.deadline.map(|deadline| (facts.turn, deadline));
-        if facts.call_type == CallType::StreamingQuorumCall
-            && facts.deadline.is_none()
-            && !request.session().outbox().supports_cancel()
+        if request.is_streaming() && facts.deadline.is_none() && !request.session().outbox().supports_cancel()
         {
             self.watches.add(request);
         }
@@ -90,7 +86,7 @@ impl Sweeper {
 
     fn next_sweep(&mut self, session: &Session, waiting: &TurnQueue) -> Option<Instant> {
         // A sweep could not answer a caller that does not read.
-        self.awaits_room = !waiting.is_empty() && session.reply_bytes() >= MAX_REPLY_BYTES;
+        self.awaits_room = !waiting.is_empty() && session.is_congested();
         if waiting.is_empty() || self.awaits_room {
             return None;
         }
@@ -140,7 +136,7 @@ impl Swept<'_> {
         let (session, waiting, mut count) = (self.session, self.waiting.len(), 0_usize);
         self.waiting.expire(now, |request| {
             // The answers to a caller that does not read must not pile up.
-            let has_room = session.reply_bytes() < MAX_REPLY_BYTES;
+            let has_room = !session.is_congested();
             if has_room {
                 session.reply_status(request.id, request.content.method(), answer);
                 if session.is_closed() {

@@ -167,10 +167,8 @@ async fn offered_methods(server: &Serving) -> Result<Arc<Methods>, Status> {
 }
 
 fn find<'a>(methods: &'a Methods, path: &str) -> Result<&'a Handler, Status> {
-    let handler = method_name(path)
-        .and_then(|name| methods.get(str::from_utf8(&name).ok()?))
-        .filter(|handler| !handler.name().as_bytes().starts_with(wire::CONTROL));
-    match handler {
+    let handler = method_name(path).and_then(|name| methods.get(str::from_utf8(&name).ok()?));
+    match handler.filter(|handler| !handler.is_internal()) {
         Some(handler) if handler.is_protobuf => Ok(handler),
         Some(_) => Err(Status::unimplemented(format!(
             "the messages of {path} are not plain protobuf; call it with a gorums client"

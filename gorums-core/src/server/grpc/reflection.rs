@@ -13,7 +13,6 @@ use tonic_reflection::server::{Builder, Error};
 use crate::error::ServerError;
 use crate::server::grpc::GrpcServices;
 use crate::server::handler::Methods;
-use crate::wire;
 
 impl GrpcServices {
     pub(in crate::server) fn add_descriptors(
@@ -47,8 +46,7 @@ impl GrpcServices {
     /// Logs the gorums services with protobuf messages that reflection does not show.
     pub(in crate::server) fn warn_of_undescribed(&self, methods: &Methods) {
         let Some(described) = &self.described else { return };
-        let public = (methods.table.iter())
-            .filter(|handler| handler.is_protobuf && !handler.name().as_bytes().starts_with(wire::CONTROL));
+        let public = methods.table.iter().filter(|handler| handler.is_protobuf && !handler.is_internal());
         let mut services: BTreeSet<_> =
             public.filter_map(|handler| Some(handler.name().rsplit_once('.')?.0)).collect();
         services.retain(|service| !described.iter().any(|name| name == service));

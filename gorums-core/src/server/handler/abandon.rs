@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use tokio::time::Instant;
 use tonic::Status;
 
 use crate::link::calls::handling::CurrentRequest;
@@ -14,12 +13,11 @@ use crate::server::handler::Handler;
 use crate::server::handler::active::Active;
 use crate::server::handler::memory::Running;
 use crate::server::handler::replier::Replier;
-use crate::wire;
 
 /// The same handler, which is dropped when its request is abandoned. Nobody waits for a one-way handler, so it stays as it is.
 pub(crate) fn dropped_when_abandoned(handler: Handler, is_only_for_grpc: bool) -> Handler {
     // The handlers of gorums itself, such as a change of members, have to reach their end.
-    if handler.is_one_way() || handler.name().as_bytes().starts_with(wire::CONTROL) {
+    if handler.is_one_way() || handler.is_internal() {
         return handler;
     }
     // A request that will be sent again has to take effect before the one-way messages that followed it (G1).
@@ -55,7 +53,7 @@ async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_st
     drop(running);
     let reason =
         format!("the handler of {} was dropped, because its caller no longer waits", request.method());
-    let is_late = request.deadline().is_some_and(|deadline| Instant::now() >= deadline);
+    let is_late = request.is_expired();
     replier.refuse(&if is_late { Status::deadline_exceeded(reason) } else { Status::cancelled(reason) });
     // Interceptors hold the turn until they have answered, which dropped ones never do.
     if !replier.is_intercepted() {

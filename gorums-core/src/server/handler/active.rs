@@ -121,6 +121,26 @@ impl Active {
         self.session.pass(self.facts.turn);
     }
 
+    /// Whether the request is for a stream of replies.
+    pub(crate) fn is_streaming(&self) -> bool {
+        self.facts.call_type == CallType::StreamingQuorumCall
+    }
+
+    /// The length of the longest reply that is within the limit for messages.
+    #[inline]
+    pub(super) fn max_reply_len(&self) -> usize {
+        self.session.max_message_size().saturating_sub(wire::overhead(self.facts.method))
+    }
+
+    /// Whether the caller is known to have given up the request.
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.session.cancellations().is_cancelled(self.facts.id, self.facts.turn)
+    }
+
+    pub(super) fn is_expired(&self) -> bool {
+        self.facts.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
     /// Resolves at the deadline, even if a busy handler uses up Tokio's budget for its task in every poll.
     pub(crate) async fn expired(&self) {
         match self.facts.deadline {
@@ -132,7 +152,7 @@ impl Active {
     /// Resolves when this end of the link closes, if the request is for a stream of replies: such a handler may have no end
     /// of its own, and would hold up the shutdown. Others have time to finish, and so have streams that are treated as in tonic.
     pub(crate) async fn cut_short(&self) {
-        if self.facts.call_type != CallType::StreamingQuorumCall || self.session.is_like_tonic() {
+        if !self.is_streaming() || self.session.is_like_tonic() {
             return pending().await;
         }
         self.session.channel().pool().closing().cancelled().await;

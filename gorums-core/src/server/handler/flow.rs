@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{Stream, try_unfold};
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{sleep, timeout_at};
 use tonic::{Code, Status};
 
 use crate::codec::payload::Payload;
@@ -169,10 +169,9 @@ impl FlowHandle {
     }
 
     fn open(request: &Arc<Active>, is_upload: bool) -> Self {
-        let (session, facts) = (request.session(), request.facts());
-        let flow = session.outbox().flows().open(facts.id.sequence(), is_upload);
+        let flow = request.session().outbox().flows().open(request.facts().id.sequence(), is_upload);
         // An interceptor may have held the request back.
-        if session.cancellations().is_cancelled(facts.id, facts.turn) {
+        if request.is_cancelled() {
             flow.cancel();
         }
         Self { request: request.clone(), flow }
@@ -279,10 +278,9 @@ pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
 /// An error if the deadline of a request has passed, or if it was cancelled. Handlers are told to return then, so their `Ok`
 /// does not mean that they have sent or read everything.
 fn interruption(request: &Active) -> Result<(), Status> {
-    let (session, facts) = (request.session(), request.facts());
-    if facts.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+    if request.is_expired() {
         Err(deadline_passed())
-    } else if session.is_closed() || session.cancellations().is_cancelled(facts.id, facts.turn) {
+    } else if request.session().is_closed() || request.is_cancelled() {
         Err(cancelled())
     } else {
         Ok(())

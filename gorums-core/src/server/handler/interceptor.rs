@@ -121,11 +121,6 @@ impl ServerCall {
         self.method.name()
     }
 
-    #[cfg(feature = "_metrics")]
-    pub(crate) fn max_reply_len(&self) -> usize {
-        super::replier::Replier::new(self.context.request().clone()).max_len()
-    }
-
     /// The call type of the method.
     pub fn call_type(&self) -> CallType {
         self.context.request().facts().call_type

@@ -70,13 +70,10 @@ impl Limited {
             () = leave_room(context.request()) => None,
             () = show_wait(&context, self.limit.delay) => None,
         };
-        if permit.is_none()
-            || context.request().session().is_revoked()
-            || context.deadline().is_some_and(|deadline| Instant::now() >= deadline)
-        {
+        let request = context.request().clone();
+        if permit.is_none() || request.session().is_revoked() || request.is_expired() {
             return self.give_up(&replier);
         }
-        let request = context.request().clone();
         run_inner(&self.start, &request, (context, payload, replier)).await;
     }
 

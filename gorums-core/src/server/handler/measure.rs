@@ -109,7 +109,7 @@ impl HandlerMetrics {
 impl Interceptor for MeasureHandlers {
     async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
         let (metrics, started) = (self.method(call.method()), sampled_start());
-        let max_len = call.max_reply_len();
+        let max_len = call.context().request().max_reply_len();
         let result = next.run(call).await;
         let code = match &result {
             // It is refused after the chain.

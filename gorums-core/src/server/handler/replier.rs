@@ -16,11 +16,9 @@ use crate::id::MessageId;
 use crate::link::calls::entry::Incoming;
 use crate::link::calls::handling::CurrentRequest;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
-use crate::method::CallType;
 use crate::server::handler::active::Active;
 use crate::server::handler::flow::FlowHandle;
 use crate::server::session::Session;
-use crate::wire;
 
 /// Sends replies to the caller of one request.
 #[derive(Clone)]
@@ -71,10 +69,6 @@ impl Replier {
 
     fn is_one_way(&self) -> bool {
         self.request.facts().call_type.is_one_way()
-    }
-
-    fn needs_reply(&self) -> bool {
-        !self.is_one_way() && self.request.facts().call_type != CallType::StreamingQuorumCall
     }
 
     /// Sends the only reply of a call.
@@ -158,16 +152,10 @@ impl Replier {
         self.fits(len) && self.session().reply(self.id(), self.method(), len, encode)
     }
 
-    /// The length of the longest reply that is within the limit for messages.
-    #[inline]
-    pub(crate) fn max_len(&self) -> usize {
-        self.session().max_message_size().saturating_sub(wire::overhead(self.method()))
-    }
-
     /// Whether a reply is short enough. If not, the caller gets an error instead.
     #[inline]
     fn fits(&self, len: usize) -> bool {
-        let fits = len <= self.max_len();
+        let fits = len <= self.request.max_reply_len();
         if !fits {
             self.refuse_long_reply(len);
         }
@@ -209,7 +197,7 @@ impl Replier {
 
     /// Answers with an error, unless the caller expects no answer.
     pub(crate) fn refuse(&self, status: &Status) {
-        if status.code() == Code::Ok && self.needs_reply() {
+        if status.code() == Code::Ok && !self.is_one_way() && !self.request.is_streaming() {
             // The caller would take this status for an empty reply.
             let reason =
                 format!("{} failed with the code OK, which is no error: {}", self.method(), status.message());
@@ -336,7 +324,6 @@ impl<Resp> Updates<Resp> {
     /// If you drop the future, the reply was either sent as a whole or not at all.
     pub async fn send(&mut self, response: Resp) -> Result<(), Status> {
         let (session, request) = (self.replier.session(), &self.replier.request);
-        let facts = request.facts();
         if request.has_ended_stream.load(Relaxed) {
             self.replier.warn_of_late_reply();
         }
@@ -347,7 +334,7 @@ impl<Resp> Updates<Resp> {
         }
         session.outbox().wait_until_len_below(MAX_REPLY_BYTES).await;
         if !session.is_closed()
-            && !session.cancellations().is_cancelled(facts.id, facts.turn)
+            && !request.is_cancelled()
             && let Some(len) = self.replier.update(self.codec, response)
         {
             if let Some(flow) = &self.flow {

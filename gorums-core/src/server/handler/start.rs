@@ -15,6 +15,7 @@ use crate::server::handler::memory::{HandlerMemory, Running};
 use crate::server::handler::replier::Replier;
 use crate::server::overload::load::MethodLoad;
 use crate::server::session::delay::Delay;
+use crate::wire;
 
 /// Starts a handler in this memory, and polls it once. Returns it if it has not finished.
 pub(crate) type Start = Box<
@@ -48,6 +49,11 @@ impl Handler {
 
     pub(crate) fn is_one_way(&self) -> bool {
         self.call_type().is_one_way()
+    }
+
+    /// Whether the method belongs to gorums itself, such as a change of members.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.name().as_bytes().starts_with(wire::CONTROL)
     }
 
     /// Whether the caller sends a request again if it was lost with its stream.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::link::stream::serving::{MAX_REPLY_BYTES, Request};
+use crate::link::stream::serving::Request;
 use crate::overload::admission::meter::{Meter, Outcome, SLOW_ANSWER_SHARE, Sample};
 use crate::server::overload::load::Overloads;
 use crate::server::session::Session;
@@ -144,7 +144,7 @@ impl Reporter {
             timeout = Some(estimate.effective_timeout.min(timeout.unwrap_or(Duration::MAX)));
         }
         // Reports to a caller that does not read must not pile up. The last one is kept until there is room.
-        if session.reply_bytes() >= MAX_REPLY_BYTES {
+        if session.is_congested() {
             timeout.get_or_insert(Duration::ZERO);
         } else if report != self.sent {
             if handler_limit != self.sent.handler_limit {

@@ -15,7 +15,6 @@ use super::places::Place;
 use crate::codec::payload::Payload;
 use crate::error::of_nested_call;
 use crate::link::calls::handling::{CurrentRequest, run_with_current_request};
-use crate::method::CallType;
 use crate::peer::access::Charge;
 use crate::server::grpc::cutoff::{deadline_passed, shut_out, until};
 use crate::server::handler::Handler;
@@ -75,7 +74,7 @@ pub(super) fn start(
 
 impl Started {
     async fn finish(mut self, mut running: Running) {
-        if self.request.facts().call_type == CallType::StreamingQuorumCall {
+        if self.request.is_streaming() {
             Box::pin(self.finish_stream(running)).await;
         } else {
             poll_fn(|cx| run_with_current_request(&self.request, || running.poll(cx))).await;
@@ -114,15 +113,11 @@ impl Started {
 
 impl Drop for Started {
     fn drop(&mut self) {
-        let (session, facts) = (self.request.session(), self.request.facts());
+        let facts = self.request.facts();
         self.resources = None;
         if let Some(measurement) = self.measurement.take() {
-            let is_cancelled = session.cancellations().is_cancelled(facts.id, facts.turn);
-            measurement.end(
-                self.request.code(),
-                facts.deadline,
-                EndedAttempt { is_cancelled, is_repeated: false },
-            );
+            let attempt = EndedAttempt { is_cancelled: self.request.is_cancelled(), is_repeated: false };
+            measurement.end(self.request.code(), facts.deadline, attempt);
         }
         // If the handler has sent a status already, that one counts.
         let fail = |code, text| self.context.end(Err(of_nested_call(code, text, true)));

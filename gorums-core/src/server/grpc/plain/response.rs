@@ -16,7 +16,6 @@ use tonic::body::Body;
 use super::compression::{self, ACCEPTED, GZIP};
 use super::context::{GrpcContext, MAX_HEADERS, mark, remove_reserved};
 use crate::error::NodeErrorKind;
-use crate::method::CallType;
 use crate::peer::access::{Charge, MemoryHolder};
 use crate::server::handler::active::Active;
 use crate::transport::{grpc_response, write_status_within};
@@ -37,7 +36,7 @@ pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Re
         outcome: None,
         has_sent_trailers: false,
     };
-    poll_fn(|cx| body.poll_until(cx, |body| body.is_stream() && body.has_begun)).await;
+    poll_fn(|cx| body.poll_until(cx, |body| body.request.is_streaming() && body.has_begun)).await;
     let has_failed = matches!(body.outcome, Some(Err(_)));
     let mut response =
         if has_failed || body.context.names_encoding { head_with_encodings() } else { grpc_response() };
@@ -92,10 +91,6 @@ struct ResponseBody {
 }
 
 impl ResponseBody {
-    fn is_stream(&self) -> bool {
-        self.request.facts().call_type == CallType::StreamingQuorumCall
-    }
-
     fn has_data(&self) -> bool {
         !self.frames.is_empty() || !self.data.is_empty()
     }
@@ -214,7 +209,7 @@ impl http_body::Body for ResponseBody {
 impl Drop for ResponseBody {
     fn drop(&mut self) {
         // A streaming handler may have passed its `Updates` to a task that outlives it.
-        if self.outcome.is_none() || self.is_stream() {
+        if self.outcome.is_none() || self.request.is_streaming() {
             self.context.cancel(&self.request);
         }
     }

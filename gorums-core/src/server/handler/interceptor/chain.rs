@@ -12,7 +12,6 @@ use tonic::Status;
 
 use super::{Interceptor, Reply, ServerCall};
 use crate::codec::payload::Payload;
-use crate::method::CallType;
 use crate::server::handler::replier::{Replier, panic_text};
 use crate::server::handler::start::run_inner;
 use crate::server::handler::{Handler, Start};
@@ -101,10 +100,9 @@ impl_debug! { Next, |next| interceptors = next.chain.interceptors.len() - next.a
 /// Sends the result of the outermost interceptor to the caller, and lets the next request start.
 fn answer(replier: &Replier, result: Result<Reply, Status>) {
     let request = replier.request();
-    let call_type = request.facts().call_type;
-    let was_refused = || call_type.is_one_way() && !request.scratch.lock().has_passed;
+    let was_refused = || request.facts().call_type.is_one_way() && !request.scratch.lock().has_passed;
     match result {
-        Ok(_) if call_type == CallType::StreamingQuorumCall => replier.end(),
+        Ok(_) if request.is_streaming() => replier.end(),
         Ok(reply) => replier.reply_encoded(reply.payload),
         Err(status) if was_refused() => replier.refuse_always(&status),
         Err(status) => replier.refuse(&status),
