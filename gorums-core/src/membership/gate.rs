@@ -41,7 +41,7 @@ impl Caller {
             is_fenced: epoch.is_some() && is_acknowledged(call.call_type()) && !is_internal,
             is_internal,
             has_view,
-            is_plain_grpc: call.context().request().session().is_plain_grpc(),
+            is_plain_grpc: call.context().request().session.is_plain_grpc(),
         }
     }
 }

@@ -128,7 +128,7 @@ impl Handling for Requests {
     fn end(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // Requests for services that were never offered wait for ever: nobody waits for them.
-            if self.offered.services.offered().is_cancelled() {
+            if self.offered.services.offered.is_cancelled() {
                 tokio::select! {
                     biased;
                     () = self.tasks.wait() => {}

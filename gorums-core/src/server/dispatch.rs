@@ -101,8 +101,8 @@ impl MethodCache {
 
 impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
-        let offered = services.offered().clone();
-        let metering = session.peer().permit.clone().filter(|permit| permit.is_metered()).map(|permit| {
+        let offered = services.offered.clone();
+        let metering = session.peer.permit.clone().filter(|permit| permit.is_metered()).map(|permit| {
             Box::new(Metering { waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
         });
         Self {
@@ -110,7 +110,7 @@ impl Dispatcher {
             waiting: TurnQueue::default(),
             sweeper: Sweeper::default(),
             expired_requests: ExpiredRequests::default(),
-            reporter: Reporter::new(services.overloads().clone(), &session),
+            reporter: Reporter::new(services.overloads.clone(), &session),
             memory: Memory::default(),
             workers: Workers::new(metering.is_some()),
             next_turn: 0,
@@ -266,16 +266,16 @@ impl Dispatcher {
     /// Lets a handler of the method at `place` go on in the task of a worker.
     #[inline(never)]
     fn hand_to_worker(&mut self, place: usize, request: Arc<Active>, received: Instant, handler: Running) {
-        let facts = request.facts();
+        let facts = &request.facts;
         self.session.handler_begins(facts.call_type);
-        let is_only_attempt = self.session.cancellations().insert(facts.id, facts.turn);
+        let is_only_attempt = self.session.cancellations.insert(facts.id, facts.turn);
         // Each call is measured once.
-        let load = self.methods.table.as_ref().and_then(|methods| methods.handler(place).load());
+        let load = self.methods.table.as_ref().and_then(|methods| methods.handler(place).load.as_ref());
         let measurement = load
             .filter(|_| is_only_attempt)
-            .map(|load| Measurement::begin(load, self.reporter.overloads(), received));
+            .map(|load| Measurement::begin(load, &self.methods.services.overloads, received));
         self.sweeper.record_waiting_handler(&request);
-        let permit = self.session.peer().permit.as_ref();
+        let permit = self.session.peer.permit.as_ref();
         let charge = permit
             .and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, facts.size + REQUEST_OVERHEAD));
         self.memory =
@@ -359,7 +359,7 @@ impl Dispatch for Dispatcher {
     fn cancel(&mut self, id: MessageId) {
         let others = self.waiting.len().saturating_sub(1);
         if !self.waiting.cancel(id, |request| self.reporter.record_loss(request, Instant::now(), others)) {
-            self.session.cancellations().cancel(id);
+            self.session.cancellations.cancel(id);
         }
     }
 
@@ -398,7 +398,7 @@ impl Dispatch for Dispatcher {
     fn trim(&mut self) {
         self.workers.dismiss();
         self.memory = Memory::default();
-        self.session.cancellations().trim();
+        self.session.cancellations.trim();
     }
 
     fn start(&mut self, cx: &mut Context<'_>) {
@@ -459,11 +459,11 @@ impl Dispatch for Dispatcher {
         // The requests stay charged as they are until the last one has had its turn.
         let metering = self.metering.take();
         Box::pin(async move {
-            self.methods.services.offered().cancelled().await;
+            self.methods.services.offered.cancelled().await;
             let methods = self.methods.services.methods();
             let one_way = |method: &str| methods.get(method).is_some_and(Handler::is_one_way);
             self.waiting.drop_behind_last(one_way);
-            let permit = self.session.peer().permit.clone();
+            let permit = self.session.peer.permit.clone();
             let mut revoked = pin!(OptionFuture::from(permit.as_ref().map(|permit| permit.revoked().fuse())));
             poll_fn(|cx| {
                 if let Poll::Ready(Some(_)) = revoked.as_mut().poll(cx) {

@@ -97,18 +97,20 @@ const MAX_UNCOUNTED_BYTES: u32 = 4 << 20;
 
 /// A stream, as its handlers see it.
 pub(crate) struct Session {
-    peer: Peer,
+    pub(crate) peer: Peer,
     /// Copied from the options, because it is read for every request.
-    handler_limit: usize,
-    max_message_size: usize,
+    pub(crate) handler_limit: usize,
+    /// The longest message that either end accepts, as far as this end knows.
+    pub(crate) max_message_size: usize,
     /// No request starts while the outbox holds this many bytes. The own node's outbox holds only control messages, which all have
     /// to be read first: one of them may cancel a request that was reported as not run.
     outbox_limit: usize,
     /// The way for requests to the caller.
-    channel: Arc<Channel>,
+    pub(crate) channel: Arc<Channel>,
     /// The way for replies, which ends with the stream.
-    outbox: Arc<Outbox>,
-    tasks: Tasks,
+    pub(crate) outbox: Arc<Outbox>,
+    /// The tasks of the server.
+    pub(crate) tasks: Tasks,
     /// Who else is connected to this process.
     registry: Option<Arc<Registry>>,
     /// The turn of the request that may start.
@@ -132,7 +134,7 @@ pub(crate) struct Session {
     is_closed: AtomicBool,
     /// Requests are being started. The turn is checked again before this ends.
     starting: AtomicBool,
-    cancellations: Cancellations,
+    pub(crate) cancellations: Cancellations,
     /// Wakes the task that starts the remaining requests after the stream has ended.
     finisher: AtomicWaker,
 }
@@ -178,10 +180,6 @@ impl Session {
         self.supports_load.store(announces(headers, wire::FEATURE_BACKLOG), Relaxed);
     }
 
-    pub(crate) fn peer(&self) -> &Peer {
-        &self.peer
-    }
-
     /// Whether the peer was shut out, so that none of its requests may start.
     #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
@@ -190,14 +188,6 @@ impl Session {
 
     pub(crate) fn registry(&self) -> Option<&Registry> {
         self.registry.as_deref()
-    }
-
-    pub(crate) fn channel(&self) -> &Arc<Channel> {
-        &self.channel
-    }
-
-    pub(crate) fn outbox(&self) -> &Arc<Outbox> {
-        &self.outbox
     }
 
     /// Whether the caller is in this process.
@@ -220,12 +210,6 @@ impl Session {
     /// Whether the caller is an ordinary gRPC client of a server with `plain_grpc_like_tonic`.
     pub(crate) fn is_like_tonic(&self) -> bool {
         self.peer.reply_limit_like_tonic().is_some()
-    }
-
-    /// The longest message that either end accepts, as far as this end knows.
-    #[inline]
-    pub(crate) fn max_message_size(&self) -> usize {
-        self.max_message_size
     }
 
     pub(crate) fn turn(&self) -> u64 {
@@ -269,15 +253,10 @@ impl Session {
         self.running().saturating_sub(idle)
     }
 
-    #[inline]
-    pub(crate) fn handler_limit(&self) -> usize {
-        self.handler_limit
-    }
-
     /// Whether one more handler may run. Those that wait for calls of their own do not count, up to a limit.
     #[inline]
     pub(crate) fn has_room_for_handler(&self) -> bool {
-        let (running, limit) = (self.running(), self.handler_limit());
+        let (running, limit) = (self.running(), self.handler_limit);
         running < limit
             || running - self.waiting.load(Acquire).min(running) < limit
                 && running < limit.saturating_mul(MAX_NESTED)
@@ -286,7 +265,7 @@ impl Session {
     /// A handler waits for a call of its own, which makes room for another one.
     pub(crate) fn handler_waits(&self) {
         self.waiting.fetch_add(1, AcqRel);
-        if self.running() >= self.handler_limit() {
+        if self.running() >= self.handler_limit {
             self.wake();
         }
     }
@@ -346,15 +325,6 @@ impl Session {
         let before = self.running.fetch_sub(1, AcqRel);
         debug_assert!(before > 0, "no handler was running");
         self.wake();
-    }
-
-    /// The tasks of the server.
-    pub(crate) fn tasks(&self) -> &Tasks {
-        &self.tasks
-    }
-
-    pub(crate) fn cancellations(&self) -> &Cancellations {
-        &self.cancellations
     }
 
     /// The stream has ended: handlers are told, and nobody is there to get replies.

@@ -71,7 +71,7 @@ impl NodeStream {
         if let Some(first) = origin.first_caller() {
             let _ = first.set(caller.clone());
         }
-        let (load, _) = server.services.overloads().report(Instant::now());
+        let (load, _) = server.services.overloads.report(Instant::now());
         let duplex = respond(opening::accepted(&headers, &origin.hop, server.registry.identity(), &load))?;
 
         let peer = Peer {
@@ -93,7 +93,7 @@ impl NodeStream {
             .after(after)
             .reported(load)
             .with_expired_requests(fence.expired_requests());
-        let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
+        let (passed, headers) = (dispatcher.passed(), session.peer.metadata.as_ref());
         #[cfg(feature = "testing")]
         channel.tag.set_from(headers.get(wire::STREAM));
         let mut router = MessageRouter::new(channel, outbox, Some(Box::new(dispatcher)));

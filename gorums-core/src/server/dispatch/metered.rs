@@ -19,7 +19,7 @@ impl Dispatcher {
         size: usize,
         now: Instant,
     ) -> Result<(), Status> {
-        let Some(refused) = &self.session.peer().refused else { return permit.admit_request(size, now) };
+        let Some(refused) = &self.session.peer.refused else { return permit.admit_request(size, now) };
         let admitted = if refused.take_earlier(id) {
             Err(Status::resource_exhausted(
                 "before a reconnect, this request was over the server's `peer_limits` or `max_peer_memory`; slow down, or raise them",

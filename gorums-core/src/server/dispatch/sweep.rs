@@ -53,10 +53,9 @@ pub(super) struct Swept<'a> {
 impl Sweeper {
     /// Records that the handler of this request did not finish at once.
     pub(super) fn record_waiting_handler(&mut self, request: &Arc<Active>) {
-        let facts = request.facts();
+        let facts = &request.facts;
         self.last_waiting_handler = facts.deadline.map(|deadline| (facts.turn, deadline));
-        if request.is_streaming() && facts.deadline.is_none() && !request.session().outbox().supports_cancel()
-        {
+        if request.is_streaming() && facts.deadline.is_none() && !request.session.outbox.supports_cancel() {
             self.watches.add(request);
         }
     }
@@ -74,7 +73,7 @@ impl Sweeper {
                 holder.map(|holder| holder.reached_limit().unwrap_or(Delay::Turn { method: holder.name() }));
             self.warn_if_overdue(&stream, now);
             if !session.has_room_for_handler() {
-                self.watches.evict(session.handler_limit(), now);
+                self.watches.evict(session.handler_limit, now);
             }
             let answer = self.expiry_status(&stream);
             stream.drop_expired(&answer, now);
@@ -90,7 +89,7 @@ impl Sweeper {
         if waiting.is_empty() || self.awaits_room {
             return None;
         }
-        let eviction = self.watches.next_eviction(session.handler_limit());
+        let eviction = self.watches.next_eviction(session.handler_limit);
         let eviction = eviction.filter(|_| !session.has_room_for_handler());
         let of_requests = earlier(waiting.earliest_deadline(), waiting.earliest_half_time());
         let earliest = earlier(of_requests, earlier(self.overdue_at(session), eviction))?;
@@ -106,7 +105,7 @@ impl Sweeper {
     fn warn_if_overdue(&mut self, stream: &Swept<'_>, now: Instant) {
         if self.overdue_at(stream.session).is_some_and(|at| now >= at) {
             self.last_waiting_handler = None;
-            let (peer, method) = (stream.session.channel().address(), stream.last_handler.map(Handler::name));
+            let (peer, method) = (stream.session.channel.address(), stream.last_handler.map(Handler::name));
             tracing::warn!(
                 %peer,
                 method,
@@ -118,7 +117,7 @@ impl Sweeper {
     /// The answer to a request that expires while it waits.
     fn expiry_status(&self, stream: &Swept<'_>) -> Status {
         if !stream.session.has_room_for_handler() {
-            let limit = stream.session.handler_limit();
+            let limit = stream.session.handler_limit;
             return never_started(format!(
                 "{EXPIRED}, because `max_concurrent_requests` ({limit}) was reached"
             ));
@@ -148,7 +147,7 @@ impl Swept<'_> {
             has_room
         });
         if count > 0 {
-            let (peer, reason) = (session.channel().address(), answer.message());
+            let (peer, reason) = (session.channel.address(), answer.message());
             tracing::debug!(%peer, count, reason, "dropped waiting requests");
         }
     }

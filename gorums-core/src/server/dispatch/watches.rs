@@ -20,7 +20,7 @@ pub(crate) struct Watches(VecDeque<(Instant, Weak<Active>)>);
 
 impl Watches {
     pub(crate) fn add(&mut self, request: &Arc<Active>) {
-        if self.0.len() > 2 * request.session().running() {
+        if self.0.len() > 2 * request.session.running() {
             self.forget_ended();
         }
         self.0.push_back((Instant::now(), Arc::downgrade(request)));

@@ -39,8 +39,8 @@ pub(super) struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.charge = None;
-        let (session, facts) = (self.request.session(), self.request.facts());
-        let attempt = session.cancellations().remove(facts.id, facts.turn);
+        let (session, facts) = (&self.request.session, &self.request.facts);
+        let attempt = session.cancellations.remove(facts.id, facts.turn);
         if let Some(measurement) = self.measurement.take() {
             measurement.end(self.request.code(), facts.deadline, attempt);
         }
@@ -118,8 +118,8 @@ impl Workers {
             memory
         } else {
             let returned = self.returned.get_or_insert_with(|| Arc::new(Mutex::new(Some(Vec::new()))));
-            let session = job.registration.request.session().clone();
-            session.tasks().spawn(Counted::Worker, Box::pin(work(job, returned.clone(), self.max_idle)));
+            let session = job.registration.request.session.clone();
+            session.tasks.spawn(Counted::Worker, Box::pin(work(job, returned.clone(), self.max_idle)));
             Memory::default()
         };
         self.collect_idle();
@@ -164,7 +164,7 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
     loop {
         // In this order, an abort drops the handler while it still counts as running.
         let Job { registration, mut handler } = job;
-        let (outbox, mut given) = (registration.request.session().outbox(), GivenWay::default());
+        let (outbox, mut given) = (&registration.request.session.outbox, GivenWay::default());
         let mut poll_handler = |cx: &mut Context<'_>| match outbox.must_give_way(&mut given) {
             None => run_with_current_request(&registration.request, || handler.poll(cx)).map(Break),
             Some(GiveWay::Yield) => {

@@ -156,12 +156,12 @@ pub(super) fn remove_claim(headers: &mut HeaderMap) {
 
 /// Waits for the services, which a `System` adds after it has bound its server.
 async fn offered_methods(server: &Serving) -> Result<Arc<Methods>, Status> {
-    if server.services.offered().is_cancelled() {
+    if server.services.offered.is_cancelled() {
         return Ok(server.services.methods());
     }
     tokio::select! {
         biased;
-        () = server.services.offered().cancelled() => Ok(server.services.methods()),
+        () = server.services.offered.cancelled() => Ok(server.services.methods()),
         () = server.pool.closing().cancelled() => Err(shuts_down()),
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn dropped_when_abandoned(handler: Handler, is_only_for_grpc: bool) -
     let outlives_stream = handler.is_sent_again();
     handler.wrap(|start| {
         Box::new(move |context, payload, replier, memory, cx| {
-            if is_only_for_grpc && !replier.request().session().is_plain_grpc() {
+            if is_only_for_grpc && !replier.request.session.is_plain_grpc() {
                 return start(context, payload, replier, memory, cx);
             }
             let running = start(context, payload, replier.clone(), memory, cx)?;
@@ -35,7 +35,7 @@ pub(crate) fn dropped_when_abandoned(handler: Handler, is_only_for_grpc: bool) -
 
 /// Continues a handler that has just been polled for the first time.
 async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_stream: bool) {
-    let request = replier.request();
+    let request = &replier.request;
     let mut abandoned = pin!(abandoned(request, outlives_stream));
     let mut has_just_run = true;
     let has_finished = poll_fn(|cx| {
@@ -56,7 +56,7 @@ async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_st
     let is_late = request.is_expired();
     replier.refuse(&if is_late { Status::deadline_exceeded(reason) } else { Status::cancelled(reason) });
     // Interceptors hold the turn until they have answered, which dropped ones never do.
-    if !replier.is_intercepted() {
+    if !replier.is_intercepted {
         request.release();
     }
 }
@@ -64,7 +64,7 @@ async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_st
 /// Resolves at the deadline, or when the caller cancels. The end of the stream counts too, unless the request `outlives_stream`.
 pub(crate) async fn abandoned(request: &Arc<Active>, outlives_stream: bool) {
     request.cancellation().run_until_cancelled(request.expired()).await;
-    if outlives_stream && request.session().is_closed() {
+    if outlives_stream && request.session.is_closed() {
         request.expired().await;
     }
 }

@@ -22,8 +22,8 @@ use crate::wire::{self, Message};
 
 /// A request that is being handled.
 pub(crate) struct Active {
-    session: Arc<Session>,
-    facts: Facts,
+    pub(crate) session: Arc<Session>,
+    pub(crate) facts: Facts,
     asked_for_cancellation: AtomicBool,
     /// The handler was told to end because this end of the link closes, or needs its place.
     cut_short: AtomicBool,
@@ -83,20 +83,10 @@ impl Active {
             Metadata::Encoded(message) => return Message::read_metadata(message, map),
             Metadata::Local(metadata) => MetadataMap::clone(metadata),
             #[cfg(feature = "grpc")]
-            Metadata::OfConnection => self.session.peer().metadata.clone(),
+            Metadata::OfConnection => self.session.peer.metadata.clone(),
         };
         // This key is reserved for the deadline.
         map.remove(wire::TIMEOUT);
-    }
-
-    #[inline]
-    pub(crate) fn session(&self) -> &Arc<Session> {
-        &self.session
-    }
-
-    #[inline]
-    pub(crate) fn facts(&self) -> &Facts {
-        &self.facts
     }
 
     /// Decodes the metadata, if possible into the map of an earlier request.
@@ -129,12 +119,12 @@ impl Active {
     /// The length of the longest reply that is within the limit for messages.
     #[inline]
     pub(super) fn max_reply_len(&self) -> usize {
-        self.session.max_message_size().saturating_sub(wire::overhead(self.facts.method))
+        self.session.max_message_size.saturating_sub(wire::overhead(self.facts.method))
     }
 
     /// Whether the caller is known to have given up the request.
     pub(crate) fn is_cancelled(&self) -> bool {
-        self.session.cancellations().is_cancelled(self.facts.id, self.facts.turn)
+        self.session.cancellations.is_cancelled(self.facts.id, self.facts.turn)
     }
 
     pub(super) fn is_expired(&self) -> bool {
@@ -155,14 +145,14 @@ impl Active {
         if !self.is_streaming() || self.session.is_like_tonic() {
             return pending().await;
         }
-        self.session.channel().pool().closing().cancelled().await;
+        self.session.channel.pool().closing().cancelled().await;
         self.cut_short.store(true, Relaxed);
     }
 
     /// Ends a streaming call with an error, and tells its handler to return.
     pub(crate) fn end_stream_with(&self, status: &Status) {
         self.cut_short.store(true, Relaxed);
-        self.session.cancellations().cancel(self.facts.id);
+        self.session.cancellations.cancel(self.facts.id);
         self.session.reply_status(self.facts.id, self.facts.method, status);
     }
 
@@ -182,7 +172,7 @@ impl Active {
 
     fn forget_cancellation(&mut self) {
         if std::mem::take(self.asked_for_cancellation.get_mut()) {
-            self.session.cancellations().remove(self.facts.id, self.facts.turn);
+            self.session.cancellations.remove(self.facts.id, self.facts.turn);
         }
     }
 }
@@ -214,7 +204,7 @@ impl CurrentRequest for Active {
     }
 
     fn channel(&self) -> &Arc<Channel> {
-        self.session.channel()
+        &self.session.channel
     }
 
     fn holds_turn(&self) -> bool {
@@ -223,7 +213,7 @@ impl CurrentRequest for Active {
 
     fn cancellation(&self) -> CancellationToken {
         self.asked_for_cancellation.store(true, Relaxed);
-        self.session.cancellations().token(self.facts.id, self.facts.turn)
+        self.session.cancellations.token(self.facts.id, self.facts.turn)
     }
 
     fn on_nested_call_start(&self) {

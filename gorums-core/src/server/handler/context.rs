@@ -85,7 +85,7 @@ impl ServerContext {
     }
 
     fn session(&self) -> &Arc<Session> {
-        self.request.session()
+        &self.request.session
     }
 
     /// Lets the next request of the same sender start before this handler returns. Further calls do nothing.
@@ -113,7 +113,7 @@ impl ServerContext {
 
     /// The turn of this request, to release it after its handler has returned.
     pub(crate) fn turn(&self) -> Turn {
-        Turn { session: self.session().clone(), number: self.request.facts().turn }
+        Turn { session: self.session().clone(), number: self.request.facts.turn }
     }
 
     /// Keeps the turn, even after the handler has returned, until the caller releases it.
@@ -123,7 +123,7 @@ impl ServerContext {
 
     /// The network address of the sender; `None` for a call within the process.
     pub fn peer_addr(&self) -> Option<SocketAddr> {
-        self.session().peer().address
+        self.session().peer.address
     }
 
     /// The id of the sender, if it is a peer or a client that offers services; `None` for any other.
@@ -133,18 +133,18 @@ impl ServerContext {
 
     /// The sender, as [bans](crate::ServerHandle::ban) and limits know it; `None` for a call within the process.
     pub fn sender(&self) -> Option<PeerId> {
-        self.session().peer().permit.as_ref().map(|permit| permit.peer())
+        self.session().peer.permit.as_ref().map(|permit| permit.peer())
     }
 
     /// The certificates of the sender; `None` without mutual TLS, and for a call within the process.
     pub fn peer_certificates(&self) -> Option<&PeerCertificates> {
-        self.session().peer().certificates.as_ref()
+        self.session().peer.certificates.as_ref()
     }
 
     /// The sender as a node that you can call; `None` if it offers no services.
     pub fn caller(&self) -> Option<&Node> {
         let knows = |node: &&Node| self.session().registry().is_none_or(|registry| registry.knows(node.id()));
-        self.session().peer().node.as_ref().filter(knows)
+        self.session().peer.node.as_ref().filter(knows)
     }
 
     /// The members of this system that are connected to this process, and this process itself, ordered by id.
@@ -160,7 +160,7 @@ impl ServerContext {
     fn connected(&self, group: Group) -> Configuration {
         match self.session().registry() {
             Some(registry) => registry.connected(group),
-            None => Configuration::from_nodes(self.session().channel().pool().clone(), Vec::new()),
+            None => Configuration::from_nodes(self.session().channel.pool().clone(), Vec::new()),
         }
     }
 
@@ -177,24 +177,24 @@ impl ServerContext {
     /// The metadata that the sender gave when it connected. A call to the own node has that of its configuration. A call
     /// back has none, because its sender did not open the connection.
     pub fn connection_metadata(&self) -> &MetadataMap {
-        &self.session().peer().metadata
+        &self.session().peer.metadata
     }
 
     /// What the layers of the host added to the request for the sender's stream, such as the user that they have
     /// authenticated. Empty unless the server is [mounted](crate::ServerBuilder::mount).
     #[cfg(feature = "_mount")]
     pub fn connection_extensions(&self) -> &http::Extensions {
-        &self.session().peer().extensions
+        &self.session().peer.extensions
     }
 
     /// The full name of the method, such as `storage.Storage.ReadQC`.
     pub fn method(&self) -> &'static str {
-        self.request.facts().method
+        self.request.facts.method
     }
 
     /// When the caller stops waiting; `None` if it has sent no deadline. Go clients send none.
     pub fn deadline(&self) -> Option<Instant> {
-        self.request.facts().deadline
+        self.request.facts.deadline
     }
 
     /// How long the caller still waits: zero once the deadline has passed, `None` if there is no deadline.
@@ -255,7 +255,7 @@ impl ServerContext {
         // The task itself has no output, because Tokio compiles its scheduler anew for each type of task.
         let (sender, receiver) = oneshot::channel();
         let work = timeout(limit, work).map(|ended| drop(sender.send(ended.ok())));
-        let task = self.session().tasks().spawn(Counted::Detached, Box::pin(work));
+        let task = self.session().tasks.spawn(Counted::Detached, Box::pin(work));
         // Programs may rely on the future being unwind safe.
         let mut receiver = AssertUnwindSafe(receiver);
         async move {

@@ -72,7 +72,7 @@ impl<Req> Requests<Req> {
     }
 }
 
-impl_debug! { Requests<Req>, |requests| method = requests.upload.handle.request.facts().method }
+impl_debug! { Requests<Req>, |requests| method = requests.upload.handle.request.facts.method }
 
 /// The encoded requests of an upload.
 struct Upload {
@@ -89,7 +89,7 @@ impl Upload {
         Self {
             handle,
             #[cfg(feature = "grpc")]
-            body: request.session().peer().grpc.clone().and_then(|grpc| Some(grpc.take_upload()?.into())),
+            body: request.session.peer.grpc.clone().and_then(|grpc| Some(grpc.take_upload()?.into())),
         }
     }
 
@@ -116,7 +116,7 @@ impl Upload {
             return Box::pin(self.handle.unless_broken(reading)).await;
         }
         loop {
-            let uploads = request.session().outbox().flows().upload_count();
+            let uploads = request.session.outbox.flows().upload_count();
             let (next, credit, end) = {
                 let mut state = flow.state.lock();
                 let next = state
@@ -139,9 +139,8 @@ impl Upload {
     /// Ends the upload at a request that cannot be decoded.
     #[cold]
     fn fail_to_decode(&self, error: &MessageError) -> Status {
-        let method = self.handle.request.facts().method;
-        let code =
-            if self.handle.request.session().is_plain_grpc() { Code::Internal } else { Code::DataLoss };
+        let method = self.handle.request.facts.method;
+        let code = if self.handle.request.session.is_plain_grpc() { Code::Internal } else { Code::DataLoss };
         let status = Status::new(code, format!("could not decode a request of {method}: {error}"));
         self.handle.flow.state.lock().final_read_result = Some(Err(status.clone()));
         status
@@ -165,11 +164,11 @@ pub(crate) struct FlowHandle {
 impl FlowHandle {
     /// The flow for a stream of replies, if the caller grants credit.
     pub(crate) fn of_replies(request: &Arc<Active>) -> Option<Self> {
-        request.session().outbox().supports_credit().then(|| Self::open(request, false))
+        request.session.outbox.supports_credit().then(|| Self::open(request, false))
     }
 
     fn open(request: &Arc<Active>, is_upload: bool) -> Self {
-        let flow = request.session().outbox().flows().open(request.facts().id.sequence(), is_upload);
+        let flow = request.session.outbox.flows().open(request.facts.id.sequence(), is_upload);
         // An interceptor may have held the request back.
         if request.is_cancelled() {
             flow.cancel();
@@ -218,7 +217,7 @@ impl FlowHandle {
 
     async fn changed_unless_closing(&self) -> Result<(), Status> {
         let closing = async {
-            self.request.session().channel().pool().closing().cancelled().await;
+            self.request.session.channel.pool().closing().cancelled().await;
             sleep(SHUTDOWN_PATIENCE).await;
             self.request.cut_short().await;
         };
@@ -231,7 +230,7 @@ impl FlowHandle {
 
     async fn changed(&self) -> Result<(), Status> {
         let changed = self.flow.changed.notified();
-        let Some(deadline) = self.request.facts().deadline else {
+        let Some(deadline) = self.request.facts.deadline else {
             changed.await;
             return Ok(());
         };
@@ -239,15 +238,15 @@ impl FlowHandle {
     }
 
     fn signal(&self, signal: &Signal) {
-        let session = self.request.session();
-        let own = session.channel().pool().pending().initiator();
-        session.outbox().push_signal(MessageId::new(own, self.request.facts().id.sequence()), signal);
+        let session = &self.request.session;
+        let own = session.channel.pool().pending().initiator();
+        session.outbox.push_signal(MessageId::new(own, self.request.facts.id.sequence()), signal);
     }
 }
 
 impl Drop for FlowHandle {
     fn drop(&mut self) {
-        self.request.session().outbox().flows().remove(self.request.facts().id.sequence(), &self.flow);
+        self.request.session.outbox.flows().remove(self.request.facts.id.sequence(), &self.flow);
     }
 }
 
@@ -266,7 +265,7 @@ pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
         }
     }
 
-    let guard = request.session().outbox().flows().get(request.facts().id.sequence()).map(Guard);
+    let guard = request.session.outbox.flows().get(request.facts.id.sequence()).map(Guard);
     let request = request.clone();
     futures_util::FutureExt::map(handler, move |result| {
         let last_read = guard.and_then(|guard| guard.0.state.lock().final_read_result.clone());
@@ -280,7 +279,7 @@ pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
 fn interruption(request: &Active) -> Result<(), Status> {
     if request.is_expired() {
         Err(deadline_passed())
-    } else if request.session().is_closed() || request.is_cancelled() {
+    } else if request.session.is_closed() || request.is_cancelled() {
         Err(cancelled())
     } else {
         Ok(())

@@ -123,7 +123,7 @@ impl ServerCall {
 
     /// The call type of the method.
     pub fn call_type(&self) -> CallType {
-        self.context.request().facts().call_type
+        self.context.request().facts.call_type
     }
 
     /// The context that the handler will get: who sent the request, its deadline, and who else is connected.

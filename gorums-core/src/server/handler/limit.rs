@@ -71,7 +71,7 @@ impl Limited {
             () = show_wait(&context, self.limit.delay) => None,
         };
         let request = context.request().clone();
-        if permit.is_none() || request.session().is_revoked() || request.is_expired() {
+        if permit.is_none() || request.session.is_revoked() || request.is_expired() {
             return self.give_up(&replier);
         }
         run_inner(&self.start, &request, (context, payload, replier)).await;
@@ -88,7 +88,7 @@ impl Limited {
 /// Keeps a waiting request from counting towards `max_concurrent_requests`, until this future is dropped. That leaves room for the
 /// calls that the running handlers wait for. The limit also bounds memory, so only a few MiB of requests are exempt at once.
 async fn leave_room(request: &Arc<Active>) {
-    let reserved = request.session().reserve_uncounted_bytes(request.facts().size + REQUEST_OVERHEAD).await;
+    let reserved = request.session.reserve_uncounted_bytes(request.facts.size + REQUEST_OVERHEAD).await;
     let _uncounted = reserved.is_some().then(|| NestedCallGuard::new(request.clone()));
     pending::<()>().await;
 }
@@ -98,7 +98,7 @@ async fn show_wait(context: &ServerContext, delay: Delay) {
     if let Some(deadline) = context.deadline() {
         sleep((deadline - Instant::now()) / 2).await;
     }
-    let _reported = context.request().session().report_long_wait(delay);
+    let _reported = context.request().session.report_long_wait(delay);
     pending::<()>().await;
 }
 
@@ -107,7 +107,7 @@ async fn show_wait(context: &ServerContext, delay: Delay) {
 pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&[u8]) -> usize>) -> Start {
     let Some(decompressed_len) = decompressed_len else { return start };
     Box::new(move |context, payload, replier, memory, cx| {
-        let charge = match (&context.request().session().peer().permit, &payload) {
+        let charge = match (&context.request().session.peer.permit, &payload) {
             (Some(permit), Payload::Encoded(bytes)) => {
                 let bytes: &[u8] = bytes;
                 // The dispatcher charges the compressed bytes. If the codec panics, the request counts as too large.
@@ -118,8 +118,8 @@ pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&
             _ => Ok(None),
         };
         let refuse = |status: &Status| {
-            let request = replier.request();
-            request.session().peer().refused.iter().for_each(|refused| refused.record(request.facts().id));
+            let request = &replier.request;
+            request.session.peer.refused.iter().for_each(|refused| refused.record(request.facts.id));
             replier.refuse_always(status);
         };
         let charge = charge.inspect_err(refuse).ok()?;

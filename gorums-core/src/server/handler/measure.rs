@@ -70,7 +70,7 @@ impl MeasureHandlers {
         let metrics = self.method(handler.name());
         handler.wrap(|start| {
             Box::new(move |context, payload, replier, memory, cx| {
-                let (request, started) = (replier.request().clone(), sampled_start());
+                let (request, started) = (replier.request.clone(), sampled_start());
                 let Some(running) = start(context, payload, replier, memory, cx) else {
                     metrics.ended(request.code(), started);
                     return None;

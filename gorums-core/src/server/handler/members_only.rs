@@ -50,7 +50,7 @@ impl<S: Service> Service for MembersOnly<S> {
 
 /// Refuses a caller that is not known to be a member.
 fn check_member(context: &ServerContext) -> Result<(), Status> {
-    let session = context.request().session();
+    let session = &context.request().session;
     if session.is_local() {
         return Ok(());
     }

@@ -200,8 +200,8 @@ impl Methods {
         Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
     {
         let handle = move |service, context, (), replier: &Replier| {
-            let requests = Requests::new(&method.request, replier.request());
-            ending_flow(replier.request(), handle(service, context, requests))
+            let requests = Requests::new(&method.request, &replier.request);
+            ending_flow(&replier.request, handle(service, context, requests))
         };
         self.insert(&method.opening, start(&method.opening, service, handle, reply_once));
     }
@@ -233,7 +233,7 @@ impl Methods {
     {
         let handle = move |service, context, request, replier: &Replier| {
             let updates = Updates::new(&method.response, replier);
-            ending_flow(replier.request(), handle(service, context, request, updates))
+            ending_flow(&replier.request, handle(service, context, request, updates))
         };
         let answer = |replier: &Replier, _, result: Result<(), Status>| match result {
             Ok(()) => replier.end(),

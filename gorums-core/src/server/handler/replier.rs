@@ -23,9 +23,9 @@ use crate::server::session::Session;
 /// Sends replies to the caller of one request.
 #[derive(Clone)]
 pub(crate) struct Replier {
-    request: Arc<Active>,
+    pub(super) request: Arc<Active>,
     /// Whether the interceptors get the reply first.
-    is_intercepted: bool,
+    pub(super) is_intercepted: bool,
 }
 
 impl Replier {
@@ -44,31 +44,23 @@ impl Replier {
         self.request.scratch.lock().outcome.get_or_insert(outcome);
     }
 
-    pub(crate) fn is_intercepted(&self) -> bool {
-        self.is_intercepted
-    }
-
-    pub(crate) fn request(&self) -> &Arc<Active> {
-        &self.request
-    }
-
     #[inline]
     fn session(&self) -> &Session {
-        self.request.session()
+        &self.request.session
     }
 
     #[inline]
     fn id(&self) -> MessageId {
-        self.request.facts().id
+        self.request.facts.id
     }
 
     #[inline]
     fn method(&self) -> &'static str {
-        self.request.facts().method
+        self.request.facts.method
     }
 
     fn is_one_way(&self) -> bool {
-        self.request.facts().call_type.is_one_way()
+        self.request.facts.call_type.is_one_way()
     }
 
     /// Sends the only reply of a call.
@@ -85,7 +77,7 @@ impl Replier {
     fn reply_local(&self, response: Payload) {
         let len = response.local_len().inspect_err(|error| self.refuse_reply(error));
         if len.is_ok_and(|len| self.fits(len)) {
-            self.session().channel().deliver_reply(self.id(), || response, Instant::now());
+            self.session().channel.deliver_reply(self.id(), || response, Instant::now());
         }
     }
 
@@ -113,12 +105,12 @@ impl Replier {
     fn update_local(&self, response: Payload) -> Option<usize> {
         let len = response.local_len().inspect_err(|error| self.refuse_reply(error)).ok()?;
         let update = Incoming::Update(response, len);
-        (self.fits(len) && self.session().channel().deliver(self.id(), update, Instant::now())).then_some(len)
+        (self.fits(len) && self.session().channel.deliver(self.id(), update, Instant::now())).then_some(len)
     }
 
     fn update_as_bytes(&self, response: &dyn AnyMessage) -> Option<usize> {
         let reply = response.writable().inspect_err(|error| self.refuse_reply(error)).ok()?;
-        self.session().outbox().record_streamed_reply();
+        self.session().outbox.record_streamed_reply();
         self.send(reply.len(), |buf| reply.write(buf)).then(|| reply.len())
     }
 
@@ -164,7 +156,7 @@ impl Replier {
 
     #[cold]
     fn refuse_long_reply(&self, len: usize) {
-        let limit = self.session().max_message_size();
+        let limit = self.session().max_message_size;
         let reason = format!(
             "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
              `max_message_size` on both ends"
@@ -239,7 +231,7 @@ impl Replier {
     /// Tells the test clusters on this runtime that a handler or an interceptor has panicked at this request.
     #[cfg(feature = "testing")]
     pub(crate) fn report_panic(&self, panic: &(dyn Any + Send)) {
-        let request = self.session().channel().tag.request(self.id());
+        let request = self.session().channel.tag.request(self.id());
         crate::probe::handler_panicked(request, self.method(), panic_text(panic));
     }
 }
@@ -304,7 +296,7 @@ impl<Resp> Updates<Resp> {
         Self {
             codec,
             #[cfg(feature = "grpc")]
-            _open_stream: replier.session().peer().grpc.as_ref().and_then(|grpc| grpc.start_stream()),
+            _open_stream: replier.session().peer.grpc.as_ref().and_then(|grpc| grpc.start_stream()),
             replier: Replier::new(replier.request.clone()),
             flow: FlowHandle::of_replies(&replier.request),
         }
@@ -332,7 +324,7 @@ impl<Resp> Updates<Resp> {
         if let Some(flow) = &self.flow {
             flow.credit().await.inspect_err(|_| request.cancellation().cancel())?;
         }
-        session.outbox().wait_until_len_below(MAX_REPLY_BYTES).await;
+        session.outbox.wait_until_len_below(MAX_REPLY_BYTES).await;
         if !session.is_closed()
             && !request.is_cancelled()
             && let Some(len) = self.replier.update(self.codec, response)

@@ -16,8 +16,9 @@ use crate::server::overload::load::Overloads;
 pub(crate) struct Services {
     /// Empty before they are offered.
     methods: Arc<OnceLock<Arc<Methods>>>,
-    offered: CancellationToken,
-    overloads: Arc<Overloads>,
+    /// Cancelled once the services are there.
+    pub(crate) offered: CancellationToken,
+    pub(crate) overloads: Arc<Overloads>,
 }
 
 impl Services {
@@ -31,15 +32,6 @@ impl Services {
     pub(crate) fn offer(&self, methods: Methods) {
         self.methods.get_or_init(|| methods.finish());
         self.offered.cancel();
-    }
-
-    /// Cancelled once the services are there.
-    pub(crate) fn offered(&self) -> &CancellationToken {
-        &self.offered
-    }
-
-    pub(crate) fn overloads(&self) -> &Arc<Overloads> {
-        &self.overloads
     }
 
     pub(crate) fn methods(&self) -> Arc<Methods> {

@@ -31,7 +31,7 @@ pub(crate) struct Handler {
     #[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only plain gRPC asks"))]
     pub(crate) is_protobuf: bool,
     /// Only for methods with one request and one reply: the others take as long as their callers want, and are never refused.
-    pub(super) load: Option<Arc<MethodLoad>>,
+    pub(crate) load: Option<Arc<MethodLoad>>,
     /// Its `max_concurrent_handlers`.
     pub(crate) limit: Option<Arc<Limit>>,
     /// To be called [while](crate::link::calls::handling::within) the request is handled.
@@ -64,10 +64,6 @@ impl Handler {
     /// Whether it passes its turn on when it starts.
     pub(crate) fn is_concurrent(&self) -> bool {
         self.facts.concurrent
-    }
-
-    pub(crate) fn load(&self) -> Option<&Arc<MethodLoad>> {
-        self.load.as_ref()
     }
 
     #[inline]

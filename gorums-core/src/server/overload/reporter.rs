@@ -51,7 +51,7 @@ struct Schedule {
 impl Reporter {
     pub(crate) fn new(overloads: Arc<Overloads>, session: &Session) -> Self {
         Self {
-            subscription: overloads.subscribe(Arc::downgrade(session.outbox())),
+            subscription: overloads.subscribe(Arc::downgrade(&session.outbox)),
             overloads,
             turns: Meter::default(),
             last_start: None,
@@ -60,10 +60,6 @@ impl Reporter {
             sent_delay: None,
             schedule: None,
         }
-    }
-
-    pub(crate) fn overloads(&self) -> &Arc<Overloads> {
-        &self.overloads
     }
 
     /// Whether [`poll`](Self::poll) has work although no request waits.
@@ -122,7 +118,7 @@ impl Reporter {
         if !session.supports_reports() {
             return;
         }
-        let handler_limit = if session.has_room_for_handler() { 0 } else { session.handler_limit() as u64 };
+        let handler_limit = if session.has_room_for_handler() { 0 } else { session.handler_limit as u64 };
         let is_due = match &mut self.schedule {
             Some(schedule) => {
                 schedule.timer.as_mut().poll(cx).is_ready()
@@ -148,7 +144,7 @@ impl Reporter {
             timeout.get_or_insert(Duration::ZERO);
         } else if report != self.sent {
             if handler_limit != self.sent.handler_limit {
-                let peer = session.channel().address();
+                let peer = session.channel.address();
                 tracing::debug!(%peer, is_reached = handler_limit > 0, "reported `max_concurrent_requests`");
             }
             session.report(&report);

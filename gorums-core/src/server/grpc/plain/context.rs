@@ -39,7 +39,7 @@ pub(super) mod mark {
 impl ServerContext {
     /// The gRPC side of a [plain gRPC call](crate::ServerBuilder::plain_grpc); `None` if the caller is a gorums client.
     pub fn grpc(&self) -> Option<&GrpcContext> {
-        (self.request().session().peer().grpc.as_deref()? as &dyn Any).downcast_ref()
+        (self.request().session.peer.grpc.as_deref()? as &dyn Any).downcast_ref()
     }
 }
 

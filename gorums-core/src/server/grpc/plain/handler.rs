@@ -59,12 +59,12 @@ pub(super) fn start(
     // A handler that has returned may have passed its stream to another task.
     let has_open_stream = context.updates_dropped.get().is_some_and(|dropped| !dropped.is_cancelled());
     let running = running.or_else(|| has_open_stream.then(|| Running::new(async {})));
-    let load = handler.load().filter(|_| running.is_some());
+    let load = handler.load.as_ref().filter(|_| running.is_some());
     let started = Started {
         request: request.clone(),
         context: context.clone(),
         resources: Some(resources),
-        measurement: load.map(|load| Measurement::begin(load, server.services.overloads(), arrived)),
+        measurement: load.map(|load| Measurement::begin(load, &server.services.overloads, arrived)),
         has_returned: running.is_none(),
     };
     if let Some(running) = running {
@@ -113,7 +113,7 @@ impl Started {
 
 impl Drop for Started {
     fn drop(&mut self) {
-        let facts = self.request.facts();
+        let facts = &self.request.facts;
         self.resources = None;
         if let Some(measurement) = self.measurement.take() {
             let attempt = EndedAttempt { is_cancelled: self.request.is_cancelled(), is_repeated: false };
