@@ -1,6 +1,6 @@
 //! Sends the response of a call to its client.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -20,7 +20,6 @@ pub(super) enum Reply {
     /// Nothing was sent yet.
     Awaited(SendResponse<Bytes>),
     Begun(SendStream<Bytes>),
-    Ended,
 }
 
 /// The client has given the call up, or its connection has ended.
@@ -56,7 +55,6 @@ impl Reply {
         match self {
             Self::Awaited(respond) => respond.poll_reset(cx).map(drop),
             Self::Begun(sink) => sink.poll_reset(cx).map(drop),
-            Self::Ended => Poll::Ready(()),
         }
     }
 
@@ -66,8 +64,7 @@ impl Reply {
         let mut body = std::pin::pin!(body);
         let is_all = http_body::Body::is_end_stream(&*body);
         let Self::Awaited(respond) = self else { return Err(Gone) };
-        let sink = respond.send_response(Response::from_parts(head, ()), is_all)?;
-        *self = if is_all { Self::Ended } else { Self::Begun(sink) };
+        *self = Self::Begun(respond.send_response(Response::from_parts(head, ()), is_all)?);
         if is_all {
             return Ok(());
         }
@@ -78,7 +75,7 @@ impl Reply {
                 Ok(Ok(data)) => self.data(data).await?,
                 Ok(Err(frame)) => {
                     let trailers = frame.into_trailers().unwrap_or_default();
-                    return self.end(|sink| sink.send_trailers(trailers));
+                    return Ok(self.sink()?.send_trailers(trailers)?);
                 }
                 Err(status) => {
                     self.fail(&status);
@@ -86,12 +83,12 @@ impl Reply {
                 }
             }
         }
-        self.end(|sink| sink.send_data(Bytes::new(), true))
+        Ok(self.sink()?.send_data(Bytes::new(), true)?)
     }
 
     /// Sends data as the client has room for it.
     async fn data(&mut self, mut data: Bytes) -> Result<(), Gone> {
-        let Self::Begun(sink) = self else { return Err(Gone) };
+        let sink = self.sink()?;
         while !data.is_empty() {
             sink.reserve_capacity(data.len().min(CHUNK));
             let mut capacity = sink.capacity();
@@ -105,33 +102,25 @@ impl Reply {
         Ok(())
     }
 
-    fn end(
-        &mut self,
-        last: impl FnOnce(&mut SendStream<Bytes>) -> Result<(), h2::Error>,
-    ) -> Result<(), Gone> {
-        if let Self::Begun(sink) = self {
-            last(sink)?;
-            *self = Self::Ended;
-        }
-        Ok(())
+    fn sink(&mut self) -> Result<&mut SendStream<Bytes>, Gone> {
+        if let Self::Begun(sink) = self { Ok(sink) } else { Err(Gone) }
     }
 
     /// Ends the call with a status: after what was sent, or instead of it.
     pub(super) fn fail(&mut self, status: &Status) {
         // Sending fails if the client has gone. If the metadata of the status does not fit, the call ends
         // without it.
-        match std::mem::replace(self, Self::Ended) {
-            Self::Awaited(mut respond) => {
+        match self {
+            Self::Awaited(respond) => {
                 let mut response = grpc_response();
                 let _ = status.add_header(response.headers_mut());
                 let _ = respond.send_response(response, true);
             }
-            Self::Begun(mut sink) => {
+            Self::Begun(sink) => {
                 let mut trailers = HeaderMap::new();
                 let _ = status.add_header(&mut trailers);
                 let _ = sink.send_trailers(trailers);
             }
-            Self::Ended => {}
         }
     }
 }
