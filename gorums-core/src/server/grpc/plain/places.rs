@@ -3,7 +3,6 @@
 //! The limit of streams is not enough, because a handler may run on after its client has cancelled the stream.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -11,15 +10,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::peer::access::ConnectionId;
 use crate::sync::Mutex;
 
-/// The connections that have calls. Those that a host does not tell apart count as one.
+/// The free places of each connection that has calls. Those that a host does not tell apart count as one.
 #[derive(Default)]
-pub(super) struct Places(Mutex<BTreeMap<Option<ConnectionId>, Connection>>);
-
-struct Connection {
-    free: Arc<Semaphore>,
-    /// The calls that have a place, or wait for one.
-    calls: usize,
-}
+pub(super) struct Places(Mutex<BTreeMap<Option<ConnectionId>, Arc<Semaphore>>>);
 
 /// The right to run one handler, until this is dropped.
 pub(super) struct Place {
@@ -31,15 +24,8 @@ pub(super) struct Place {
 impl Places {
     /// Waits until the connection has fewer than `limit` handlers. Cancel safe.
     pub(super) async fn take(self: &Arc<Self>, connection: Option<ConnectionId>, limit: usize) -> Place {
-        let free = {
-            let mut connections = self.0.lock();
-            let entry = connections.entry(connection).or_insert_with(|| Connection {
-                free: Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))),
-                calls: 0,
-            });
-            entry.calls += 1;
-            entry.free.clone()
-        };
+        let all_free = || Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
+        let free = self.0.lock().entry(connection).or_insert_with(all_free).clone();
         let mut place = Place { places: self.clone(), connection, permit: None };
         // The semaphore is never closed.
         place.permit = free.acquire_owned().await.ok();
@@ -49,12 +35,11 @@ impl Places {
 
 impl Drop for Place {
     fn drop(&mut self) {
+        self.permit = None;
         let mut connections = self.places.0.lock();
-        if let Entry::Occupied(entry) =
-            connections.entry(self.connection).and_modify(|entry| entry.calls -= 1)
-            && entry.get().calls == 0
-        {
-            entry.remove();
+        // Each call that has a place, or waits for one, holds a reference to the semaphore.
+        if connections.get(&self.connection).is_some_and(|free| Arc::strong_count(free) == 1) {
+            connections.remove(&self.connection);
         }
     }
 }
