@@ -258,8 +258,6 @@ impl Drop for Permit {
     }
 }
 
-impl_debug! { Permit, |permit| peer = permit.peer() }
-
 /// Memory that counts against a peer until this is dropped.
 pub(crate) struct Charge {
     permit: Arc<Permit>,

@@ -38,7 +38,7 @@ use crate::wire::{self, LoadReport};
 
 /// The gRPC side of a session that serves one plain gRPC call.
 #[cfg(feature = "grpc")]
-pub(crate) trait PlainGrpcCall: std::any::Any + std::fmt::Debug + Send + Sync {
+pub(crate) trait PlainGrpcCall: std::any::Any + Send + Sync {
     /// The longest reply, if the server treats the call as tonic does.
     fn reply_limit_like_tonic(&self) -> Option<usize>;
 
@@ -57,7 +57,7 @@ pub(crate) trait PlainGrpcCall: std::any::Any + std::fmt::Debug + Send + Sync {
 pub(crate) type PlainUpload = futures_util::stream::BoxStream<'static, Result<bytes::Bytes, Status>>;
 
 /// Who is at the other end of a stream.
-#[derive(Clone, Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Peer {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) metadata: MetadataMap,

@@ -85,18 +85,25 @@ enum Turn {
 }
 
 /// The place of a stream among those of its client. Dropping it lets the next one start.
+#[derive(Default)]
 pub(crate) struct Fence {
-    fences: Arc<Fences>,
     /// Absent for clients that do not identify themselves, such as Go clients. Their requests have no order across
     /// streams.
-    client: Option<String>,
-    /// The client's number for this stream.
-    dial: u64,
+    name: Option<StreamName>,
     own: Arc<Marks>,
     /// The stream before this one, while it may drain.
     draining: Option<Arc<Marks>>,
     /// The expired requests of the stream that was being served when this one was opened.
     previous_expired: Option<ExpiredIds>,
+}
+
+/// Identifies a stream among the `fences` of its server.
+#[derive(Clone)]
+struct StreamName {
+    fences: Arc<Fences>,
+    client: String,
+    /// The client's number for this stream.
+    dial: u64,
 }
 
 impl Fences {
@@ -107,14 +114,7 @@ impl Fences {
 
     /// Makes a stream the newest of the client that its headers name; `None` if that has opened a newer one.
     pub(crate) fn enter(self: &Arc<Self>, headers: &HeaderMap) -> Option<Fence> {
-        let mut fence = Fence {
-            fences: self.clone(),
-            client: None,
-            dial: 0,
-            own: Arc::default(),
-            draining: None,
-            previous_expired: None,
-        };
+        let mut fence = Fence::default();
         let Some((client, dial)) = named(headers) else { return Some(fence) };
         let mut clients = self.0.lock();
         let newest = clients.connected.get(&client).map(|streams| streams.dial);
@@ -126,7 +126,7 @@ impl Fences {
         let streams =
             clients.connected.entry(client.clone()).or_insert(Streams { refused, ..Streams::default() });
         let drains = is_draining(headers, std::mem::replace(&mut streams.dial, dial));
-        (fence.client, fence.dial) = (Some(client), dial);
+        fence.name = Some(StreamName { fences: self.clone(), client, dial });
         fence.draining = streams.newest.replace(fence.own.clone());
         fence.previous_expired = streams.served.as_ref().map(|served| served.expired.clone());
         drop(clients);
@@ -178,8 +178,9 @@ impl Fence {
     pub(crate) fn take_over(&self, claim: Claim) -> Option<Handover> {
         let older = self.draining.as_ref()?;
         older.caller.get().filter(|caller| caller.claim == claim)?;
-        let mut clients = self.fences.0.lock();
-        let streams = clients.connected.get_mut(self.client.as_ref()?)?;
+        let StreamName { fences, client, .. } = self.name.as_ref()?;
+        let mut clients = fences.0.lock();
+        let streams = clients.connected.get_mut(client)?;
         let handover = older.handover.lock().take()?;
         // The older stream counts as served until this one has started: see `try_start`.
         streams.followed_by = Some(self.own.clone());
@@ -188,7 +189,7 @@ impl Fence {
 
     /// Whether the client identifies itself.
     pub(crate) fn has_name(&self) -> bool {
-        self.client.is_some()
+        self.name.is_some()
     }
 
     /// Resolves to true when this stream may be served, and to false when there is a newer one, so that it never may.
@@ -225,8 +226,8 @@ impl Fence {
 
     /// Makes this stream the one that is served, if it may be.
     fn try_start(&self) -> Turn {
-        let Some(client) = &self.client else { return Turn::Now };
-        let mut clients = self.fences.0.lock();
+        let Some(StreamName { fences, client, .. }) = &self.name else { return Turn::Now };
+        let mut clients = fences.0.lock();
         let is_own = |marks: &Arc<Marks>| Arc::ptr_eq(marks, &self.own);
         let Some(streams) =
             clients.connected.get_mut(client).filter(|streams| streams.newest.as_ref().is_some_and(is_own))
@@ -255,8 +256,8 @@ impl Drop for Fence {
         // A stream that never started leaves no older one running that the next would wait for.
         self.end_draining();
         drop(self.withdraw());
-        if let Some(client) = &self.client {
-            let mut clients = self.fences.0.lock();
+        if let Some(StreamName { fences, client, .. }) = &self.name {
+            let mut clients = fences.0.lock();
             if let Some(streams) = clients.connected.get_mut(client) {
                 // Must not remove the entries of other streams (I3).
                 for place in [&mut streams.newest, &mut streams.served, &mut streams.followed_by] {
