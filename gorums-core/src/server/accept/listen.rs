@@ -1,7 +1,7 @@
 //! Accepts connections until the server shuts down.
 
 use std::convert::Infallible;
-use std::future::{Future, pending};
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -20,7 +20,7 @@ use crate::server::accept::incoming::{Incoming, TcpIncoming};
 use crate::server::callbacks::{LOCAL, Offered};
 use crate::server::handle::ServerHandle;
 #[cfg(feature = "_metrics")]
-use crate::server::handle::gauges::ServerMetrics;
+use crate::server::handle::gauges;
 use crate::server::handler::Methods;
 use crate::server::serving::{Serving, Shared};
 use crate::server::tasks::Counted;
@@ -103,11 +103,11 @@ where
         let _aborted = AbortOnDrop(server);
         // Sets the gauges to 0 when it is dropped, here or with the future.
         #[cfg(feature = "_metrics")]
-        let metrics = server.metrics.as_ref().map(|(name, every)| ServerMetrics::new(name, *every));
+        let metrics = server.metrics.as_ref().map(|(name, every)| (gauges::of_server(name), *every));
         let publish = async {
             #[cfg(feature = "_metrics")]
-            if let Some(metrics) = &metrics {
-                return metrics.publish(&ServerHandle { shared: server.shared.clone() }).await;
+            if let Some((gauges, every)) = &metrics {
+                return gauges::publish(gauges, ServerHandle { shared: server.shared.clone() }, *every).await;
             }
             pending::<Infallible>().await
         };

@@ -10,30 +10,31 @@ use crate::observe::metrics::facade::counter;
 use crate::observe::metrics::gauges::Gauges;
 use crate::server::handle::ServerHandle;
 
-/// The gauges of a running server. Dropping them, however the server ends, sets them to 0.
-pub(crate) struct ServerMetrics {
-    gauges: Arc<Gauges>,
-    name: String,
-    every: Duration,
+/// The gauges of the server with this name. Dropping them, however the server ends, sets them to 0.
+pub(crate) fn of_server(name: &str) -> Arc<Gauges> {
+    Gauges::of(vec![("server", name.into())])
 }
 
-impl ServerMetrics {
-    pub(crate) fn new(name: &str, every: Duration) -> Self {
-        Self { gauges: Gauges::of(vec![("server", name.to_owned().into())]), name: name.to_owned(), every }
+/// Publishes at the interval, for as long as it is polled.
+pub(crate) async fn publish(gauges: &Gauges, server: ServerHandle, every: Duration) -> Infallible {
+    let mut ticks = Ticks::new(every);
+    let publisher = Publisher { gauges, server };
+    loop {
+        ticks.tick().await;
+        publisher.set_gauges();
+        publisher.add_counts();
     }
+}
 
-    /// Publishes at the interval, for as long as it is polled.
-    pub(crate) async fn publish(&self, server: &ServerHandle) -> Infallible {
-        let mut ticks = Ticks::new(self.every);
-        let counters = Counters { name: &self.name, server };
-        loop {
-            ticks.tick().await;
-            self.publish_now(server);
-            counters.publish();
-        }
-    }
+/// Dropping this publishes the last counts.
+struct Publisher<'a> {
+    gauges: &'a Gauges,
+    server: ServerHandle,
+}
 
-    fn publish_now(&self, server: &ServerHandle) {
+impl Publisher<'_> {
+    fn set_gauges(&self) {
+        let server = &self.server;
         let stats = server.stats();
         for (metric, value) in [
             ("gorums_server_connections", stats.connections),
@@ -50,16 +51,8 @@ impl ServerMetrics {
             self.gauges.set(metric, value as f64);
         }
     }
-}
 
-/// The counters of a running server. Dropping them publishes the last counts.
-struct Counters<'a> {
-    name: &'a str,
-    server: &'a ServerHandle,
-}
-
-impl Counters<'_> {
-    fn publish(&self) {
+    fn add_counts(&self) {
         let shared = &self.server.shared;
         let counts = shared.pool.options().access.take_counts();
         for (metric, count) in [
@@ -67,13 +60,13 @@ impl Counters<'_> {
             ("gorums_server_refused_connections_total", shared.refusals.take_count()),
             ("gorums_server_refused_requests_total", counts.refused_requests),
         ] {
-            counter!(metric, "server" => self.name.to_owned()).increment(count);
+            counter!(metric, self.gauges.labels()).increment(count);
         }
     }
 }
 
-impl Drop for Counters<'_> {
+impl Drop for Publisher<'_> {
     fn drop(&mut self) {
-        self.publish();
+        self.add_counts();
     }
 }
