@@ -11,11 +11,11 @@ mod rates;
 mod throttle;
 
 use std::convert::Infallible;
-use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -197,16 +197,11 @@ impl Permit {
 
     /// Resolves to the reason when the stream has to end. Cancel safe.
     pub(crate) async fn revoked(&self) -> Status {
-        let unpinned = async {
-            match &self.key_revocation {
-                Some(pin) => pin.revoked().await,
-                None => pending().await,
-            }
-        };
+        let unpinned = OptionFuture::from(self.key_revocation.as_ref().map(Revocation::revoked));
         tokio::select! {
             biased;
             reason = self.revocation.revoked() => reason,
-            reason = unpinned => reason,
+            Some(reason) = unpinned => reason,
         }
     }
 

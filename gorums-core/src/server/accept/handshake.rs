@@ -37,13 +37,9 @@ pub(crate) async fn accept(
     let (io, activity) = transport::watch(io, server.security.is_plain());
     let limit = server.options.handshake_timeout;
     let start = Instant::now();
-    let late = |_| TransportError::HandshakeTimeout(limit);
-    let refused = |error| {
-        let waited = matches!(error, TransportError::HandshakeTimeout(_));
-        Refused { error, only_looked: !waited && activity.signs() == 0 }
-    };
-    let secured =
-        timeout(limit, server.security.secure(io)).await.map_err(|elapsed| refused(late(elapsed)))?;
+    let late = |_| Refused { error: TransportError::HandshakeTimeout(limit), only_looked: false };
+    let refused = |error| Refused { error, only_looked: activity.signs() == 0 };
+    let secured = timeout(limit, server.security.secure(io)).await.map_err(late)?;
     let Secured { io, certificates } = match secured {
         Ok(secured) => secured,
         Err(Unsecured { error, io }) => {
@@ -56,10 +52,7 @@ pub(crate) async fn accept(
     let grpc_keepalive =
         has_grpc_services.then(|| server.options.like_tonic().map_or(usual, |tonic| tonic.keepalive));
     let accepting = transport::accept(io, activity.clone(), max_streams, &options, grpc_keepalive);
-    let connection = timeout(limit.saturating_sub(start.elapsed()), accepting)
-        .await
-        .map_err(late)
-        .and_then(|accepted| accepted);
+    let connection = timeout(limit.saturating_sub(start.elapsed()), accepting).await.map_err(late)?;
     Ok(Accepted { connection: connection.map_err(refused)?, certificates })
 }
 

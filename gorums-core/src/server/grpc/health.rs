@@ -1,7 +1,6 @@
 //! The standard health service of gRPC, for probes such as those of Kubernetes.
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
@@ -124,20 +123,14 @@ impl Watcher {
         loop {
             let stopping = self.told.stopping.is_cancelled();
             let status = self.told.status(&self.service, &self.changes.borrow_and_update());
-            if self.last != Some(status) {
-                self.last = Some(status);
-                return self.last;
+            if self.last.replace(status) != Some(status) {
+                return Some(status);
             }
             if stopping {
                 return None;
             }
-            let stopped = pin!(self.told.stopping.cancelled());
-            tokio::select! {
-                biased;
-                () = stopped => {}
-                // Never an error, as `told` holds the sender.
-                _ = self.changes.changed() => {}
-            }
+            // Never an error, as `told` holds the sender.
+            self.told.stopping.run_until_cancelled(self.changes.changed()).await;
         }
     }
 }

@@ -156,14 +156,11 @@ pub(super) fn remove_claim(headers: &mut HeaderMap) {
 
 /// Waits for the services, which a `System` adds after it has bound its server.
 async fn offered_methods(server: &Serving) -> Result<Arc<Methods>, Status> {
-    if server.services.offered.is_cancelled() {
-        return Ok(server.services.methods());
+    let offered = &server.services.offered;
+    if !offered.is_cancelled() {
+        server.pool.closing().run_until_cancelled(offered.cancelled()).await.ok_or_else(shuts_down)?;
     }
-    tokio::select! {
-        biased;
-        () = server.services.offered.cancelled() => Ok(server.services.methods()),
-        () = server.pool.closing().cancelled() => Err(shuts_down()),
-    }
+    Ok(server.services.methods())
 }
 
 fn find<'a>(methods: &'a Methods, path: &str) -> Result<&'a Handler, Status> {
