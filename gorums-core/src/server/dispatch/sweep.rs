@@ -91,8 +91,7 @@ impl Sweeper {
         }
         let eviction = self.watches.next_eviction(session.handler_limit);
         let eviction = eviction.filter(|_| !session.has_room_for_handler());
-        let of_requests = earlier(waiting.earliest_deadline(), waiting.earliest_half_time());
-        let earliest = earlier(of_requests, earlier(self.overdue_at(session), eviction))?;
+        let earliest = earlier(waiting.next_check(), earlier(self.overdue_at(session), eviction))?;
         self.last_sweep.map_or(earliest, |last| last.max(earliest)).checked_add(SWEEP_INTERVAL)
     }
 

@@ -61,12 +61,9 @@ impl TurnQueue {
         self.requests.iter().rfind(is_live).map_or(0, |request| request.size)
     }
 
-    pub(crate) fn earliest_deadline(&self) -> Option<Instant> {
-        self.earliest_deadline
-    }
-
-    pub(crate) fn earliest_half_time(&self) -> Option<Instant> {
-        self.earliest_half_time
+    /// When a request may next expire, or have waited for half of its timeout.
+    pub(crate) fn next_check(&self) -> Option<Instant> {
+        earlier(self.earliest_deadline, self.earliest_half_time)
     }
 
     /// Whether a request has waited for half of its timeout. If so, the others need not be watched for that.
@@ -298,9 +295,9 @@ mod tests {
             waiting.push(Request { deadline: seconds.map(at), ..request(number) });
         }
         waiting.expire(at(2), |request| request.id == id(3));
-        assert_eq!((waiting.bytes(), waiting.earliest_deadline()), (1 + 2 + 4 + 5, Some(at(2))));
+        assert_eq!((waiting.bytes(), waiting.earliest_deadline), (1 + 2 + 4 + 5, Some(at(2))));
         waiting.expire(at(5), |_| true);
-        assert_eq!((waiting.bytes(), waiting.earliest_deadline()), (1 + 2, Some(at(9))));
+        assert_eq!((waiting.bytes(), waiting.earliest_deadline), (1 + 2, Some(at(9))));
         assert_eq!(std::iter::from_fn(|| Some(waiting.pop()?.id)).collect::<Vec<_>>(), [id(1), id(2)]);
     }
 

@@ -120,12 +120,11 @@ fn message(name: &str, fields: &[(&str, i32, Type)]) -> DescriptorProto {
 }
 
 fn field(name: &str, number: i32, kind: Type) -> FieldDescriptorProto {
-    let mut field = FieldDescriptorProto {
+    FieldDescriptorProto {
         name: Some(name.into()),
         number: Some(number),
+        label: Some(Label::Optional.into()),
+        r#type: Some(kind.into()),
         ..FieldDescriptorProto::default()
-    };
-    field.set_type(kind);
-    field.set_label(Label::Optional);
-    field
+    }
 }

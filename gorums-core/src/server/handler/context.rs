@@ -31,17 +31,13 @@ use crate::transport::PeerCertificates;
 ///
 /// ```
 /// # use gorums_core as gorums;
-/// # use std::sync::{Arc, Mutex};
+/// # use std::sync::Arc;
 /// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
 /// # static APPEND: Method<String, u64> = Method::prost("Log.Append", CallType::QuorumCall);
 /// # trait Log { async fn append(&self, ctx: &ServerContext, entry: String) -> Result<u64, Status>; }
-/// # #[derive(Default)] struct Disk(Mutex<Vec<String>>);
+/// # struct Disk;
 /// # impl Disk {
-/// #     fn write(&self, entry: String) -> u64 {
-/// #         let mut entries = self.0.lock().unwrap();
-/// #         entries.push(entry);
-/// #         entries.len() as u64
-/// #     }
+/// #     fn write(&self, _entry: String) -> u64 { 1 }
 /// #     async fn flush(&self) {}
 /// # }
 /// # impl Service for Disk {
@@ -64,7 +60,7 @@ use crate::transport::PeerCertificates;
 ///     }
 /// }
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let configuration = Configuration::builder().local_node(1, Disk::default()).connect_lazy()?;
+/// # let configuration = Configuration::builder().local_node(1, Disk).connect_lazy()?;
 /// # assert_eq!(QuorumTarget::quorum_call(&configuration, &APPEND, "a".to_owned()).all().await?, 1);
 /// # Ok(()) }
 /// ```
