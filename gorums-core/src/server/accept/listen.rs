@@ -98,6 +98,12 @@ where
     ///
     /// The same as for [`serve`](Self::serve).
     pub async fn serve_with_shutdown(self, signal: impl Future<Output = ()>) -> Result<(), ServerError> {
+        self.run_until(signal).await;
+        Ok(())
+    }
+
+    /// The same without a result: a server that is bound cannot fail.
+    pub(crate) async fn run_until(self, signal: impl Future<Output = ()>) {
         let Self { acceptor, incoming } = self;
         let server = &*acceptor.server;
         let _aborted = AbortOnDrop(server);
@@ -122,7 +128,6 @@ where
             never = publish => match never {},
         }
         server.shut_down().await;
-        Ok(())
     }
 }
 
