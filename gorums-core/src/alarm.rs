@@ -29,3 +29,11 @@ impl Alarm {
         timer.as_mut().poll(cx)
     }
 }
+
+/// The earlier of two times or timeouts, where `None` means never.
+pub(crate) fn earlier<T: Ord>(first: Option<T>, second: Option<T>) -> Option<T> {
+    match (first, second) {
+        (Some(first), Some(second)) => Some(first.min(second)),
+        (first, second) => first.or(second),
+    }
+}

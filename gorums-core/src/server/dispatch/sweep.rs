@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::alarm::Alarm;
+use crate::alarm::{Alarm, earlier};
 use crate::error::never_started;
-use crate::server::dispatch::turn_queue::{TurnQueue, earlier};
+use crate::server::dispatch::turn_queue::TurnQueue;
 use crate::server::dispatch::watches::Watches;
 use crate::server::handler::Handler;
 use crate::server::handler::active::Active;

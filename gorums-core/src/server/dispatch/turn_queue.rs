@@ -6,6 +6,7 @@ use std::mem;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::alarm::earlier;
 use crate::id::MessageId;
 use crate::link::stream::serving::{Content, Request};
 
@@ -200,14 +201,6 @@ impl TurnQueue {
             index
         });
         index.get(&id).map(|before| (before - left) as usize)
-    }
-}
-
-/// The earlier of two times, where `None` means never.
-pub(super) fn earlier(first: Option<Instant>, second: Option<Instant>) -> Option<Instant> {
-    match (first, second) {
-        (Some(first), Some(second)) => Some(first.min(second)),
-        _ => first.or(second),
     }
 }
 

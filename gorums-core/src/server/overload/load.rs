@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;
 
+use crate::alarm::earlier;
 use crate::link::stream::outbox::Outbox;
 use crate::ordered::OrderedMap;
 use crate::overload::admission::meter::{Meter, Outcome, Sample};
@@ -71,7 +72,7 @@ impl Overloads {
                 .method_waits
                 .insert(load.method.to_owned(), LoadReport::micros(estimate.wait_for_admission));
             report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.queue_delay));
-            timeout = Some(estimate.effective_timeout.min(timeout.unwrap_or(Duration::MAX)));
+            timeout = earlier(timeout, Some(estimate.effective_timeout));
             true
         });
         self.is_any.store(!methods.is_empty(), Relaxed);

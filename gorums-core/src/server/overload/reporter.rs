@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::alarm::earlier;
 use crate::link::stream::serving::Request;
 use crate::overload::admission::meter::{Meter, Outcome, SLOW_ANSWER_SHARE, Sample};
 use crate::server::overload::load::Overloads;
@@ -137,7 +138,7 @@ impl Reporter {
             report.turn_wait = LoadReport::micros(estimate.wait_for_admission);
             report.longest_wait =
                 report.longest_wait.saturating_add(LoadReport::micros(estimate.queue_delay));
-            timeout = Some(estimate.effective_timeout.min(timeout.unwrap_or(Duration::MAX)));
+            timeout = earlier(timeout, Some(estimate.effective_timeout));
         }
         // Reports to a caller that does not read must not pile up. The last one is kept until there is room.
         if session.is_congested() {
