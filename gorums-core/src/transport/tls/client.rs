@@ -15,9 +15,8 @@ use crate::id::NodeId;
 use crate::transport::activity;
 use crate::transport::security::Secured;
 use crate::transport::tls::explain::{CLIENT, explained, failure, wrong_protocol};
-use crate::transport::tls::material::{Identity, Source};
+use crate::transport::tls::material::{Chain, Identity, Source, Usage};
 use crate::transport::tls::reload::Reloadable;
-use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::trust::Trust;
 use crate::transport::tls::verify::NodeVerifier;
 use crate::transport::tls::{

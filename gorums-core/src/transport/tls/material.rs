@@ -10,7 +10,6 @@ use tokio_rustls::rustls::{Error, InconsistentKeys};
 
 use crate::transport::tls::der::Kind;
 use crate::transport::tls::pem::{self, Block};
-use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::{PublicKey, TlsError, der, provider, remedy};
 
 /// Where PEM comes from.
@@ -178,4 +177,18 @@ impl Identity {
         };
         Err(TlsError::BadCertificate { from, reason })
     }
+}
+
+/// The certificates that this end shows: its own, then those of CAs. Never empty.
+pub(super) struct Chain {
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+    pub(super) from: Source,
+    pub(super) usage: Usage,
+}
+
+/// Which end shows a certificate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Usage {
+    Client,
+    Server,
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::sync::Mutex;
 use crate::transport::tls::TlsError;
-use crate::transport::tls::renewal::Chain;
+use crate::transport::tls::material::Chain;
 
 /// Builds a configuration, and returns the certificates that it shows, too.
 type Build<M, T> = fn(&M) -> Result<(T, Option<Chain>), TlsError>;

@@ -5,22 +5,8 @@
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
 
-use crate::transport::tls::material::Source;
+use crate::transport::tls::material::{Chain, Usage};
 use crate::transport::tls::{TlsError, provider, remedy, shown};
-
-/// Which end shows a certificate.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Usage {
-    Client,
-    Server,
-}
-
-/// The certificates that this end shows: its own, then those of CAs. Never empty.
-pub(super) struct Chain {
-    pub(super) certificates: Vec<CertificateDer<'static>>,
-    pub(super) from: Source,
-    pub(super) usage: Usage,
-}
 
 impl Chain {
     /// Fails if `old` works, and this chain cannot take its place.

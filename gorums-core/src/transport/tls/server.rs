@@ -13,9 +13,8 @@ use crate::id::NodeId;
 use crate::transport::activity;
 use crate::transport::security::{Secured, Unsecured};
 use crate::transport::tls::explain::{SERVER, explained, failure, wrong_protocol};
-use crate::transport::tls::material::{Identity, Source};
+use crate::transport::tls::material::{Chain, Identity, Source, Usage};
 use crate::transport::tls::reload::Reloadable;
-use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::trust::Trust;
 use crate::transport::tls::{
     ALPN, Identify, NEEDS_TLS13, PinnedKeys, PrivateKey, PublicKey, TlsError, VERSIONS, provider, shown,
