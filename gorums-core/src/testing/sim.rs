@@ -58,6 +58,8 @@
 //! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first two, in your dependencies as well.
 //! [`Simulation::check_repeats`] runs each seed twice and shows where the runs part.
 
+#![cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "some parts only serve workloads"))]
+
 mod activity;
 mod clock;
 mod coverage;

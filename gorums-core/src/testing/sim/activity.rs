@@ -21,7 +21,6 @@ pub(super) enum Action {
     /// It has finished blocking jobs, or has changed or synced a file.
     Stored(HostId),
     /// An operation of a workload has succeeded.
-    #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads have operations"))]
     Returned {
         is_write: bool,
     },

@@ -268,7 +268,6 @@ impl Host {
     ///
     /// Meanwhile the scheduler saves the short steps that keep timers exact, which cost more than all else for an idle host.
     /// The host still notices messages at once, but the timers of its other tasks may be up to 128 ms late.
-    #[cfg(feature = "linearizability")]
     pub(super) async fn doze<T>(&self, limit: Duration, event: impl Future<Output = T>) -> Option<T> {
         self.command(Command::Doze(self.id, self.world.now() + limit));
         let output = tokio::time::timeout(limit, event).await.ok();

@@ -180,7 +180,6 @@ impl Nemesis {
         self
     }
 
-    #[cfg(feature = "linearizability")]
     pub(super) fn for_workload(self, clients: usize) -> Self {
         Self { workload_clients: Some(clients), ..self.mostly_bursts() }
     }

@@ -232,7 +232,6 @@ impl Sim {
     }
 
     /// Has `check` called at the end of the run.
-    #[cfg(feature = "linearizability")]
     pub(super) fn check_at_end(&self, check: impl FnOnce() -> Option<Problem> + 'static) {
         self.local.borrow_mut().final_checks.push(Box::new(check));
     }

@@ -34,11 +34,13 @@ pub(super) struct Stepper {
 
 impl Stepper {
     /// Makes a runtime whose clock stands at zero. `on_thread_start` runs on each thread for blocking jobs.
+    #[cfg_attr(not(tokio_unstable), expect(unused_variables, reason = "stable Tokio takes no seed"))]
     pub(super) fn new(seed: u64, on_thread_start: impl Fn() + Send + Sync + 'static) -> Self {
         let (signals, blocking) = (Arc::<Signals>::default(), Arc::<BlockingJobs>::default());
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
-        seed_tokio(&mut builder, seed);
+        #[cfg(tokio_unstable)]
+        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
         signals.install(&mut builder);
         blocking.install(&mut builder, on_thread_start);
         let runtime = builder.build().expect("a runtime without I/O needs nothing from the system");
@@ -143,14 +145,6 @@ impl Drop for Stepper {
         self.signals.step.lock().waker = None;
     }
 }
-
-#[cfg(tokio_unstable)]
-fn seed_tokio(builder: &mut Builder, seed: u64) {
-    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
-}
-
-#[cfg(not(tokio_unstable))]
-fn seed_tokio(_: &mut Builder, _: u64) {}
 
 /// Tells `block_on` when a step is over, from the hooks that Tokio calls around each wait.
 #[derive(Default)]

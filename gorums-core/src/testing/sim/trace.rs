@@ -44,7 +44,6 @@ pub struct Trace {
     pub(super) is_muted: bool,
     /// The run is over, so streams that end now lose nothing.
     pub(super) has_ended: bool,
-    #[cfg(feature = "linearizability")]
     operations: usize,
     /// Has seen the events that were dropped. Most runs need no fingerprint, so the others are hashed on demand.
     hasher: DefaultHasher,
@@ -58,7 +57,6 @@ pub(super) struct Event {
 }
 
 #[derive(Clone, Hash)]
-#[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only histories have operations"))]
 pub(super) enum EventKind {
     Sent(Arc<Message>),
     Received(Arc<Message>),
@@ -170,7 +168,6 @@ impl Trace {
     }
 
     /// Records that the running host begins an operation.
-    #[cfg(feature = "linearizability")]
     pub(super) fn invoke(&mut self, text: String) -> OperationId {
         let id = OperationId(self.operations);
         self.operations += 1;

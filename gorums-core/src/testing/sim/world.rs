@@ -67,7 +67,6 @@ pub(super) struct State {
     /// The faults that it has caused, by their numbers.
     pub(super) faults: BTreeMap<usize, FaultRecord>,
     /// The latest nemesis lets each call miss a node.
-    #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads ask for it"))]
     pub(super) has_gaps: bool,
     /// The nemesis of a workload runs, and may delay any message.
     pub(super) delays_messages: bool,
@@ -139,7 +138,6 @@ pub(super) enum Command {
     Pause(HostId),
     Resume(HostId),
     /// The host dozes until this time.
-    #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads let hosts doze"))]
     Doze(HostId, Duration),
     /// A sync of the host ends at this time, which it has to notice exactly.
     AwaitSync(HostId, Duration),
