@@ -158,7 +158,7 @@ impl Host {
         }
         self.world.announce(format_args!("{self} crashes"));
         self.lose_unsynced_data();
-        self.world.state.lock().links.reset(self.id);
+        self.world.links.lock().reset(self.id);
         self.stop(Status::Crashed);
     }
 
@@ -310,11 +310,9 @@ impl Host {
             |why: &str| io::Error::new(io::ErrorKind::ConnectionRefused, format!("{address}: {why}"));
         let (name, port) = address.rsplit_once(':').ok_or_else(|| refused("write it as host:port"))?;
         let (peer, link) = loop {
-            let route = {
-                let links = &mut self.world.state.lock().links;
-                links.resolve(self.id, name).map(|peer| (peer, links.between(self.id, peer)))
-            };
-            let (peer, link) = route.ok_or_else(|| refused("the simulation has no such host in reach"))?;
+            let peer = self.world.links.lock().resolve(self.id, name);
+            let peer = peer.ok_or_else(|| refused("the simulation has no such host in reach"))?;
+            let link = self.world.links.lock().between(self.id, peer);
             let peer = Self::new(&self.world, peer);
             if link.pass() && !peer.with_state(|host| host.sockets.is_unpowered()) {
                 break (peer, link);
@@ -330,7 +328,7 @@ impl Host {
         let own_ip = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + self.id.0 as u32);
         let incoming = Incoming::new(server, Some(SocketAddr::from((own_ip, own_port))));
         self.world.network.deliver(&format!("{peer}:{port}"), incoming).await?;
-        self.world.runtime.spawn(async move { link.carry(&mut near, &mut far).await });
+        self.world.runtime.wait().spawn(async move { link.carry(&mut near, &mut far).await });
         Ok(Box::new(client))
     }
 }

@@ -186,7 +186,7 @@ impl Nemesis {
 
     /// The hosts that a kind of fault may hit.
     fn candidates(&self, sim: &Sim, kind: &Kind) -> Vec<Host> {
-        let twins = sim.world.state.lock().links.twins();
+        let twins = sim.world.links.lock().twins();
         let mut hosts = self.victims.clone().unwrap_or_else(|| sim.hosts());
         hosts.retain(|host| match kind {
             Kind::Custom(..) => host.is_node(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{Arc, Once, OnceLock, Weak};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -67,21 +67,21 @@ impl Runner {
     ///
     /// Each run gets a new thread, so that no thread-local state of an earlier run can change its course.
     pub(super) fn run(&self, seed: u64, reduction: Reduction) -> Run {
-        let world = Arc::<OnceLock<Arc<World>>>::default();
+        let world = Arc::new(World::new(seed, self.latency.clone(), reduction));
         let (done, ended) = sync_channel::<()>(0);
-        let (runner, published) = (self.clone(), world.clone());
+        let (runner, shared) = (self.clone(), world.clone());
         let work = move || {
-            runner.run_here(seed, reduction, &published);
+            runner.run_here(&shared);
             drop(done);
         };
         let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_SIZE);
         thread.spawn(work).unwrap_or_else(|error| panic!("no thread for the simulation: {error}"));
-        let (world, mut last_seen) = (world.wait(), None);
+        let mut last_seen = None;
         while ended.recv_timeout(STALL_LIMIT) == Err(RecvTimeoutError::Timeout) {
             let now = Some(world.now());
             if std::mem::replace(&mut last_seen, now) == now {
                 // The thread cannot be stopped. It ends with the process.
-                world.fail(stalled(world));
+                world.fail(stalled(&world));
                 break;
             }
         }
@@ -90,20 +90,17 @@ impl Runner {
             seed,
             reduction: world.reduction.clone(),
             trace,
-            problem: world.problem(),
+            problem: world.problem.get().cloned(),
             faults: state.faults.clone(),
             timeline: state.timeline.clone(),
             coverage: state.coverage.clone(),
         }
     }
 
-    fn run_here(&self, seed: u64, reduction: Reduction, published: &Arc<OnceLock<Arc<World>>>) {
-        let for_blocking_jobs: Weak<_> = Arc::downgrade(published);
-        let stepper = Stepper::new(derive_seed(seed, "runtime"), move || {
-            World::set_current(for_blocking_jobs.upgrade().and_then(|world| world.get().cloned()));
-        });
-        let world = World::new(seed, self.latency.clone(), reduction, stepper.handle().clone());
-        let world = published.get_or_init(|| Arc::new(world));
+    fn run_here(&self, world: &Arc<World>) {
+        let (seed, for_jobs) = (derive_seed(world.seed, "runtime"), Arc::downgrade(world));
+        let stepper = Stepper::new(seed, move || World::set_current(for_jobs.upgrade()));
+        world.runtime.get_or_init(|| stepper.handle().clone());
         World::set_current(Some(world.clone()));
         let sim = Sim::new(world.clone());
         let mut scheduler = Scheduler::new(sim.clone(), stepper, (self.script)(sim), &self.latency);

@@ -1,18 +1,16 @@
 //! What the script of a simulation can do.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use fastrand::Rng;
 use futures_util::future::LocalBoxFuture;
 
 use super::host::{Host, Result};
 use super::links::Cause;
 use super::trace::{HostId, Trace};
-use super::world::{HostState, Problem, Role, Status, World, derive_seed};
+use super::world::{HostState, Problem, Role, World};
 use crate::id::{AsNodeId, NodeId};
 use crate::testing::Traffic;
 
@@ -77,7 +75,7 @@ impl Sim {
         let (id, program) = (node_id(id), boxed(program));
         let first = self.add(&format!("node{id}"), Role::Node(id), program.clone());
         let second = self.add(&format!("node{id}-twin"), Role::Twin(id), program);
-        self.world.state.lock().links.add_twins([first.id, second.id]);
+        self.world.links.lock().add_twins([first.id, second.id]);
         [first, second]
     }
 
@@ -108,27 +106,8 @@ impl Sim {
         let id = self.world.trace.lock().add_host(name);
         self.local.borrow_mut().programs.push(program);
         self.world.activity.lock().clients.extend((role == Role::Client).then_some(id));
-        {
-            let mut state = self.world.state.lock();
-            state.links.set_name(name, id);
-            state.hosts.push(HostState {
-                name: name.into(),
-                role,
-                status: Status::Crashed,
-                starts: 0,
-                is_recovering: false,
-                runtime: None,
-                runtimes: super::runtimes::Runtimes::default(),
-                files: BTreeMap::new(),
-                skew: Arc::default(),
-                sockets: super::socket::Sockets::default(),
-                crash_hooks: Vec::new(),
-                rng: Rng::with_seed(derive_seed(
-                    self.world.reduction.timing_seed(self.seed()),
-                    ("host", name),
-                )),
-            });
-        }
+        self.world.links.lock().set_name(name, id);
+        self.world.state.lock().hosts.push(HostState { name: name.into(), role, ..HostState::default() });
         let host = Host::new(&self.world, id);
         host.start();
         host
@@ -155,7 +134,7 @@ impl Sim {
     /// as it is.
     pub fn set_traffic(&self, from: &Host, to: &Host, traffic: Traffic) {
         self.world.announce(format_args!("from {from} to {to}: {traffic:?}"));
-        self.world.state.lock().links.disturb(from.id, to.id, traffic, Cause::Script);
+        self.world.links.lock().disturb(from.id, to.id, traffic, Cause::Script);
     }
 
     /// Cuts the link between two hosts in both directions, until [`heal`](Self::heal). Neither host is told.
@@ -176,7 +155,7 @@ impl Sim {
     ) {
         let (first, second): (Vec<_>, Vec<_>) = (first.into_iter().collect(), second.into_iter().collect());
         self.world.announce(format_args!("{} cut off from {}", names(&first), names(&second)));
-        let links = &mut self.world.state.lock().links;
+        let mut links = self.world.links.lock();
         for (one, other) in first.iter().flat_map(|one| second.iter().map(move |other| (one.id, other.id))) {
             links.disturb(one, other, Traffic::Drop, Cause::Script);
             links.disturb(other, one, Traffic::Drop, Cause::Script);
@@ -186,19 +165,19 @@ impl Sim {
     /// Repairs all links that the script has cut or disturbed. The faults of a nemesis end by themselves.
     pub fn heal(&self) {
         self.world.announce("the links are healed");
-        self.world.state.lock().links.heal(Cause::Script);
+        self.world.links.lock().heal(Cause::Script);
     }
 
     /// Breaks the connections between two hosts. Both notice at once, and can connect again.
     pub fn reset(&self, first: &Host, second: &Host) {
         self.world.announce(format_args!("the connections between {first} and {second} break"));
-        self.world.state.lock().links.between(first.id, second.id).reset();
+        self.world.links.lock().between(first.id, second.id).reset();
     }
 
     /// Lets new connections to this name lead to `host`, as a change in DNS would. Open connections stay.
     pub fn redirect(&self, name: &str, host: &Host) {
         self.world.announce(format_args!("the name {name} leads to {host}"));
-        self.world.state.lock().links.set_name(name, host.id);
+        self.world.links.lock().set_name(name, host.id);
     }
 
     /// Lets `peer` talk to this one of two [twins](Self::twins) from now on, and no longer to the other.
@@ -208,7 +187,7 @@ impl Sim {
     /// If `copy` is not one of two twins.
     #[track_caller]
     pub fn choose_twin(&self, peer: &Host, copy: &Host) {
-        let has_twin = self.world.state.lock().links.choose_copy(peer.id, copy.id);
+        let has_twin = self.world.links.lock().choose_copy(peer.id, copy.id);
         assert!(has_twin, "{copy} has no twin: add it with `Sim::twins`");
         self.world.announce(format_args!("{peer} now talks to {copy}"));
     }

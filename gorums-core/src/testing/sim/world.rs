@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{RangeBounds, RangeInclusive};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -43,9 +43,10 @@ pub(super) struct World {
     /// Has the listeners of all hosts.
     pub(super) network: Network,
     /// The runtime of the script. It also carries the bytes of all links, so that they move while hosts stand still.
-    pub(super) runtime: Handle,
+    pub(super) runtime: OnceLock<Handle>,
     pub(super) reduction: Reduction,
     pub(super) state: Mutex<State>,
+    pub(super) links: Mutex<Links>,
     pub(super) trace: Arc<Mutex<Trace>>,
     pub(super) activity: Mutex<Activity>,
     /// Notified when a host has ended its program.
@@ -53,13 +54,13 @@ pub(super) struct World {
     /// Notified when a fault begins or ends.
     pub(super) faults_changed: Notify,
     pub(super) streams: Streams,
-    /// The first thing that went wrong. It has a lock of its own, because the panic hook writes it.
-    problem: Mutex<Option<Problem>>,
+    /// The first thing that went wrong. It is outside of the locks, because the panic hook writes it.
+    pub(super) problem: OnceLock<Problem>,
 }
 
+#[derive(Default)]
 pub(super) struct State {
     pub(super) hosts: Vec<HostState>,
-    pub(super) links: Links,
     /// For the scheduler, which alone may start, stop and drop runtimes.
     pub(super) commands: VecDeque<Command>,
     /// How many faults the nemesis has drawn.
@@ -73,8 +74,9 @@ pub(super) struct State {
     /// Set when the nemesis of a workload begins.
     pub(super) timeline: Option<Timeline>,
     pub(super) coverage: Coverage,
-    script_rng: Rng,
-    id_rng: Rng,
+    /// Each generator is seeded at its first use.
+    script_rng: Option<Rng>,
+    id_rng: Option<Rng>,
 }
 
 impl State {
@@ -95,6 +97,7 @@ pub(super) struct FaultRecord {
     pub(super) text: String,
 }
 
+#[derive(Default)]
 pub(super) struct HostState {
     pub(super) name: Arc<str>,
     pub(super) role: Role,
@@ -110,23 +113,25 @@ pub(super) struct HostState {
     pub(super) skew: Arc<Mutex<Skew>>,
     pub(super) sockets: Sockets,
     pub(super) crash_hooks: Vec<Box<dyn FnOnce() + Send>>,
-    pub(super) rng: Rng,
+    pub(super) rng: Option<Rng>,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 pub(super) enum Role {
     Node(NodeId),
     /// The second copy of a node.
     Twin(NodeId),
     Client,
     /// Neither a node nor a client, such as a proxy.
+    #[default]
     Other,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 pub(super) enum Status {
     Running,
     Paused,
+    #[default]
     Crashed,
     /// Its program has returned.
     Finished,
@@ -163,37 +168,20 @@ impl Problem {
 }
 
 impl World {
-    pub(super) fn new(
-        seed: u64,
-        latency: RangeInclusive<Duration>,
-        reduction: Reduction,
-        runtime: Handle,
-    ) -> Self {
-        let state = State {
-            hosts: Vec::new(),
-            links: Links::new(latency, derive_seed(reduction.timing_seed(seed), "links")),
-            commands: VecDeque::new(),
-            faults_drawn: 0,
-            faults: BTreeMap::new(),
-            has_gaps: false,
-            delays_messages: false,
-            timeline: None,
-            coverage: Coverage::default(),
-            script_rng: Rng::with_seed(derive_seed(seed, "script")),
-            id_rng: Rng::with_seed(derive_seed(seed, "ids")),
-        };
+    pub(super) fn new(seed: u64, latency: RangeInclusive<Duration>, reduction: Reduction) -> Self {
         Self {
             seed,
             network: Network::new(),
-            runtime,
+            runtime: OnceLock::new(),
+            links: Mutex::new(Links::new(latency, derive_seed(reduction.timing_seed(seed), "links"))),
             reduction,
-            state: Mutex::new(state),
+            state: Mutex::default(),
             trace: Arc::default(),
             activity: Mutex::default(),
             faults_changed: Notify::new(),
             host_finished: Notify::new(),
             streams: Streams::default(),
-            problem: Mutex::default(),
+            problem: OnceLock::new(),
         }
     }
 
@@ -213,15 +201,11 @@ impl World {
 
     /// Fails the run, unless it has failed already.
     pub(super) fn fail(&self, problem: Problem) {
-        self.problem.lock().get_or_insert(problem);
+        self.problem.get_or_init(|| problem);
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        self.problem.lock().is_some()
-    }
-
-    pub(super) fn problem(&self) -> Option<Problem> {
-        self.problem.lock().clone()
+        self.problem.get().is_some()
     }
 
     /// Writes a fault, or its end, to the trace.
@@ -236,8 +220,11 @@ impl World {
         let host = self.trace.lock().running;
         let mut state = self.state.lock();
         draw(match host {
-            Some(host) => &mut state.hosts[host.0].rng,
-            None => &mut state.script_rng,
+            Some(host) => {
+                let HostState { name, rng, .. } = &mut state.hosts[host.0];
+                rng.get_or_insert_with(|| derive_rng(self.reduction.timing_seed(self.seed), ("host", name)))
+            }
+            None => state.script_rng.get_or_insert_with(|| derive_rng(self.seed, "script")),
         })
     }
 }
@@ -252,7 +239,7 @@ impl Observer for World {
     }
 
     fn random(&self) -> u128 {
-        self.state.lock().id_rng.u128(..)
+        self.state.lock().id_rng.get_or_insert_with(|| derive_rng(self.seed, "ids")).u128(..)
     }
 }
 
@@ -261,6 +248,10 @@ pub(super) fn derive_seed(seed: u64, purpose: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     (seed, purpose).hash(&mut hasher);
     hasher.finish()
+}
+
+pub(super) fn derive_rng(seed: u64, purpose: impl Hash) -> Rng {
+    Rng::with_seed(derive_seed(seed, purpose))
 }
 
 #[track_caller]

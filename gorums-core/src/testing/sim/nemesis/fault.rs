@@ -243,14 +243,14 @@ impl Fault {
     fn reset(&mut self, sim: &Sim, victim: &Host) {
         if self.cue.is_none() {
             self.begin(sim, &format!("the connections of {victim} break"));
-            return sim.world.state.lock().links.reset(victim.id);
+            return sim.world.links.lock().reset(victim.id);
         }
         let scope = Scope::draw(&mut self.rng, sim, victim, self.cue.as_ref());
         if !scope.links.is_empty() {
             self.begin(sim, &format!("the connections {} break", scope.text));
         }
         for (from, to) in scope.links {
-            sim.world.state.lock().links.between(from.id, to.id).reset();
+            sim.world.links.lock().between(from.id, to.id).reset();
         }
     }
 
@@ -316,7 +316,7 @@ impl Fault {
         self.begin(sim, text);
         let cause = Cause::Fault(self.number);
         for (from, to) in &links {
-            sim.world.state.lock().links.disturb(from.id, to.id, how, cause);
+            sim.world.links.lock().disturb(from.id, to.id, how, cause);
         }
         // Each sender retransmits by a timer of its own, so held links recover one by one. An old message on one of them can then
         // arrive well before the news on another.
@@ -331,19 +331,19 @@ impl Fault {
         for (from, to) in &links {
             let pause = part_of(&mut self.rng, recovery / links.len() as u32);
             self.wait(pause).await;
-            sim.world.state.lock().links.heal_one(from.id, to.id, cause);
+            sim.world.links.lock().heal_one(from.id, to.id, cause);
             sim.world.faults_changed.notify_waiters();
         }
         self.end(sim);
     }
 
     async fn switch_twin(&mut self, sim: &Sim, peer: &Host) {
-        let mut twins = sim.world.state.lock().links.twins();
+        let mut twins = sim.world.links.lock().twins();
         twins.retain(|copies| !copies.contains(&peer.id));
         let Some(copies) = self.rng.choice(twins) else { return };
         // The end is another switch, so that faults which overlap leave the peer with its first copy.
         let other = || {
-            let current = sim.world.state.lock().links.copy_for(peer.id, copies[0]);
+            let current = sim.world.links.lock().copy_for(peer.id, copies[0]);
             Host::new(&sim.world, copies[usize::from(current == copies[0])])
         };
         self.record(sim, &format!("{peer} talks to {}", other()));

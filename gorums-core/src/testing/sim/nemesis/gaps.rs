@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
-use fastrand::Rng;
 use tokio::time::{sleep, timeout};
 
 use super::fault::AIMED_SHARE;
@@ -20,7 +19,7 @@ use crate::testing::sim::host::Host;
 use crate::testing::sim::links::Cause;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::{EventKind, HostId};
-use crate::testing::sim::world::{FaultRecord, Role, derive_seed};
+use crate::testing::sim::world::{FaultRecord, Role, derive_rng};
 
 /// Each gap has a number, and these are set aside in advance: enough for a call in each such period.
 const CALL_PERIOD: Duration = Duration::from_millis(5);
@@ -112,7 +111,7 @@ impl Gaps {
         call: &MessageInfo,
         end: Duration,
     ) -> Option<Gap> {
-        let (caller, mut rng) = (&call.from, Rng::with_seed(derive_seed(sim.seed(), ("gap", number))));
+        let (caller, mut rng) = (&call.from, derive_rng(sim.seed(), ("gap", number)));
         if sim.world.nodes_talk() && rng.f64() >= SHARE_AMONG_NODES {
             return None;
         }
@@ -130,9 +129,8 @@ impl Gaps {
         let start = sim.world.now();
         let latest_end = end.min(start + LONGEST_GAP.min(nemesis.longest));
         trace(sim, format!("fault #{number}: {text}"));
-        let mut state = sim.world.state.lock();
-        state.record_fault(number, FaultRecord { start, end: latest_end, text }, true);
-        state.links.disturb(from.id, to.id, traffic, Cause::Fault(number));
+        sim.world.state.lock().record_fault(number, FaultRecord { start, end: latest_end, text }, true);
+        sim.world.links.lock().disturb(from.id, to.id, traffic, Cause::Fault(number));
         Some(Gap {
             number,
             caller: caller.id,
@@ -159,9 +157,9 @@ impl Gap {
 
     fn close(self, sim: &Sim) {
         trace(sim, format!("fault #{} ends", self.number));
-        let (now, mut state) = (sim.world.now(), sim.world.state.lock());
-        state.links.heal_one(self.link.0, self.link.1, Cause::Fault(self.number));
-        state.faults.entry(self.number).and_modify(|record| record.end = now);
+        let now = sim.world.now();
+        sim.world.links.lock().heal_one(self.link.0, self.link.1, Cause::Fault(self.number));
+        sim.world.state.lock().faults.entry(self.number).and_modify(|record| record.end = now);
     }
 }
 

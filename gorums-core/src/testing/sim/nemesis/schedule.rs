@@ -13,7 +13,7 @@ use super::kind::{FaultKind, Kind};
 use super::scope::prefer;
 use super::{Nemesis, Target};
 use crate::testing::sim::script::Sim;
-use crate::testing::sim::world::{Role, derive_seed};
+use crate::testing::sim::world::{Role, derive_rng};
 
 /// How many timed faults a seed draws: from a few that stand alone to many that overlap.
 const FAULT_COUNT: std::ops::RangeInclusive<usize> = 3..=24;
@@ -105,7 +105,7 @@ impl Nemesis {
     /// Draws all faults at once, so that leaving one out does not change the others.
     pub(super) fn draw(&self, sim: &Sim) -> Schedule {
         let first_number = sim.world.state.lock().faults_drawn + 1;
-        let mut rng = Rng::with_seed(derive_seed(sim.seed(), ("nemesis", first_number)));
+        let mut rng = derive_rng(sim.seed(), ("nemesis", first_number));
         let target = |kind: &Kind| Target { kind: kind.clone(), candidates: self.candidates(sim, kind) };
         let targets: Vec<_> =
             self.kinds.iter().map(target).filter(|target| !target.candidates.is_empty()).collect();

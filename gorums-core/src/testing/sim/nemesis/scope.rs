@@ -74,7 +74,7 @@ impl Scope {
             prefer(&mut peers, |peer| sim.world.activity.lock().have_talked(victim.id, peer.id));
             return Self::around_call(rng, victim, peers, cue);
         }
-        prefer(&mut peers, |peer| sim.world.state.lock().links.are_connected(victim.id, peer.id));
+        prefer(&mut peers, |peer| sim.world.links.lock().are_connected(victim.id, peer.id));
         match rng.usize(0..4) {
             0 => {}
             1 if victim.role != Role::Client && peers.iter().any(|peer| peer.role != Role::Client) => {
