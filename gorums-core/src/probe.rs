@@ -6,6 +6,7 @@ mod panics;
 mod printer;
 pub(crate) mod show;
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ thread_local! {
 }
 
 /// A simulation, as the runtime sees it.
-pub(crate) trait Observer {
+pub(crate) trait Observer: Any + Send + Sync {
     /// Starts to observe one end of the stream with this name. Both ends give the same name.
     fn tap(self: Arc<Self>, stream: &[u8], end: Initiator) -> Box<dyn Tap>;
 
@@ -44,7 +45,7 @@ pub(crate) fn observe(observer: Option<Arc<dyn Observer>>) {
     OBSERVER.set(observer);
 }
 
-fn observer() -> Option<Arc<dyn Observer>> {
+pub(crate) fn observer() -> Option<Arc<dyn Observer>> {
     OBSERVER.try_with(|observer| observer.borrow().clone()).ok().flatten()
 }
 

@@ -1,12 +1,8 @@
 //! The wall clock of a host.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
-
 use super::host::Host;
-use super::trace::Trace;
 
 /// Each run begins at 2030-01-01 00:00 UTC.
 const START: Duration = Duration::from_secs(1_893_456_000);
@@ -18,8 +14,7 @@ const MILLION: i128 = 1_000_000;
 /// [`Nemesis::skew_clocks`](super::Nemesis::skew_clocks) changes it. Tokio's timers and `Instant`s are never affected.
 #[derive(Clone)]
 pub struct Clock {
-    trace: Arc<Mutex<Trace>>,
-    skew: Arc<Mutex<Skew>>,
+    host: Host,
 }
 
 /// The error of a clock.
@@ -41,7 +36,7 @@ impl Skew {
 impl Host {
     /// The wall clock of this host.
     pub fn clock(&self) -> Clock {
-        Clock { trace: self.world.trace.clone(), skew: self.with_state(|host| host.skew.clone()) }
+        Clock { host: self.clone() }
     }
 }
 
@@ -53,23 +48,24 @@ impl Clock {
 
     /// The same, as the time since [`SystemTime::UNIX_EPOCH`].
     pub fn unix_time(&self) -> Duration {
-        let now = self.trace.lock().now;
-        let micros = (START + now).as_micros().saturating_add_signed(self.skew.lock().micros_at(now));
+        let now = self.host.world.now();
+        let offset = self.host.with_state(|host| host.skew.micros_at(now));
+        let micros = (START + now).as_micros().saturating_add_signed(offset);
         Duration::from_micros(micros.try_into().unwrap_or(u64::MAX))
     }
 
     /// Sets the clock so many milliseconds ahead of the true time, or behind it if the number is negative.
     pub fn set_offset_ms(&self, offset: i64) {
-        let now = self.trace.lock().now;
-        let mut skew = self.skew.lock();
-        (skew.since, skew.micros) = (now, i128::from(offset) * 1_000);
+        let now = self.host.world.now();
+        let micros = i128::from(offset) * 1_000;
+        self.host.with_state(|host| host.skew = Skew { since: now, micros, ..host.skew });
     }
 
     /// Lets the clock gain so many microseconds in each second from now on, or lose them if the number is negative.
     pub fn set_drift_ppm(&self, drift_ppm: i32) {
-        let now = self.trace.lock().now;
-        let mut skew = self.skew.lock();
-        *skew = Skew { since: now, micros: skew.micros_at(now), drift_ppm };
+        let now = self.host.world.now();
+        self.host
+            .with_state(|host| host.skew = Skew { since: now, micros: host.skew.micros_at(now), drift_ppm });
     }
 }
 

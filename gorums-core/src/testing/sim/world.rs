@@ -1,6 +1,6 @@
 //! The state of one run, which its script, its hosts and its scheduler share.
 
-use std::cell::RefCell;
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -29,11 +29,6 @@ use crate::id::{Initiator, NodeId};
 use crate::probe::{self, Observer, Printer, Tap};
 use crate::testing::Network;
 
-thread_local! {
-    /// The run that this thread works for.
-    static CURRENT: RefCell<Option<Arc<World>>> = const { RefCell::new(None) };
-}
-
 /// The counters of the operations in all histories.
 pub(super) const OPERATIONS_STARTED: &str = "operations that started";
 pub(super) const OPERATIONS_RETURNED: &str = "operations that returned";
@@ -47,7 +42,7 @@ pub(super) struct World {
     pub(super) reduction: Reduction,
     pub(super) state: Mutex<State>,
     pub(super) links: Mutex<Links>,
-    pub(super) trace: Arc<Mutex<Trace>>,
+    pub(super) trace: Mutex<Trace>,
     pub(super) activity: Mutex<Activity>,
     /// Notified when a host has ended its program.
     pub(super) host_finished: Notify,
@@ -110,7 +105,7 @@ pub(super) struct HostState {
     /// For its next starts.
     pub(super) runtimes: Runtimes,
     pub(super) files: BTreeMap<String, File>,
-    pub(super) skew: Arc<Mutex<Skew>>,
+    pub(super) skew: Skew,
     pub(super) sockets: Sockets,
     pub(super) crash_hooks: Vec<Box<dyn FnOnce() + Send>>,
     pub(super) rng: Option<Rng>,
@@ -176,7 +171,7 @@ impl World {
             links: Mutex::new(Links::new(latency, derive_seed(reduction.timing_seed(seed), "links"))),
             reduction,
             state: Mutex::default(),
-            trace: Arc::default(),
+            trace: Mutex::default(),
             activity: Mutex::default(),
             faults_changed: Notify::new(),
             host_finished: Notify::new(),
@@ -187,12 +182,11 @@ impl World {
 
     /// Sets the run that this thread works for.
     pub(super) fn set_current(world: Option<Arc<Self>>) {
-        probe::observe(world.clone().map(|world| world as Arc<dyn Observer>));
-        CURRENT.set(world);
+        probe::observe(world.map(|world| world as Arc<dyn Observer>));
     }
 
     pub(super) fn current() -> Option<Arc<Self>> {
-        CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
+        (probe::observer()? as Arc<dyn Any + Send + Sync>).downcast().ok()
     }
 
     pub(super) fn now(&self) -> Duration {
