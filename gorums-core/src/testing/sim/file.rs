@@ -127,12 +127,12 @@ impl File {
     ///
     /// If the future is dropped, nothing is synced.
     pub async fn sync(&self) -> io::Result<()> {
-        let changes = self.open()?.changes();
+        let changes = self.changes()?;
         if let Some(world) = World::current() {
             let time = Duration::from_millis(world.draw(|rng| rng.u64(SYNC_TIME)));
             let end = world.now() + time;
             let running = world.trace.lock().running;
-            world.state.lock().commands.extend(running.map(|host| Command::AwaitSync(host, end)));
+            world.state.lock().commands.extend(running.map(|host| (host, Command::AwaitSync(end))));
             drop(world);
             tokio::time::sleep(time).await;
         }
@@ -141,8 +141,7 @@ impl File {
 
     /// Syncs in no virtual time, for code that cannot await, such as the backend of an embedded database.
     pub fn sync_blocking(&self) -> io::Result<()> {
-        let changes = self.open()?.changes();
-        self.sync_first(changes)
+        self.sync_first(self.changes()?)
     }
 
     /// Loses or tears the unsynced changes, and closes all handles. A host does this to its files when it crashes.
@@ -161,10 +160,22 @@ impl File {
         !self.content.lock().unsynced.is_empty()
     }
 
+    /// Syncs until so many changes are durable in all. A sync that began later may have done that already.
     fn sync_first(&self, changes: usize) -> io::Result<()> {
-        self.open()?.sync_first(changes);
+        let mut content = self.open()?;
+        let Content { durable, unsynced, synced_changes, .. } = &mut *content;
+        for change in unsynced.drain(..changes.saturating_sub(*synced_changes)) {
+            change.apply(durable);
+            *synced_changes += 1;
+        }
+        drop(content);
         publish_work();
         Ok(())
+    }
+
+    /// How many changes there have been, synced or not.
+    fn changes(&self) -> io::Result<usize> {
+        self.open().map(|content| content.synced_changes + content.unsynced.len())
     }
 
     fn change(&self, change: Change) -> io::Result<()> {
@@ -186,20 +197,6 @@ impl File {
 }
 
 impl_debug! { File, |file| size = file.size().ok() }
-
-impl Content {
-    fn changes(&self) -> usize {
-        self.synced_changes + self.unsynced.len()
-    }
-
-    /// Syncs until so many changes are durable in all. A sync that began later may have done that already.
-    fn sync_first(&mut self, changes: usize) {
-        for change in self.unsynced.drain(..changes.saturating_sub(self.synced_changes)) {
-            change.apply(&mut self.durable);
-            self.synced_changes += 1;
-        }
-    }
-}
 
 impl Change {
     fn apply(&self, file: &mut Vec<u8>) {

@@ -153,13 +153,7 @@ impl Host {
     ///
     /// A host that crashes itself goes on until all of its tasks wait, but nothing that it sends arrives.
     pub fn crash(&self) {
-        if !self.is_up() {
-            return;
-        }
-        self.world.announce(format_args!("{self} crashes"));
-        self.lose_unsynced_data();
-        self.world.links.lock().reset(self.id);
-        self.stop(Status::Crashed);
+        self.go_down("crashes", || self.world.links.lock().reset(self.id));
     }
 
     /// Does the same as [`crash`](Self::crash), but tells no peer, and the bytes that the host has sent still arrive.
@@ -167,16 +161,14 @@ impl Host {
     /// Its connections fall silent, and attempts to connect get no answer. After the next [start](Self::start), an old connection
     /// breaks as soon as the peer sends on it.
     pub fn lose_power(&self) {
+        self.go_down("loses power", || self.with_state(|host| host.sockets.power_off()));
+    }
+
+    fn go_down(&self, how: &str, break_connections: impl FnOnce()) {
         if !self.is_up() {
             return;
         }
-        self.world.announce(format_args!("{self} loses power"));
-        self.lose_unsynced_data();
-        self.with_state(|host| host.sockets.power_off());
-        self.stop(Status::Crashed);
-    }
-
-    fn lose_unsynced_data(&self) {
+        self.world.announce(format_args!("{self} {how}"));
         self.with_state(|host| host.is_recovering = true);
         self.world.state.lock().coverage.crashes += 1;
         for hook in self.with_state(|host| std::mem::take(&mut host.crash_hooks)) {
@@ -188,6 +180,8 @@ impl Host {
             }
             file.crash();
         }
+        break_connections();
+        self.stop(Status::Crashed);
     }
 
     /// Runs the program again from its beginning. It keeps what its closure has captured. Does nothing if the host is up.
@@ -207,7 +201,7 @@ impl Host {
             host.runtime = Some(stepper.handle().clone());
             host.sockets.power_on();
         });
-        self.command(Command::Start(Box::new(stepper), self.id));
+        self.command(Command::Start(Box::new(stepper)));
     }
 
     fn build_runtime(&self, start: u32) -> Stepper {
@@ -227,17 +221,19 @@ impl Host {
 
     /// Suspends the program, as `SIGSTOP` does. Its connections stay open. Does nothing unless the host is running.
     pub fn pause(&self) {
-        if self.change_status(Status::Running, Status::Paused) {
+        if self.status() == Status::Running {
+            self.with_state(|host| host.status = Status::Paused);
             self.world.announce(format_args!("{self} pauses"));
-            self.command(Command::Pause(self.id));
+            self.command(Command::Pause);
         }
     }
 
     /// Lets a paused host go on. Its clock has moved on meanwhile, so all timers that are due fire together.
     pub fn resume(&self) {
-        if self.change_status(Status::Paused, Status::Running) {
+        if self.status() == Status::Paused {
+            self.with_state(|host| host.status = Status::Running);
             self.world.announce(format_args!("{self} resumes"));
-            self.command(Command::Resume(self.id));
+            self.command(Command::Resume);
         }
     }
 
@@ -269,9 +265,9 @@ impl Host {
     /// Meanwhile the scheduler saves the short steps that keep timers exact, which cost more than all else for an idle host.
     /// The host still notices messages at once, but the timers of its other tasks may be up to 128 ms late.
     pub(super) async fn doze<T>(&self, limit: Duration, event: impl Future<Output = T>) -> Option<T> {
-        self.command(Command::Doze(self.id, self.world.now() + limit));
+        self.command(Command::Doze(self.world.now() + limit));
         let output = tokio::time::timeout(limit, event).await.ok();
-        self.command(Command::Doze(self.id, Duration::ZERO));
+        self.command(Command::Doze(Duration::ZERO));
         output
     }
 
@@ -285,20 +281,11 @@ impl Host {
             host.sockets.close_all();
             std::mem::take(&mut host.crash_hooks)
         });
-        self.command(Command::Stop(self.id));
-    }
-
-    /// False if the status was not `from`.
-    fn change_status(&self, from: Status, to: Status) -> bool {
-        let applies = self.status() == from;
-        if applies {
-            self.with_state(|host| host.status = to);
-        }
-        applies
+        self.command(Command::Stop);
     }
 
     fn command(&self, command: Command) {
-        self.world.state.lock().commands.push_back(command);
+        self.world.state.lock().commands.push_back((self.id, command));
     }
 
     pub(super) fn with_state<T>(&self, access: impl FnOnce(&mut HostState) -> T) -> T {
@@ -314,7 +301,7 @@ impl Host {
             let peer = peer.ok_or_else(|| refused("the simulation has no such host in reach"))?;
             let link = self.world.links.lock().between(self.id, peer);
             let peer = Self::new(&self.world, peer);
-            if link.pass() && !peer.with_state(|host| host.sockets.is_unpowered()) {
+            if link.pass() && !peer.with_state(|host| host.sockets.is_unpowered) {
                 break (peer, link);
             }
             tokio::time::sleep(CONNECT_RETRY).await;

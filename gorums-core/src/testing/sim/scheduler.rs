@@ -127,36 +127,31 @@ impl Scheduler {
             if self.script.stepper.has_due_tasks() || self.script.stepper.is_woken() {
                 self.script.run(&self.sim.world, None);
             }
-            let Some(command) = self.sim.world.state.lock().commands.pop_front() else { return };
-            self.execute(command);
+            let Some((id, command)) = self.sim.world.state.lock().commands.pop_front() else { return };
+            self.execute(id, command);
         }
     }
 
-    fn execute(&mut self, command: Command) {
-        match command {
-            Command::Start(stepper, id) => self.start(*stepper, id),
-            Command::Stop(id) => {
-                if let Some(Process { stepper, main, .. }) = self.hosts[id.0].take() {
-                    // Tokio drops the tasks in an order that no seed controls, so what they do then is not traced.
-                    self.sim.world.trace.lock().is_muted = true;
-                    self.sim.world.trace.lock().running = Some(id);
-                    stepper.shut_down(main);
-                    self.sim.world.trace.lock().is_muted = false;
-                    self.sim.world.host_finished.notify_waiters();
-                }
+    fn execute(&mut self, id: HostId, command: Command) {
+        match (command, self.hosts.get_mut(id.0).and_then(Option::as_mut)) {
+            (Command::Start(stepper), _) => self.start(*stepper, id),
+            (_, None) => {}
+            (Command::Stop, Some(_)) => {
+                // Tokio drops the tasks in an order that no seed controls, so what they do then is not traced.
+                self.sim.world.trace.lock().is_muted = true;
+                self.sim.world.trace.lock().running = Some(id);
+                self.hosts[id.0].take().into_iter().for_each(|host| host.stepper.shut_down(host.main));
+                self.sim.world.trace.lock().is_muted = false;
+                self.sim.world.host_finished.notify_waiters();
             }
-            Command::Pause(id) => self.hosts[id.0].iter_mut().for_each(|host| host.is_paused = true),
-            Command::Doze(id, until) => self.hosts[id.0].iter_mut().for_each(|host| host.dozes_until = until),
-            Command::AwaitSync(id, until) => {
-                if let Some(host) = &mut self.hosts[id.0] {
-                    (host.dozes_until, host.syncs_until) = (Duration::ZERO, host.syncs_until.max(until));
-                }
+            (Command::Pause, Some(host)) => host.is_paused = true,
+            (Command::Resume, Some(host)) => {
+                host.is_paused = false;
+                host.stepper.jump_to(self.now);
             }
-            Command::Resume(id) => {
-                if let Some(host) = &mut self.hosts[id.0] {
-                    host.is_paused = false;
-                    host.stepper.jump_to(self.now);
-                }
+            (Command::Doze(until), Some(host)) => host.dozes_until = until,
+            (Command::AwaitSync(until), Some(host)) => {
+                (host.dozes_until, host.syncs_until) = (Duration::ZERO, host.syncs_until.max(until));
             }
         }
     }

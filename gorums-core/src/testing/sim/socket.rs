@@ -28,7 +28,7 @@ pub(super) struct Sockets {
     ports_used: u16,
     /// While it is set, it decides which reads let other tasks go first.
     shuffle: Arc<Mutex<Option<Rng>>>,
-    is_unpowered: bool,
+    pub(super) is_unpowered: bool,
 }
 
 impl Sockets {
@@ -45,10 +45,6 @@ impl Sockets {
 
     pub(super) fn shuffle_reads(&self, rng: Option<Rng>) {
         *self.shuffle.lock() = rng;
-    }
-
-    pub(super) fn is_unpowered(&self) -> bool {
-        self.is_unpowered
     }
 
     /// Keeps the peers from learning that the sockets close.

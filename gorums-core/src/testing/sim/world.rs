@@ -57,7 +57,7 @@ pub(super) struct World {
 pub(super) struct State {
     pub(super) hosts: Vec<HostState>,
     /// For the scheduler, which alone may start, stop and drop runtimes.
-    pub(super) commands: VecDeque<Command>,
+    pub(super) commands: VecDeque<(HostId, Command)>,
     /// How many faults the nemesis has drawn.
     pub(super) faults_drawn: usize,
     /// The faults that it has caused, by their numbers.
@@ -133,14 +133,14 @@ pub(super) enum Status {
 }
 
 pub(super) enum Command {
-    Start(Box<Stepper>, HostId),
-    Stop(HostId),
-    Pause(HostId),
-    Resume(HostId),
+    Start(Box<Stepper>),
+    Stop,
+    Pause,
+    Resume,
     /// The host dozes until this time.
-    Doze(HostId, Duration),
+    Doze(Duration),
     /// A sync of the host ends at this time, which it has to notice exactly.
-    AwaitSync(HostId, Duration),
+    AwaitSync(Duration),
 }
 
 /// Why a run has failed.
