@@ -23,26 +23,23 @@ const METHOD_OFFSET: usize = 14;
 /// The open streams of a run, by the name that their clients gave them.
 #[derive(Default)]
 pub(super) struct Streams {
-    open: Mutex<BTreeMap<Vec<u8>, Weak<Mutex<Stream>>>>,
-    calls: Mutex<CallNumbers>,
+    open: BTreeMap<Vec<u8>, Weak<Mutex<Stream>>>,
+    /// Numbers the calls of a run from 1, by their callers and their sequence numbers on the wire.
+    calls: BTreeMap<(Caller, u64), usize>,
 }
-
-/// Numbers the calls of a run from 1, by their callers and their sequence numbers on the wire.
-#[derive(Default)]
-struct CallNumbers(BTreeMap<(Caller, u64), usize>);
 
 /// A host, and how often it has started. Sequence numbers begin again with each start.
 type Caller = (Option<HostId>, u32);
 
-impl CallNumbers {
+impl Streams {
     /// A message that belongs to no call, such as a GOAWAY, gets 0.
-    fn of(&mut self, id: MessageId, callers: &[Caller]) -> usize {
-        let known = callers.iter().find_map(|caller| self.0.get(&(*caller, id.sequence())));
+    fn call_number(&mut self, id: MessageId, callers: &[Caller]) -> usize {
+        let known = callers.iter().find_map(|caller| self.calls.get(&(*caller, id.sequence())));
         if id.sequence() == 0 || known.is_some() {
             return known.copied().unwrap_or(0);
         }
-        let next = self.0.len() + 1;
-        *self.0.entry((callers[0], id.sequence())).or_insert(next)
+        let next = self.calls.len() + 1;
+        *self.calls.entry((callers[0], id.sequence())).or_insert(next)
     }
 }
 
@@ -51,8 +48,7 @@ type Stream = [End; 2];
 
 #[derive(Default)]
 struct End {
-    host: Option<HostId>,
-    host_starts: u32,
+    caller: Caller,
     is_closed: bool,
     /// The methods and variants of the requests that this end has sent, by their sequence numbers. Replies leave them out.
     methods: BTreeMap<u64, (String, Option<Arc<Variant>>)>,
@@ -77,15 +73,12 @@ impl StreamTap {
     pub(super) fn new(world: Arc<World>, name: &[u8], end: Initiator) -> Self {
         let host = world.trace.lock().running;
         let host_starts = host.map_or(0, |host| world.state.lock().hosts[host.0].starts);
-        let mut streams = world.streams.open.lock();
-        streams.retain(|_, stream| stream.strong_count() > 0);
-        let stream = streams.get(name).and_then(Weak::upgrade).unwrap_or_default();
-        streams.insert(name.to_vec(), Arc::downgrade(&stream));
+        let mut streams = world.streams.lock();
+        streams.open.retain(|_, stream| stream.strong_count() > 0);
+        let stream = streams.open.get(name).and_then(Weak::upgrade).unwrap_or_default();
+        streams.open.insert(name.to_vec(), Arc::downgrade(&stream));
         drop(streams);
-        {
-            let own = &mut stream.lock()[index(end)];
-            (own.host, own.host_starts) = (host, host_starts);
-        }
+        own_and_peer(&mut stream.lock(), end).0.caller = (host, host_starts);
         Self { stream, world, end, bytes_sent: 0, bytes_received: 0, message_start: 0, head: Vec::new() }
     }
 
@@ -98,38 +91,35 @@ impl StreamTap {
     fn trace_sent(&mut self, len: usize) {
         self.message_start += PREFIX + len;
         let mut stream = self.stream.lock();
-        let own = index(self.end);
-        let (from, to, head) = (stream[own].host, stream[1 - own].host, self.head[PREFIX..].to_vec());
+        let (own, peer) = own_and_peer(&mut stream, self.end);
+        let (from, to, head) = (own.caller.0, peer.caller.0, self.head[PREFIX..].to_vec());
         let id = MessageId::from_wire(wire::Message::id_of_head(&head).unwrap_or(0));
         let is_reply = id.initiator() != self.end;
         // A signal looks like a request, but either end of its call may send it.
         let is_signal = !is_reply
             && head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
-        let [sender, receiver] = [own, 1 - own].map(|end| (stream[end].host, stream[end].host_starts));
-        let callers: &[_] = if is_reply {
-            &[receiver]
-        } else if is_signal {
-            &[sender, receiver]
-        } else {
-            &[sender]
+        let callers: &[_] = match (is_reply, is_signal) {
+            (true, _) => &[peer.caller],
+            (false, true) => &[own.caller, peer.caller],
+            (false, false) => &[own.caller],
         };
-        let call = self.world.streams.calls.lock().of(id, callers);
+        let call = self.world.streams.lock().call_number(id, callers);
         let (mut method, mut variant) = (payload::method(&head), None);
         if is_reply {
-            if let Some(of_request) = stream[1 - own].methods.get(&id.sequence()) {
+            if let Some(of_request) = peer.methods.get(&id.sequence()) {
                 (method, variant) = of_request.clone();
             }
         } else if !is_signal {
             let Trace { variants, printers, .. } = &mut *self.world.trace.lock();
             variant = variants.record(printers, &method, &head);
-            stream[own].methods.insert(id.sequence(), (method.clone(), variant.clone()));
+            own.methods.insert(id.sequence(), (method.clone(), variant.clone()));
         }
         let message =
             Arc::new(Message { from, to, method, variant, call, is_reply, head, len, fate: OnceLock::new() });
-        if stream[1 - own].is_closed {
+        if peer.is_closed {
             message.fate.get_or_init(|| Fate::Lost);
         } else {
-            stream[own].in_flight.push_back((self.message_start, message.clone()));
+            own.in_flight.push_back((self.message_start, message.clone()));
         }
         self.publish(&self.world.trace.lock(), &Action::Sent(message.clone()));
         self.world.trace.lock().push(EventKind::Sent(message));
@@ -169,7 +159,8 @@ impl Tap for StreamTap {
 
     fn received(&mut self, len: usize) {
         self.bytes_received += len;
-        let in_flight = &mut self.stream.lock()[1 - index(self.end)].in_flight;
+        let mut stream = self.stream.lock();
+        let (_, End { in_flight, .. }) = own_and_peer(&mut stream, self.end);
         let whole = in_flight.iter().take_while(|(end, _)| *end <= self.bytes_received).count();
         let mut trace = self.world.trace.lock();
         for (_, message) in in_flight.drain(..whole) {
@@ -183,15 +174,16 @@ impl Tap for StreamTap {
 impl Drop for StreamTap {
     fn drop(&mut self) {
         let mut stream = self.stream.lock();
-        stream[index(self.end)].is_closed = true;
+        let (own, peer) = own_and_peer(&mut stream, self.end);
+        own.is_closed = true;
         if !self.world.trace.lock().has_ended {
-            for (_, message) in stream[1 - index(self.end)].in_flight.drain(..) {
+            for (_, message) in peer.in_flight.drain(..) {
                 message.fate.get_or_init(|| Fate::Lost);
             }
         }
     }
 }
 
-fn index(end: Initiator) -> usize {
-    usize::from(end != Initiator::Client)
+fn own_and_peer([client, server]: &mut Stream, own: Initiator) -> (&mut End, &mut End) {
+    if own == Initiator::Client { (client, server) } else { (server, client) }
 }

@@ -48,7 +48,7 @@ pub(super) struct World {
     pub(super) host_finished: Notify,
     /// Notified when a fault begins or ends.
     pub(super) faults_changed: Notify,
-    pub(super) streams: Streams,
+    pub(super) streams: Mutex<Streams>,
     /// The first thing that went wrong. It is outside of the locks, because the panic hook writes it.
     pub(super) problem: OnceLock<Problem>,
 }
@@ -175,7 +175,7 @@ impl World {
             activity: Mutex::default(),
             faults_changed: Notify::new(),
             host_finished: Notify::new(),
-            streams: Streams::default(),
+            streams: Mutex::default(),
             problem: OnceLock::new(),
         }
     }
