@@ -67,26 +67,21 @@ impl Coverage {
     }
 
     /// The reasons to believe that the runs have tested nothing.
-    pub(super) fn gaps(&self) -> Vec<String> {
-        let gaps = [
-            (
-                self.has_nemesis_without_hosts,
-                "a nemesis had no host to hit: add the hosts before you await it",
-            ),
-            (
-                self.budgeted_crashes > 0 && self.recoveries == 0,
-                "no node has recovered from a crash, so the nemesis has spared the others: call `Host::recovered` in its program",
-            ),
-            (
-                self.has_history && self.operations.is_empty(),
-                "the history is empty: let the clients record their operations",
-            ),
-            (
-                self.returned_under_faults == Some(0),
-                "no operation has returned while the nemesis ran: start the clients earlier, or give it more time",
-            ),
-        ];
-        gaps.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+    pub(super) fn gaps(&self) -> Vec<&'static str> {
+        let mut gaps = Vec::new();
+        if self.has_nemesis_without_hosts {
+            gaps.push("a nemesis had no host to hit: add the hosts before you await it");
+        }
+        if self.budgeted_crashes > 0 && self.recoveries == 0 {
+            gaps.push("no node has recovered from a crash, so the nemesis has spared the others: call `Host::recovered` in its program");
+        }
+        if self.has_history && self.operations.is_empty() {
+            gaps.push("the history is empty: let the clients record their operations");
+        }
+        if self.returned_under_faults == Some(0) {
+            gaps.push("no operation has returned while the nemesis ran: start the clients earlier, or give it more time");
+        }
+        gaps
     }
 
     /// The gaps, and lesser doubts.
@@ -94,7 +89,7 @@ impl Coverage {
         let failing = self.operations.iter().filter(|(_, outcomes)| outcomes.returned == 0);
         let failing = failing
             .map(|(kind, _)| format!("no {kind} has ever returned: read its errors with GORUMS_SEED=1"));
-        self.gaps().into_iter().chain(failing).chain(self.describe_undecided()).collect()
+        self.gaps().into_iter().map(str::to_owned).chain(failing).chain(self.describe_undecided()).collect()
     }
 
     pub(super) fn describe_undecided(&self) -> Option<String> {

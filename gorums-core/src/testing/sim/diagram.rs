@@ -45,8 +45,7 @@ rect.fault { fill: #ffe9b8 } text.fault { stroke: none; fill: #7a4b00 } text.not
 /// The page for a trace. If an operation is the `culprit`, it is marked, and the diagram ends with it.
 pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<OperationId>) -> String {
     let events: Vec<&Event> = trace.events.iter().collect();
-    let is_end = |event: &&Event| matches!(event.kind, EventKind::Returned(id, _) if Some(id) == culprit);
-    let end = events.iter().position(is_end).map_or(events.len(), |index| index + 1);
+    let end = culprit.and_then(|id| trace.return_of(id)).map_or(events.len(), |index| index + 1);
     let recent = end.saturating_sub(RECENT_EVENTS);
     let earlier = recent.saturating_sub(EARLIER_EVENTS);
     let width = MARGIN + trace.hosts.len().saturating_sub(1) * COLUMN + LAST_LABELS;

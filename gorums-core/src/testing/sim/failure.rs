@@ -38,7 +38,8 @@ impl Failure {
         }
         let again = runner.run(run.seed, run.reduction.clone());
         if again.trace.fingerprint() != run.trace.fingerprint() {
-            let remark = format!("The seed does not repeat exactly. {}\n", divergence(&run, &again));
+            let remark =
+                format!("The seed does not repeat exactly. {}\n", divergence(&run.trace, &again.trace));
             return Self::new(run, &remark);
         }
         let drawn = run.faults.len();
@@ -53,7 +54,7 @@ impl Failure {
 
     /// Two runs of one seed have different traces.
     pub(super) fn of_divergence(mut run: Run, again: &Run) -> Self {
-        let text = format!("the seed does not repeat exactly. {}", divergence(&run, again));
+        let text = format!("the seed does not repeat exactly. {}", divergence(&run.trace, &again.trace));
         run.problem = Some(Problem::new("divergence", text));
         Self::new(run, "")
     }
@@ -141,8 +142,7 @@ fn fault_lines(run: &Run) -> Vec<String> {
 }
 
 /// Shows the first line in which the traces of two runs differ.
-fn divergence(first: &Run, second: &Run) -> String {
-    let (first, second) = (&first.trace.without_logs(), &second.trace.without_logs());
+fn divergence(first: &Trace, second: &Trace) -> String {
     let common = first.common_events(second);
     let context: Vec<_> =
         (common.saturating_sub(CONTEXT_LINES)..common).filter_map(|at| first.line_at(at)).collect();

@@ -30,6 +30,23 @@ impl Reduction {
     pub(super) fn timing_seed(&self, seed: u64) -> u64 {
         if self.timing == 0 { seed } else { derive_seed(seed, self.timing) }
     }
+
+    fn read_word(&mut self, word: &str) -> Option<()> {
+        match word.split_once('=') {
+            None if word == "none" => _ = self.faults.get_or_insert_default(),
+            None => _ = self.faults.get_or_insert_default().insert(word.parse().ok()?),
+            Some(("ms", range)) => {
+                let (start, end) = range.split_once("..")?;
+                self.window = Some(
+                    Duration::from_millis(start.parse().ok()?)..Duration::from_millis(end.parse().ok()?),
+                );
+            }
+            Some(("idle", client)) => _ = self.idle_clients.insert(client.parse().ok()?),
+            Some(("timing", timing)) => self.timing = timing.parse().ok()?,
+            Some(_) => return None,
+        }
+        Some(())
+    }
 }
 
 /// Such as `2,5,ms=300..900,idle=4,timing=7`.
@@ -59,25 +76,6 @@ impl FromStr for Reduction {
             })?;
         }
         Ok(reduction)
-    }
-}
-
-impl Reduction {
-    fn read_word(&mut self, word: &str) -> Option<()> {
-        match word.split_once('=') {
-            None if word == "none" => _ = self.faults.get_or_insert_default(),
-            None => _ = self.faults.get_or_insert_default().insert(word.parse().ok()?),
-            Some(("ms", range)) => {
-                let (start, end) = range.split_once("..")?;
-                self.window = Some(
-                    Duration::from_millis(start.parse().ok()?)..Duration::from_millis(end.parse().ok()?),
-                );
-            }
-            Some(("idle", client)) => _ = self.idle_clients.insert(client.parse().ok()?),
-            Some(("timing", timing)) => self.timing = timing.parse().ok()?,
-            Some(_) => return None,
-        }
-        Some(())
     }
 }
 

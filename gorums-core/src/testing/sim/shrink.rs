@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::reduction::Reduction;
 use super::run::{Run, Runner};
-use super::trace::EventKind;
 
 /// All attempts together take at most as much virtual time as so many whole runs.
 const BUDGET: u32 = 150;
@@ -154,9 +153,6 @@ impl Search<'_> {
 
 /// When the wrong result was returned, or else when the run ended.
 fn failure_time(run: &Run) -> Duration {
-    let culprit = run.problem.as_ref().and_then(|problem| problem.operation);
-    let mut events = run.trace.events.iter();
-    let returned =
-        events.find(|event| matches!(event.kind, EventKind::Returned(id, _) if Some(id) == culprit));
-    returned.map_or(run.trace.now, |event| event.at)
+    let returned = run.problem.as_ref().and_then(|problem| run.trace.return_of(problem.operation?));
+    returned.map_or(run.trace.now, |index| run.trace.events[index].at)
 }

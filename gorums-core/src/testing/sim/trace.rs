@@ -94,10 +94,8 @@ pub(super) enum Fate {
 }
 
 impl Event {
-    fn add_to_fingerprint(&self, hasher: &mut DefaultHasher) {
-        if !matches!(self.kind, EventKind::Log(_)) {
-            self.hash(hasher);
-        }
+    fn is_log(&self) -> bool {
+        matches!(self.kind, EventKind::Log(_))
     }
 }
 
@@ -145,7 +143,7 @@ impl Trace {
     /// same build. Of each message, it covers the length and the first 256 bytes.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = self.hasher.clone();
-        self.events.iter().for_each(|event| event.add_to_fingerprint(&mut hasher));
+        self.without_logs().for_each(|event| event.hash(&mut hasher));
         hasher.finish()
     }
 
@@ -161,8 +159,9 @@ impl Trace {
         }
         if self.events.len() == MAX_EVENTS
             && let Some(oldest) = self.events.pop_front()
+            && !oldest.is_log()
         {
-            oldest.add_to_fingerprint(&mut self.hasher);
+            oldest.hash(&mut self.hasher);
         }
         self.events.push_back(Event { at: self.now, host: self.running, kind });
     }
@@ -183,21 +182,29 @@ impl Trace {
         host.map_or("the script", |host| &self.hosts[host.0])
     }
 
-    pub(super) fn without_logs(&self) -> Self {
-        let mut trace = self.clone();
-        trace.events.retain(|event| !matches!(event.kind, EventKind::Log(_)));
-        trace
+    fn without_logs(&self) -> impl Iterator<Item = &Event> {
+        self.events.iter().filter(|event| !event.is_log())
     }
 
-    /// How many events at the start are the same in both traces.
+    /// The index of the event in which this operation returns.
+    pub(super) fn return_of(&self, operation: OperationId) -> Option<usize> {
+        self.events
+            .iter()
+            .position(|event| matches!(event.kind, EventKind::Returned(id, _) if id == operation))
+    }
+
+    /// How many events at the start are the same in both traces, without logs.
     pub(super) fn common_events(&self, other: &Self) -> usize {
         let hash = |event: &Event| BuildHasherDefault::<DefaultHasher>::default().hash_one(event);
-        self.events.iter().zip(&other.events).take_while(|(own, other)| hash(own) == hash(other)).count()
+        self.without_logs()
+            .zip(other.without_logs())
+            .take_while(|(own, other)| hash(own) == hash(other))
+            .count()
     }
 
-    /// The line of the event with this index, without what happened later.
+    /// The line of the event with this index among those that are no logs, without what happened later.
     pub(super) fn line_at(&self, index: usize) -> Option<String> {
-        self.events.get(index).map(|event| self.line(event))
+        self.without_logs().nth(index).map(|event| self.line(event))
     }
 
     fn line(&self, event: &Event) -> String {
