@@ -12,6 +12,8 @@ use super::world::World;
 
 /// The topic of all work on disks. No method has this name.
 pub(super) const STORAGE: &str = "(storage)";
+/// A topic is rare if the most frequent method has so many times more actions.
+const RARITY: u64 = 4;
 
 /// Something that a host has just done.
 #[derive(Clone)]
@@ -83,8 +85,9 @@ impl Activity {
         Subscription(receiver)
     }
 
-    pub(super) fn have_talked(&self, one: HostId, other: HostId) -> bool {
-        self.pairs.contains(&(one.min(other), one.max(other)))
+    /// Whether a topic that has occurred is [rare](RARITY).
+    pub(super) fn is_rare(&self, topic: &str) -> bool {
+        self.topics.iter().any(|(name, other)| name != STORAGE && *other >= self.topics[topic] * RARITY)
     }
 }
 
@@ -107,6 +110,10 @@ impl World {
     /// Whether any two hosts that are no clients have exchanged messages.
     pub(super) fn nodes_talk(&self) -> bool {
         self.activity.lock().have_nodes_talked
+    }
+
+    pub(super) fn have_talked(&self, one: &Host, other: &Host) -> bool {
+        self.activity.lock().pairs.contains(&(one.id.min(other.id), one.id.max(other.id)))
     }
 }
 

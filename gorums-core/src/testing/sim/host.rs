@@ -35,7 +35,7 @@ pub struct Host {
     pub(super) world: Arc<World>,
     pub(super) id: HostId,
     name: Arc<str>,
-    pub(super) role: Role,
+    role: Role,
 }
 
 impl Host {
@@ -66,6 +66,10 @@ impl Host {
     /// Whether this is the second copy of a node that has [twins](super::Sim::twins).
     pub fn is_twin(&self) -> bool {
         matches!(self.role, Role::Twin(_))
+    }
+
+    pub(super) fn is_client(&self) -> bool {
+        self.role == Role::Client
     }
 
     pub(super) fn is_node(&self) -> bool {

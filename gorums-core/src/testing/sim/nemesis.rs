@@ -24,7 +24,6 @@ use self::schedule::Schedule;
 pub(super) use self::schedule::Timeline;
 use super::host::Host;
 use super::script::Sim;
-use super::world::Role;
 
 /// How often a crash loses the disk, with [`Nemesis::lose_disks`]. The others test a recovery with the disk.
 const LOST_DISK_SHARE: f64 = 0.5;
@@ -191,7 +190,7 @@ impl Nemesis {
         hosts.retain(|host| match kind {
             Kind::Custom(..) => host.is_node(),
             Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss) => {
-                host.role != Role::Client || self.crashes_clients
+                !host.is_client() || self.crashes_clients
             }
             Kind::BuiltIn(FaultKind::SwitchTwin) => twins.iter().any(|copies| !copies.contains(&host.id)),
             Kind::BuiltIn(_) | Kind::Skew(_) => true,

@@ -14,7 +14,7 @@ use super::host::Host;
 use super::script::{Sim, names};
 use super::stepper::{Main, Stepper};
 use super::trace::HostId;
-use super::world::{Command, Problem, Role, World, derive_seed};
+use super::world::{Command, Problem, World, derive_seed};
 
 /// The resolution of Tokio's timers.
 const SHORTEST_STEP: Duration = Duration::from_millis(1);
@@ -158,7 +158,7 @@ impl Scheduler {
 
     fn start(&mut self, stepper: Stepper, id: HostId) {
         let (host, program) = (Host::new(&self.sim.world, id), self.sim.program(id));
-        let (starts, is_client) = (host.starts(), host.role == Role::Client);
+        let (starts, is_client) = (host.starts(), host.is_client());
         let jitter_seed = derive_seed(self.sim.seed(), ("jitter", host.name(), starts));
         let main = async move {
             match program(host.clone()).await {

@@ -119,6 +119,10 @@ impl Sim {
         (0..count).map(|index| Host::new(&self.world, HostId(index))).collect()
     }
 
+    pub(super) fn hosts_where(&self, filter: impl FnMut(&Host) -> bool) -> Vec<Host> {
+        self.hosts().into_iter().filter(filter).collect()
+    }
+
     /// Waits until the programs of all clients have returned. It does not wait for a client that has crashed.
     pub async fn join_clients(&self) {
         while !self.running_clients().is_empty() {
@@ -127,7 +131,7 @@ impl Sim {
     }
 
     pub(super) fn running_clients(&self) -> Vec<Host> {
-        self.hosts().into_iter().filter(|host| host.role == Role::Client && host.is_up()).collect()
+        self.hosts_where(|host| host.is_client() && host.is_up())
     }
 
     /// Sets what happens to the bytes that one host sends to another, until [`heal`](Self::heal). The other direction stays

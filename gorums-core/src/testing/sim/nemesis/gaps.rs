@@ -19,7 +19,7 @@ use crate::testing::sim::host::Host;
 use crate::testing::sim::links::Cause;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::{EventKind, HostId};
-use crate::testing::sim::world::{FaultRecord, Role, derive_rng};
+use crate::testing::sim::world::{FaultRecord, derive_rng};
 
 /// Each gap has a number, and these are set aside in advance: enough for a call in each such period.
 const CALL_PERIOD: Duration = Duration::from_millis(5);
@@ -116,9 +116,7 @@ impl Gaps {
             return None;
         }
         let mut nodes = if self.candidates.contains(caller) { sim.hosts() } else { self.candidates.clone() };
-        nodes.retain(|node| {
-            node.role != Role::Client && sim.world.activity.lock().have_talked(caller.id, node.id)
-        });
+        nodes.retain(|node| !node.is_client() && sim.world.have_talked(caller, node));
         if let Some(aimed) = nemesis.aim.as_ref().filter(|_| rng.f64() < AIMED_SHARE).and_then(|aim| aim()) {
             prefer(&mut nodes, |node| *node == aimed);
         }

@@ -13,12 +13,11 @@ use tokio_util::sync::CancellationToken;
 use super::draw::weighted;
 use super::fault::{DiskWait, Fault, Moment, Victim};
 use super::kind::FaultKind;
-use super::trigger::{Cue, is_rare};
+use super::trigger::Cue;
 use super::{Nemesis, Target};
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
-use crate::testing::sim::world::Role;
 
 /// Time for about half a dozen elections.
 pub(super) const LENGTH: Duration = Duration::from_secs(4);
@@ -196,10 +195,11 @@ impl Onset {
         sim.next_action(|action| match (action, self) {
             (Action::Received(message), _) => {
                 let cue = Cue::of(sim, action)?;
-                if cue.caller.role != Role::Client {
+                if !cue.caller.is_client() {
                     let Self::Election(skips) = self else { return None };
-                    let is_counted = action.topic().is_some_and(|topic| is_rare(sim, topic))
-                        && (message.is_reply || !sim.world.activity.lock().have_nodes_replied);
+                    let activity = sim.world.activity.lock();
+                    let is_counted = activity.is_rare(message.topic())
+                        && (message.is_reply || !activity.have_nodes_replied);
                     if !is_counted || away.contains(&cue.caller) || away.contains(&cue.server) {
                         return None;
                     }

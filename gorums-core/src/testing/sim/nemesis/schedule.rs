@@ -12,8 +12,9 @@ use super::gaps::Gaps;
 use super::kind::{FaultKind, Kind};
 use super::scope::prefer;
 use super::{Nemesis, Target};
+use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
-use crate::testing::sim::world::{Role, derive_rng};
+use crate::testing::sim::world::derive_rng;
 
 /// How many timed faults a seed draws: from a few that stand alone to many that overlap.
 const FAULT_COUNT: std::ops::RangeInclusive<usize> = 3..=24;
@@ -177,7 +178,7 @@ impl Nemesis {
         starts.sort();
         let draw = |start| {
             if let Some(mut target) = background.take() {
-                prefer(&mut target.candidates, |host| host.role == Role::Client);
+                prefer(&mut target.candidates, Host::is_client);
                 return (Duration::ZERO, Fault::new(&target, Victim::Any, self.duration, rng));
             }
             let target = &targets[rng.usize(..targets.len())];

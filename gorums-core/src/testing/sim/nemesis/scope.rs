@@ -6,7 +6,6 @@ use super::draw::weighted;
 use super::trigger::Cue;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::{Sim, names};
-use crate::testing::sim::world::Role;
 
 /// How often a node that is cut from its peers still hears its clients, and so can give them outdated answers.
 const CLIENTS_SPARED_SHARE: f64 = 0.9;
@@ -43,42 +42,36 @@ impl Scope {
 
     /// All links between a node and the other nodes that it talks to. `None` if there are none.
     pub(super) fn among_nodes(sim: &Sim, victim: &Host) -> Option<Self> {
-        let mut peers = sim.hosts();
-        peers.retain(|peer| {
-            peer.role != Role::Client && sim.world.activity.lock().have_talked(victim.id, peer.id)
-        });
-        (victim.role != Role::Client && !peers.is_empty())
+        let peers = sim.hosts_where(|peer| !peer.is_client() && sim.world.have_talked(victim, peer));
+        (!victim.is_client() && !peers.is_empty())
             .then(|| Self::between(std::slice::from_ref(victim), &peers))
     }
 
     /// All links of a node. But if nodes call one another, it keeps its clients, and so can give them outdated answers.
     pub(super) fn isolating(sim: &Sim, victim: &Host) -> Self {
-        let mut peers = sim.hosts();
-        peers.retain(|peer| peer != victim && (peer.role != Role::Client || !sim.world.nodes_talk()));
+        let peers = sim.hosts_where(|peer| peer != victim && (!peer.is_client() || !sim.world.nodes_talk()));
         Self::between(std::slice::from_ref(victim), &peers)
     }
 
     /// The links from the caller to all nodes but the one that its call has reached.
     pub(super) fn rest_of_call(sim: &Sim, cue: &Cue) -> Self {
-        let mut nodes = sim.hosts();
-        nodes.retain(|node| node.role != Role::Client && *node != cue.server && *node != cue.caller);
+        let nodes = sim.hosts_where(|node| !node.is_client() && *node != cue.server && *node != cue.caller);
         Self::one_way(std::slice::from_ref(&cue.caller), &nodes)
     }
 
     /// Draws some links of the victim, in one direction or in both.
     pub(super) fn draw(rng: &mut Rng, sim: &Sim, victim: &Host, cue: Option<&Cue>) -> Self {
-        let mut peers = sim.hosts();
-        peers.retain(|peer| peer != victim);
+        let mut peers = sim.hosts_where(|peer| peer != victim);
         // A fault between hosts that never talk would be wasted.
         if let Some(cue) = cue {
-            prefer(&mut peers, |peer| sim.world.activity.lock().have_talked(victim.id, peer.id));
+            prefer(&mut peers, |peer| sim.world.have_talked(victim, peer));
             return Self::around_call(rng, victim, peers, cue);
         }
         prefer(&mut peers, |peer| sim.world.links.lock().are_connected(victim.id, peer.id));
         match rng.usize(0..4) {
             0 => {}
-            1 if victim.role != Role::Client && peers.iter().any(|peer| peer.role != Role::Client) => {
-                peers.retain(|peer| peer.role != Role::Client);
+            1 if !victim.is_client() && peers.iter().any(|peer| !peer.is_client()) => {
+                peers.retain(|peer| !peer.is_client());
             }
             1 | 2 => peers.retain(|_| rng.bool()),
             _ => peers = rng.choice(peers).into_iter().collect(),
@@ -91,10 +84,10 @@ impl Scope {
         // A client that reaches no node at all only waits.
         let shapes_at_client =
             [(1, Shape::Isolation), (6, Shape::Minority), (1, Shape::Call), (2, Shape::Random)];
-        let shape = *weighted(rng, if victim.role == Role::Client { &shapes_at_client } else { &shapes });
+        let shape = *weighted(rng, if victim.is_client() { &shapes_at_client } else { &shapes });
         let (direction, spares_clients) = (rng.usize(0..6), rng.f64() < CLIENTS_SPARED_SHARE);
         if spares_clients && matches!(shape, Shape::Isolation | Shape::Minority) {
-            prefer(&mut peers, |peer| peer.role != Role::Client);
+            prefer(&mut peers, |peer| !peer.is_client());
         }
         // The other end of the call comes first.
         rng.shuffle(&mut peers);

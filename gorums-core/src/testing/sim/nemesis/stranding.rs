@@ -19,7 +19,6 @@ use super::{Nemesis, Target};
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
-use crate::testing::sim::world::Role;
 
 /// Time for a few calls of a workload's writers.
 const PATIENCE: Duration = Duration::from_millis(400);
@@ -82,8 +81,7 @@ impl Stranding {
             return;
         };
         if !crashes.is_empty() {
-            let is_hit =
-                |host: &Host| *host != cue.server && (host.role != Role::Client || *host == cue.caller);
+            let is_hit = |host: &Host| *host != cue.server && (!host.is_client() || *host == cue.caller);
             crashes.retain(|fault| matches!(&fault.victim, Victim::Host(host) if is_hit(host)));
             for fault in &mut crashes {
                 fault.cue = Some(cue.clone());

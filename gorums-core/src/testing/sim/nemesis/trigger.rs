@@ -13,10 +13,7 @@ use super::draw::weighted;
 use crate::testing::sim::activity::{Action, Activity, STORAGE};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
-use crate::testing::sim::world::Role;
 
-/// A topic is rare if the most frequent method has so many times more actions.
-const RARITY: u64 = 4;
 /// After so many replies, clients have probably found a new leader.
 const SETTLING_REPLIES: usize = 8;
 /// Most writes have two phases, and may repeat one.
@@ -35,11 +32,11 @@ pub(super) struct Trigger {
 enum Topic {
     /// Any message between two nodes. If the nodes do not talk to one another, any event.
     Internal,
-    /// The same, but only a message that is not [rare](RARITY). Its caller is probably the leader, if there is one.
+    /// The same, but only a message that is not [rare](Activity::is_rare). Its caller is probably the leader, if there is one.
     Routine,
     /// One of the topics so far, by this index modulo their number.
     Drawn(usize),
-    /// The least frequent topic, and all others that are [rare](RARITY).
+    /// The least frequent topic, and all others that are [rare](Activity::is_rare).
     Rare,
     /// The calls that the clients of a workload make for their writes. Only the first message of each call counts.
     Write,
@@ -118,7 +115,7 @@ impl Trigger {
             }
             let cue = Cue::of(sim, action)?;
             let ends = [&cue.caller, &cue.server];
-            let is_external = nodes_talk && ends.iter().any(|host| host.role == Role::Client);
+            let is_external = nodes_talk && ends.iter().any(|host| host.is_client());
             if is_external && matches!(self.topic, Topic::Internal | Topic::Routine)
                 || !ends.iter().any(|end| hosts.contains(end))
             {
@@ -138,14 +135,13 @@ impl Trigger {
 
     fn has_topic(self, sim: &Sim, action: &Action) -> bool {
         let Some(topic) = action.topic() else { return false };
-        let is_rare = is_rare(sim, topic);
-        let Activity { topics, writers, .. } = &*sim.world.activity.lock();
-        let own = topics[topic];
+        let activity = sim.world.activity.lock();
+        let Activity { topics, writers, .. } = &*activity;
         match self.topic {
-            Topic::Routine => !is_rare && topic != STORAGE,
+            Topic::Routine => !activity.is_rare(topic) && topic != STORAGE,
             Topic::Internal => true,
             Topic::Drawn(index) => topics.keys().nth(index % topics.len()).is_some_and(|name| name == topic),
-            Topic::Rare => is_rare || topics.values().all(|other| *other >= own),
+            Topic::Rare => activity.is_rare(topic) || topics.values().min() == topics.get(topic),
             Topic::Write => {
                 matches!(action, Action::Received(message) if message.from.is_some_and(|id| writers.contains(&id)))
             }
@@ -160,10 +156,9 @@ impl Cue {
             let text = format!("{host} works on its disk");
             return Some(Self { caller: host.clone(), server: host, text });
         }
-        let message = sim.message_of(action)?;
-        let (from, to) = (message.from, message.to);
-        let (Action::Sent(traced) | Action::Received(traced)) = action else { return None };
-        let method = traced.name(&sim.world.trace.lock()).escape_debug().to_string();
+        let (Action::Sent(message) | Action::Received(message)) = action else { return None };
+        let [from, to] = [message.from?, message.to?].map(|id| Host::new(&sim.world, id));
+        let method = message.name(&sim.world.trace.lock()).escape_debug().to_string();
         let prefix = if message.is_reply { "the reply to " } else { "" };
         let text = if matches!(action, Action::Sent(_)) {
             format!("{from} sends {to} {prefix}{method}")
@@ -178,12 +173,6 @@ impl Cue {
     pub(super) fn at_server(self) -> Self {
         Self { caller: self.server.clone(), ..self }
     }
-}
-
-/// Whether a topic that has occurred is [rare](RARITY).
-pub(super) fn is_rare(sim: &Sim, topic: &str) -> bool {
-    let topics = &sim.world.activity.lock().topics;
-    topics.iter().any(|(name, other)| name != STORAGE && *other >= topics[topic] * RARITY)
 }
 
 fn stage_of(action: &Action) -> Option<Stage> {
