@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::future::OptionFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -143,14 +144,6 @@ fn transmission(bytes: usize, bits_per_second: u64) -> Duration {
     Duration::from_nanos(bytes as u64 * 8_000_000_000 / bits_per_second.max(800))
 }
 
-/// How a connection over a faulty link ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
-    InOrder,
-    /// It was cut: both ends have to see a reset.
-    Cut,
-}
-
 impl Faults {
     /// A link on which bytes take a random time from this range, even without faults.
     pub(crate) fn with_latency(latency: &RangeInclusive<Duration>, seed: u64) -> Self {
@@ -226,8 +219,9 @@ impl Faults {
         Self { to_server: to_client, to_client: to_server, reset, connections }
     }
 
-    /// Carries bytes between two ends until both directions have ended, one fails, or the link is cut.
-    pub(crate) async fn carry<A, B>(&self, client: &mut A, server: &mut B) -> Ended
+    /// Carries bytes between two ends until both directions have ended, one fails, or the link is cut. After an error, both
+    /// ends have to see a reset.
+    pub(crate) async fn carry<A, B>(&self, client: &mut A, server: &mut B) -> io::Result<()>
     where
         A: AsyncRead + AsyncWrite + Unpin + Send,
         B: AsyncRead + AsyncWrite + Unpin + Send,
@@ -236,12 +230,12 @@ impl Faults {
         let reset = self.reset.notified();
         let (from_client, to_client) = tokio::io::split(client);
         let (from_server, to_server) = tokio::io::split(server);
-        let there = Pump::new().run(&self.to_server, from_client, to_server);
-        let back = Pump::new().run(&self.to_client, from_server, to_client);
+        let there = Pump::default().run(&self.to_server, from_client, to_server);
+        let back = Pump::default().run(&self.to_client, from_server, to_client);
         tokio::select! {
             biased;
-            () = reset => Ended::Cut,
-            ended = async { tokio::try_join!(there, back) } => ended.map_or(Ended::Cut, |_| Ended::InOrder),
+            () = reset => Err(io::ErrorKind::ConnectionReset.into()),
+            ended = async { tokio::try_join!(there, back) } => ended.map(drop),
         }
     }
 }
@@ -254,13 +248,12 @@ const READ: usize = 16 << 10;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// One direction of one connection.
+#[derive(Default)]
 struct Pump {
     on_the_way: VecDeque<(Instant, Bytes)>,
     bytes: usize,
-    /// When a slow link is free again.
-    free_at: Instant,
     /// When the buffer in front of a [`Traffic::Link`] has room again.
-    takes_at: Instant,
+    takes_at: Option<Instant>,
     ended: bool,
     lost: bool,
     /// The traffic by which the bytes on their way were scheduled.
@@ -268,19 +261,6 @@ struct Pump {
 }
 
 impl Pump {
-    fn new() -> Self {
-        let free_at = Instant::now();
-        Self {
-            on_the_way: VecDeque::new(),
-            bytes: 0,
-            free_at,
-            takes_at: free_at,
-            ended: false,
-            lost: false,
-            traffic: Traffic::Forward,
-        }
-    }
-
     async fn run(
         mut self,
         way: &Way,
@@ -288,6 +268,8 @@ impl Pump {
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let mut buffer = BytesMut::with_capacity(READ);
+        // When a slow link is free again.
+        let mut free_at = Instant::now();
         loop {
             // Notices each change from here on.
             let changed = way.changed.notified();
@@ -306,13 +288,14 @@ impl Pump {
                 Traffic::Forward | Traffic::Limit(_) => MAX_PASSING,
                 Traffic::Hold | Traffic::Drop | Traffic::Delay(_) | Traffic::Link { .. } => MAX_ON_THE_WAY,
             };
-            let is_full = matches!(traffic, Traffic::Link { .. }) && self.takes_at > Instant::now();
-            let reads = !self.ended && self.bytes < most && !is_full;
+            let full_until =
+                self.takes_at.filter(|at| matches!(traffic, Traffic::Link { .. }) && *at > Instant::now());
+            let reads = !self.ended && self.bytes < most && full_until.is_none();
             let rate = if let Traffic::Limit(rate) = traffic { Some(rate.max(100)) } else { None };
             // As much as the link carries in 10 ms.
             let most = rate.map_or(usize::MAX, |rate| rate as usize / 100);
             let next = self.on_the_way.front().filter(|_| passes);
-            let next = next.map(|(due, data)| (self.free_at.max(*due), &data[..data.len().min(most)]));
+            let next = next.map(|(due, data)| (free_at.max(*due), &data[..data.len().min(most)]));
             // In a fixed order, so that a test can be repeated.
             tokio::select! {
                 biased;
@@ -321,10 +304,10 @@ impl Pump {
                     let written = written?;
                     self.written(written);
                     if let Some(rate) = rate {
-                        self.free_at = Instant::now() + SECOND * written as u32 / rate;
+                        free_at = Instant::now() + SECOND * written as u32 / rate;
                     }
                 }
-                () = async { sleep_until(self.takes_at).await }, if is_full => {}
+                _ = OptionFuture::from(full_until.map(sleep_until)), if full_until.is_some() => {}
                 read = from.read_buf(&mut buffer), if reads => {
                     read?;
                     self.take(way, traffic, buffer.split().freeze());
@@ -340,9 +323,10 @@ impl Pump {
         if let Traffic::Link { delay, .. } = earlier
             && traffic.is_faster_than(earlier)
         {
-            self.takes_at = Instant::now();
+            self.takes_at = None;
+            let latest = Instant::now() + delay;
             for (due, _) in &mut self.on_the_way {
-                *due = (self.takes_at + delay).min(*due);
+                *due = latest.min(*due);
             }
         }
     }
@@ -369,7 +353,7 @@ impl Pump {
             *busy_until = Some(sent);
             // Timers count whole milliseconds, so a fast link needs a larger buffer to stay busy.
             let buffered = transmission(MAX_PASSING / 2, rate).max(Duration::from_millis(2));
-            self.takes_at = now + (sent - now).saturating_sub(buffered);
+            self.takes_at = Some(now + (sent - now).saturating_sub(buffered));
         } else if !data.is_empty() {
             self.on_the_way.push_back((Instant::now() + delay, data));
         }
@@ -403,7 +387,7 @@ mod tests {
     use super::*;
 
     /// The faults of a new link, its two ends, and how it ends.
-    fn link() -> (Faults, DuplexStream, DuplexStream, tokio::task::JoinHandle<Ended>) {
+    fn link() -> (Faults, DuplexStream, DuplexStream, tokio::task::JoinHandle<io::Result<()>>) {
         let (client, mut near) = duplex(1 << 10);
         let (mut far, server) = duplex(1 << 10);
         let faults = Faults::default();
@@ -433,7 +417,7 @@ mod tests {
         server.read_to_string(&mut whole).await.unwrap();
         assert_eq!(whole, "onetwo");
         drop(server);
-        assert_eq!(carried.await.unwrap(), Ended::InOrder);
+        assert!(carried.await.unwrap().is_ok());
         assert_eq!(faults.connections(), 0);
     }
 
@@ -444,7 +428,7 @@ mod tests {
         client.write_all(&vec![0; 100_000]).await.unwrap();
         assert_eq!(receive(&mut server).await, None);
         faults.set(Direction::ToServer, Traffic::Forward);
-        assert_eq!(carried.await.unwrap(), Ended::Cut);
+        assert!(carried.await.unwrap().is_err());
         assert_eq!(receive(&mut server).await, Some(Vec::new()), "closed, and nothing came");
     }
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::testing::fault::{Ended, Faults};
+use crate::testing::fault::Faults;
 
 /// A TCP proxy in front of one node. Its [`Faults`] and its target can be changed at any time. Dropping it
 /// closes it and all its connections.
@@ -85,17 +85,11 @@ async fn run(listener: TcpListener, target: watch::Receiver<Option<SocketAddr>>,
 }
 
 async fn connect(mut client: TcpStream, target: Option<SocketAddr>, faults: Faults) {
-    let server = match target {
-        Some(target) => TcpStream::connect(target).await.ok(),
-        None => None,
-    };
-    let Some(mut server) = server else {
-        reset(&client);
-        return;
-    };
+    let Some(target) = target else { return reset(&client) };
+    let Ok(mut server) = TcpStream::connect(target).await else { return reset(&client) };
     // If these fail, small packets are delayed, no more.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
-    if faults.carry(&mut client, &mut server).await == Ended::Cut {
+    if faults.carry(&mut client, &mut server).await.is_err() {
         reset(&client);
         reset(&server);
     }
