@@ -386,8 +386,7 @@ impl Cluster {
         let pools: Vec<_> = self.pools.drain(..).filter_map(|pool| pool.upgrade()).collect();
         let calls = || pools.iter().map(|pool| pool.pending().calls_in_flight()).sum();
         // Tasks that the test has aborted end a moment later.
-        eventually(AT_ONCE, || calls() == 0_usize).await;
-        left_over(&mut left, calls(), "calls in flight");
+        left_over(&mut left, settled(AT_ONCE, calls).await, "calls in flight");
         for pool in &pools {
             if tokio::time::timeout(LIMIT, pool.close()).await.is_err() {
                 left_over(&mut left, pool.task_count(), "tasks of a configuration");
@@ -398,10 +397,8 @@ impl Cluster {
         for Member { id, faults, running, .. } in &members {
             let Some(handle) = running.as_ref().map(Running::handle) else { continue };
             faults.reset();
-            let idle = || handle.stats().handlers == 0;
-            if !eventually(LIMIT, idle).await {
-                left_over(&mut left, handle.stats().handlers, &format!("handlers of node {id}"));
-            }
+            let handlers = settled(LIMIT, || handle.stats().handlers).await;
+            left_over(&mut left, handlers, &format!("handlers of node {id}"));
         }
         let mut links = Vec::new();
         for Member { id, faults, running, .. } in members {
@@ -413,12 +410,12 @@ impl Cluster {
         // What a link holds back would keep it open.
         self.network.iter().for_each(Network::reset);
         for (id, faults) in links {
-            eventually(LIMIT, || faults.connections() == 0).await;
-            left_over(&mut left, faults.connections(), &format!("connections to node {id}"));
+            let connections = settled(LIMIT, || faults.connections()).await;
+            left_over(&mut left, connections, &format!("connections to node {id}"));
         }
         self.network = None;
-        eventually(LIMIT, || alive_tasks() <= self.tasks_before).await;
-        left_over(&mut left, alive_tasks().saturating_sub(self.tasks_before), "tasks of the runtime");
+        let tasks = settled(LIMIT, || alive_tasks().saturating_sub(self.tasks_before)).await;
+        left_over(&mut left, tasks, "tasks of the runtime");
         let panics = self.panics.unseen();
         assert!(panics.is_empty(), "handlers have panicked (see `take_panics`):\n- {}", panics.join("\n- "));
         assert!(left.is_empty(), "the test has left behind:{left}");
@@ -479,15 +476,15 @@ fn left_over(report: &mut String, count: usize, what: &str) {
     }
 }
 
-async fn eventually(limit: Duration, condition: impl Fn() -> bool) -> bool {
+/// Waits until `count` is zero, but at most for `limit`. Returns the last count.
+async fn settled(limit: Duration, count: impl Fn() -> usize) -> usize {
     let start = Instant::now();
-    while !condition() {
-        if start.elapsed() > limit {
-            return false;
+    loop {
+        match count() {
+            1.. if start.elapsed() <= limit => sleep(LOOK_EVERY).await,
+            last => return last,
         }
-        sleep(LOOK_EVERY).await;
     }
-    true
 }
 
 fn alive_tasks() -> usize {
