@@ -45,10 +45,8 @@ impl Journal {
 
     /// The node and the journal of a method that is being made. One that is made by itself has neither.
     pub(super) fn of_new_method() -> (Option<NodeId>, Self) {
-        MAKING.with_borrow(|making| match making {
-            Some((node, journal)) => (Some(*node), journal.clone()),
-            None => (None, Self::default()),
-        })
+        let (node, journal) = MAKING.with_borrow(Option::clone).unzip();
+        (node, journal.unwrap_or_default())
     }
 
     pub(super) fn add(&self, method: Weak<dyn Recorded>) {

@@ -52,11 +52,8 @@ enum Feed<Resp> {
     Held(mpsc::UnboundedReceiver<Step<Resp>>),
 }
 
-/// What a stream does next.
-enum Step<Resp> {
-    Reply(Resp),
-    End(Result<(), Status>),
-}
+/// The next reply of a stream, or its error. `None` is its regular end.
+type Step<Resp> = Result<Option<Resp>, Status>;
 
 impl<Req, Resp> MockStream<Req, Resp>
 where
@@ -155,19 +152,15 @@ where
                 for reply in replies? {
                     updates.send(reply).await?;
                 }
-                Ok(())
             }
             Feed::Held(mut steps) => {
                 context.release();
-                loop {
-                    match steps.recv().await {
-                        Some(Step::Reply(reply)) => updates.send(reply).await?,
-                        Some(Step::End(end)) => return end,
-                        None => return Err(dropped()),
-                    }
+                while let Some(reply) = steps.recv().await.ok_or_else(dropped)?? {
+                    updates.send(reply).await?;
                 }
             }
         }
+        Ok(())
     }
 }
 
@@ -183,17 +176,17 @@ pub struct HeldStream<Resp> {
 impl<Resp> HeldStream<Resp> {
     /// Sends a reply. If the request has not arrived yet, the reply is sent when it does.
     pub fn send(&self, reply: Resp) {
-        self.step(Step::Reply(reply));
+        self.step(Ok(Some(reply)));
     }
 
     /// Ends the stream without an error.
     pub fn end(self) {
-        self.step(Step::End(Ok(())));
+        self.step(Ok(None));
     }
 
     /// Ends the stream with an error.
     pub fn fail(self, status: Status) {
-        self.step(Step::End(Err(status)));
+        self.step(Err(status));
     }
 
     fn step(&self, step: Step<Resp>) {
