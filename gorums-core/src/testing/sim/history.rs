@@ -10,11 +10,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub(super) use self::check::Access;
-pub use self::check::Model;
-use self::check::{End, Record, Traced, Verdict};
-use super::coverage::{Coverage, UNDECIDED_ADVICE};
+use self::check::{End, Record, Traced};
+pub use self::check::{Model, NotLinearizable};
+use super::coverage::Coverage;
 use super::script::Sim;
-use super::trace::{EventKind, OperationId};
+use super::trace::EventKind;
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, count};
 use crate::error::{NodeError, QuorumError};
 use crate::one_line::OneLine;
@@ -175,22 +175,7 @@ impl<M: Model> History<M> {
     /// operations on one [key](Model::key) that overlap. For each key, it gives up after five million steps or about 128 MiB of
     /// states, so the verdict does not depend on the speed of the machine.
     pub fn check(&self) -> Result<(), NotLinearizable> {
-        let entries = self.0.lock();
-        match check::check(&entries.operations) {
-            Verdict::Linearizable => Ok(()),
-            Verdict::FirstWrong(index) => {
-                let lines = explain::lines(&entries.operations, index);
-                let text = format!(
-                    "the history is not linearizable. No order of the operations explains the marked result:{lines}"
-                );
-                let operation = entries.operations[index].traced.as_ref().map(|traced| traced.id);
-                Err(NotLinearizable { text, operation, is_undecided: false })
-            }
-            Verdict::Undecided => {
-                let text = format!("undecided: the history is too hard to check: {UNDECIDED_ADVICE}");
-                Err(NotLinearizable { text, operation: None, is_undecided: true })
-            }
-        }
+        check::check(&self.0.lock().operations)
     }
 }
 
@@ -292,28 +277,5 @@ impl OperationError for NodeError {
 impl<E: std::error::Error + ?Sized> OperationError for Box<E> {
     fn is_ambiguous(&self) -> bool {
         true
-    }
-}
-
-/// The error of [`History::check`]. It shows the first result that the model cannot explain, and the operations around it.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text}")]
-pub struct NotLinearizable {
-    text: String,
-    operation: Option<OperationId>,
-    is_undecided: bool,
-}
-
-impl NotLinearizable {
-    /// Whether the check has used up its budget, so that the history may be linearizable after all.
-    pub fn is_undecided(&self) -> bool {
-        self.is_undecided
-    }
-}
-
-/// The same as `Display`, so that `unwrap` prints something readable.
-impl Debug for NotLinearizable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }

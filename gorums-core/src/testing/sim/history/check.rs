@@ -1,11 +1,13 @@
 //! Decides whether operations are linearizable, and finds the first wrong result.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::hash::Hash;
 use std::time::Duration;
 
+use super::explain;
 use super::search::{MAX_STEPS, Outcome, search};
+use crate::testing::sim::coverage::UNDECIDED_ADVICE;
 use crate::testing::sim::trace::{HostId, OperationId};
 
 /// How a single copy of your service would behave: a register, a map, a log. Its default value is the initial state.
@@ -78,15 +80,31 @@ impl<M: Model> End<M> {
     }
 }
 
-pub(super) enum Verdict {
-    Linearizable,
-    /// The history is linearizable until the operation with this index returns.
-    FirstWrong(usize),
-    Undecided,
+/// The error of [`History::check`](super::History::check). It shows the first result that the model cannot explain, and the operations around it.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct NotLinearizable {
+    pub(super) text: String,
+    pub(super) operation: Option<OperationId>,
+    pub(super) is_undecided: bool,
 }
 
-pub(super) fn check<M: Model>(records: &[Record<M>]) -> Verdict {
-    let mut verdict = Verdict::Linearizable;
+impl NotLinearizable {
+    /// Whether the check has used up its budget, so that the history may be linearizable after all.
+    pub fn is_undecided(&self) -> bool {
+        self.is_undecided
+    }
+}
+
+/// The same as `Display`, so that `unwrap` prints something readable.
+impl Debug for NotLinearizable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizable> {
+    let mut verdict = Ok(());
     let mut by_key = BTreeMap::<u64, Vec<usize>>::new();
     for (index, record) in records.iter().enumerate() {
         by_key.entry(M::key(&record.op)).or_default().push(index);
@@ -100,12 +118,20 @@ pub(super) fn check<M: Model>(records: &[Record<M>]) -> Verdict {
         match search(&own, *last_end, MAX_STEPS) {
             Outcome::Found => {}
             // Another key may still be wrong for certain.
-            Outcome::OutOfBudget => verdict = Verdict::Undecided,
+            Outcome::OutOfBudget => {
+                let text = format!("undecided: the history is too hard to check: {UNDECIDED_ADVICE}");
+                verdict = Err(NotLinearizable { text, operation: None, is_undecided: true });
+            }
             Outcome::Impossible { explained } => {
                 // The search may have failed early because of a later result, which a shorter history does not have.
                 let is_wrong = |(end, _): &&(i64, usize)| search(&own, *end, MAX_STEPS) != Outcome::Found;
                 let (_, wrong) = ends[explained..].iter().find(is_wrong).unwrap_or(&ends[explained]);
-                return Verdict::FirstWrong(*wrong);
+                let lines = explain::lines(records, *wrong);
+                let text = format!(
+                    "the history is not linearizable. No order of the operations explains the marked result:{lines}"
+                );
+                let operation = records[*wrong].traced.as_ref().map(|traced| traced.id);
+                return Err(NotLinearizable { text, operation, is_undecided: false });
             }
         }
     }
