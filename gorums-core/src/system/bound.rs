@@ -1,6 +1,7 @@
 //! A member that listens, and does not serve yet.
 
 use std::error::Error;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 
@@ -131,9 +132,7 @@ impl BoundSystem {
     pub fn serve(self) -> System {
         let Self { parts, bound, methods } = self;
         bound.offer(methods);
-        let serving = crate::task::spawn(Box::pin(async move {
-            bound.serve().await.unwrap_or_else(|error| unreachable!("only binding can fail: {error}"));
-        }));
+        let serving = crate::task::spawn(Box::pin(bound.run_until(pending())));
         for node in &parts.server.members() {
             node.channel().request_connection();
         }
