@@ -1,8 +1,8 @@
 //! Calls that continue when the members change.
 
 use std::future::poll_fn;
+use std::mem;
 use std::task::{Context, Poll};
-use std::{fmt, mem};
 
 use futures_util::stream::{self, BoxStream, StreamExt, select_all};
 use tokio::time::{Instant, sleep_until};
@@ -230,11 +230,7 @@ where
     }
 }
 
-impl<F> fmt::Debug for MembersCall<'_, F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MembersCall").field("members", self.members).finish_non_exhaustive()
-    }
-}
+impl_debug! { MembersCall<'_, F>, |call| members = call.members }
 
 /// The requests and replies of a call.
 struct Asked<Resp, S> {

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tonic::Code;
 
+use crate::alarm::earlier;
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::error::NodeError;
 use crate::id::NodeId;
@@ -40,7 +41,7 @@ impl Offers {
         let has_majority = 2 * self.views.len() > seeds;
         let until =
             now + if has_majority { WITH_MAJORITY.min(left / 8) } else { WITHOUT_MAJORITY.min(left / 2) };
-        self.until = Some(self.until.map_or(until, |earlier| earlier.min(until)));
+        self.until = earlier(self.until, Some(until));
     }
 
     /// The newest view of those that most seeds support, or else the default view. Fails if the seeds are, or may be, of
