@@ -170,8 +170,10 @@ impl OfferedMessage {
 }
 
 /// The error of the only node that was called.
-fn single_node_error(error: QuorumError) -> NodeError {
-    error.into_first().expect("a call to one node fails only with an error of that node")
+fn single_node_error(error: QuorumError, node: &Node) -> NodeError {
+    error
+        .into_first()
+        .unwrap_or_else(|| Fault::unsent(NodeErrorKind::Unavailable, None).into_node_error(node))
 }
 
 /// The options that one-way calls have in addition to those of all calls.
@@ -235,7 +237,10 @@ impl<Req> Unicast<Req> {
     /// The message was not queued: the queue is full, or the node is down or closed. If the connection breaks
     /// later, you get no error.
     pub fn send(mut self) -> Result<(), NodeError> {
-        self.description.with_eager_send().send(Quorum::All).map_err(single_node_error)
+        let description = self.description.with_eager_send();
+        description
+            .send(Quorum::All)
+            .map_err(|error| single_node_error(error, description.setup.targets.get(0)))
     }
 
     /// Waits until there is room in the queue, and queues the message. Use it to send many messages as fast as
@@ -252,7 +257,10 @@ impl<Req> Unicast<Req> {
     /// If the future is dropped while the message waits for room, the message is withdrawn. Otherwise it was
     /// queued.
     pub async fn queued(mut self) -> Result<(), NodeError> {
-        self.description.enqueue_when_room(Quorum::All).await.map_err(single_node_error)
+        self.description
+            .enqueue_when_room(Quorum::All)
+            .await
+            .map_err(|error| single_node_error(error, self.description.setup.targets.get(0)))
     }
 }
 
@@ -261,9 +269,13 @@ impl<Req: Send + Sync + 'static> IntoFuture for Unicast<Req> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(
-            async move { self.description.hand_to_transports(Quorum::All).await.map_err(single_node_error) },
-        )
+        Box::pin(async move {
+            let node = self.description.setup.targets.get(0).clone();
+            self.description
+                .hand_to_transports(Quorum::All)
+                .await
+                .map_err(|error| single_node_error(error, &node))
+        })
     }
 }
 
