@@ -38,8 +38,7 @@ use crate::ordered::OrderedSet;
 /// An immutable, ordered set of nodes that you make calls on.
 ///
 /// ```
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
-/// # use gorums_core as gorums;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use gorums::Configuration;
 ///
 /// let nodes = Configuration::builder()
@@ -117,7 +116,7 @@ impl Configuration {
     /// The node with this id, if there is one.
     ///
     /// ```
-    /// # async fn run(configuration: gorums_core::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
     /// let node = configuration.node(2).ok_or("there is no node 2")?;
     /// println!("node 2 is at {}", node.address());
     /// # Ok(()) }
@@ -155,7 +154,6 @@ impl Configuration {
     /// [builder](ConfigurationBuilder::call_options).
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
     /// let heartbeats = configuration.with_options(gorums::CallOptions::new().order_key(1));
     /// # Ok(()) }
@@ -187,7 +185,6 @@ impl Configuration {
     /// This does not close the peers and clients of a server: they are closed with the server.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run(configuration: gorums::Configuration, server: gorums::ServerHandle) -> Result<(), Box<dyn std::error::Error>> {
     /// server.shutdown().await; // first, because its handlers may still make calls
     /// configuration.close().await;

@@ -12,7 +12,6 @@ use crate::ordered::sort_key;
 /// where it is a `u32`.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::NodeId;
 ///
 /// let id = NodeId::new(3).unwrap();

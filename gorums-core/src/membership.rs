@@ -5,7 +5,6 @@
 //! view gets the newer one, so callers learn about changes by themselves.
 //!
 //! ```
-//! # use gorums_core as gorums;
 //! # #[derive(Clone)] pub struct Value { pub text: String, pub version: u64 }
 //! # trait Register {
 //! #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value> { panic!() }

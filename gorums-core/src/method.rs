@@ -12,7 +12,6 @@ use crate::codec::{Format, NOTHING};
 /// How a method is called.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{CallType, Next, Reply, ServerCall, Status};
 ///
 /// /// An interceptor of a server that accepts nothing but quorum calls.

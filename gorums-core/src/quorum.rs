@@ -17,7 +17,6 @@
 //! ([`Versioned`](crate::Versioned)), and call [`newest()`](crate::QuorumCall::newest).
 //!
 //! ```
-//! # use gorums_core as gorums;
 //! # #[derive(Clone, PartialEq)] pub struct Value { version: u64, writer: u32 }
 //! # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>; }
 //! # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {

@@ -32,8 +32,7 @@ pub use self::tasks::ServerStats;
 /// [`builder`](Self::builder) sets its services and options, and starts it.
 ///
 /// ```no_run
-/// # use gorums_core as gorums;
-/// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), gorums_core::ServerError> {
+/// # async fn run(storage: impl gorums::codegen::Service) -> Result<(), gorums::ServerError> {
 /// use gorums::Server;
 ///
 /// Server::builder().add_service(storage).serve("127.0.0.1:8080").await

@@ -27,7 +27,7 @@ use crate::server::{ServerHandle, TcpIncoming};
 ///   they opened.
 ///
 /// ```
-/// # use gorums_core::{Methods, Service, System};
+/// # use gorums::{Methods, Service, System};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {

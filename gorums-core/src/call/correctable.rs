@@ -21,8 +21,8 @@ use crate::error::{NodeError, QuorumError};
 /// the value is the latest of them.
 ///
 /// ```
-/// # trait Register { fn read(&self, _: ()) -> gorums_core::QuorumCall<(), u64>; }
-/// # async fn run(nodes: impl Register) -> Result<(), gorums_core::QuorumError> {
+/// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// let mut value = nodes.read(()).correctable(3);
 /// println!("at first: {}", value.wait_for(1).await?);
 /// println!("after three replies: {}", value.done().await?);

@@ -24,7 +24,6 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 ///
 /// ```
 /// # use std::time::Duration;
-/// # use gorums_core as gorums;
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// use gorums::quorum;
@@ -85,9 +84,9 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     /// request still goes to every node.
     ///
     /// ```
-    /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
-    /// # async fn keep_for(node: gorums_core::NodeId, value: u64) {}
-    /// # async fn run(nodes: impl Register, value: u64) -> Result<(), gorums_core::QuorumError> {
+    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+    /// # async fn keep_for(node: gorums::NodeId, value: u64) {}
+    /// # async fn run(nodes: impl Register, value: u64) -> Result<(), gorums::QuorumError> {
     /// let (_, mut stragglers) = nodes.write(value).majority().with_stragglers().await?;
     /// tokio::spawn(async move {
     ///     while let Some(reply) = stragglers.next().await {
@@ -179,12 +178,12 @@ impl<Req, Resp: Versioned + Clone> QuorumFuture<Req, Resp, NewestReply<Resp>> {
     ///
     /// ```
     /// # #[derive(Clone)] struct Value { version: u64 }
-    /// # impl gorums_core::Versioned for Value { type Version = u64; fn version(&self) -> u64 { self.version } }
+    /// # impl gorums::Versioned for Value { type Version = u64; fn version(&self) -> u64 { self.version } }
     /// # trait Register {
-    /// #     fn read(&self, _: ()) -> gorums_core::QuorumCall<(), Value>;
-    /// #     fn write(&self, _: Value) -> gorums_core::QuorumCall<Value, ()>;
+    /// #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>;
+    /// #     fn write(&self, _: Value) -> gorums::QuorumCall<Value, ()>;
     /// # }
-    /// # async fn run(nodes: impl Register) -> Result<(), gorums_core::QuorumError> {
+    /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
     /// let value = nodes.read(()).newest().write_back(|value| nodes.write(value).majority()).await?;
     /// # Ok(()) }
     /// ```

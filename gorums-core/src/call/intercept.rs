@@ -17,7 +17,6 @@ use crate::link::node::Node;
 /// Sees the request for each node and each reply of one call, and may change or leave out any of them.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{CallInterceptor, Node, NodeError, NodeRequest, Status};
 ///
 /// /// Gives each node a share of a secret, and takes only replies that prove it.

@@ -197,8 +197,8 @@ macro_rules! oneway_options {
 /// A one-way call to one node: there is no reply.
 ///
 /// ```
-/// # trait Register { fn hint(&self, _: u64) -> gorums_core::Unicast<u64>; }
-/// # async fn run(node: impl Register) -> Result<(), gorums_core::NodeError> {
+/// # trait Register { fn hint(&self, _: u64) -> gorums::Unicast<u64>; }
+/// # async fn run(node: impl Register) -> Result<(), gorums::NodeError> {
 /// node.hint(1).await?; // waits until it was handed to the transport
 /// node.hint(2).queued().await?; // waits only for room in the queue
 /// node.hint(3).send()?; // does not wait
@@ -211,7 +211,7 @@ macro_rules! oneway_options {
 /// Where a future is expected, add [`into_future()`](IntoFuture::into_future):
 ///
 /// ```
-/// # trait Register { fn hint(&self, _: u64) -> gorums_core::Unicast<u64>; }
+/// # trait Register { fn hint(&self, _: u64) -> gorums::Unicast<u64>; }
 /// # async fn run(nodes: Vec<impl Register>) {
 /// use futures_util::future::join_all;
 ///
@@ -284,8 +284,8 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 /// A one-way call to all nodes of a configuration: there are no replies.
 ///
 /// ```
-/// # trait Register { fn spread(&self, _: u64) -> gorums_core::Multicast<u64>; }
-/// # async fn run(nodes: impl Register) -> Result<(), gorums_core::QuorumError> {
+/// # trait Register { fn spread(&self, _: u64) -> gorums::Multicast<u64>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// nodes.spread(1).all().await?; // waits until it was handed to the transport of every node
 /// nodes.spread(2).majority().await?; // .. of more than half of the nodes
 /// nodes.spread(3).queued().await?; // waits only for room in the queues
@@ -307,7 +307,7 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 /// The terminals return futures, which you can use wherever one is expected:
 ///
 /// ```
-/// # trait Register { fn spread(&self, _: u64) -> gorums_core::Multicast<u64>; }
+/// # trait Register { fn spread(&self, _: u64) -> gorums::Multicast<u64>; }
 /// # async fn run(nodes: impl Register) {
 /// let (first, second) = tokio::join!(nodes.spread(1).all(), nodes.spread(2).majority());
 /// # }

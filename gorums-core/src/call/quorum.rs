@@ -26,8 +26,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// A call to all nodes of a configuration, which returns as soon as enough of them have answered.
 ///
 /// ```
-/// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
-/// # async fn run(nodes: impl Register) -> Result<(), gorums_core::QuorumError> {
+/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// use std::time::Duration;
 ///
 /// nodes.write(7).majority().await?;
@@ -47,8 +47,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// The terminals return a [`QuorumFuture`], which you can use wherever a future is expected:
 ///
 /// ```
-/// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
-/// # async fn run(nodes: impl Register) -> Result<(), gorums_core::QuorumError> {
+/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// use futures_util::future::try_join_all;
 ///
 /// try_join_all((1..=3).map(|number| nodes.write(number).majority())).await?;
@@ -88,7 +88,6 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// common. To make sure that later readers find the value too, add [`write_back`].
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # struct Value { version: u64 }
     /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>; }
     /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
@@ -124,7 +123,6 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// has the usual rules; you can also write your own.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
     /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
     /// for (node, value) in nodes.read(()).decide(gorums::quorum::majority()).await? {
@@ -141,7 +139,6 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use gorums_core as gorums;
     /// # struct Value(u64);
     /// # impl gorums::Versioned for Value { type Version = u64; fn version(&self) -> u64 { self.0 } }
     /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>; }
@@ -194,7 +191,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
     ///
     /// ```
-    /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
     /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
     /// let first = nodes.write(7).send();
     /// let second = nodes.write(8).send(); // both are in flight now
@@ -218,9 +215,9 @@ impl<Req, Resp> QuorumCall<Req, Resp, Decided> {
     /// of the other nodes. [`QuorumFuture::with_stragglers`] describes these, the errors, and cancel safety.
     ///
     /// ```
-    /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, (), gorums_core::Decided> { panic!() } }
-    /// # impl Register for gorums_core::QuorumConfiguration {}
-    /// # async fn run(configuration: gorums_core::Configuration) -> Result<(), gorums_core::QuorumError> {
+    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, (), gorums::Decided> { panic!() } }
+    /// # impl Register for gorums::QuorumConfiguration {}
+    /// # async fn run(configuration: gorums::Configuration) -> Result<(), gorums::QuorumError> {
     /// let (_, stragglers) = configuration.majority().write(7).with_stragglers().await?;
     /// # Ok(()) }
     /// ```

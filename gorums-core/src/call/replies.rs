@@ -32,7 +32,7 @@ type PollResult =
 /// The replies of a call that was sent: a stream, in order of arrival.
 ///
 /// ```
-/// # trait Register { fn read(&self, _: ()) -> gorums_core::QuorumCall<(), u64>; }
+/// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) {
 /// let mut replies = nodes.read(()).send();
 /// while let Some(reply) = replies.next().await {

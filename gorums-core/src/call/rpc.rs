@@ -29,8 +29,8 @@ use crate::observe::CallOutcome;
 /// A call to one node, which replies once.
 ///
 /// ```
-/// # trait Register { fn version(&self, _: ()) -> gorums_core::Rpc<(), u64>; }
-/// # async fn run(node: impl Register) -> Result<(), gorums_core::NodeError> {
+/// # trait Register { fn version(&self, _: ()) -> gorums::Rpc<(), u64>; }
+/// # async fn run(node: impl Register) -> Result<(), gorums::NodeError> {
 /// let version = node.version(()).await?;
 /// let next = node.version(()).send(); // sent now ..
 /// let version = next.await?; // .. and awaited later
@@ -41,7 +41,7 @@ use crate::observe::CallOutcome;
 /// `tokio::spawn`:
 ///
 /// ```
-/// # trait Register { fn version(&self, _: ()) -> gorums_core::Rpc<(), u64>; }
+/// # trait Register { fn version(&self, _: ()) -> gorums::Rpc<(), u64>; }
 /// # async fn run(nodes: Vec<impl Register>) {
 /// use futures_util::future::join_all;
 ///

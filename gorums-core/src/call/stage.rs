@@ -24,7 +24,6 @@ use crate::quorum::tally::Quorum;
 ///
 /// ```
 /// # use std::time::Duration;
-/// # use gorums_core as gorums;
 /// # struct Value(u64);
 /// # impl gorums::Versioned for Value { type Version = u64; fn version(&self) -> u64 { self.0 } }
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>; }

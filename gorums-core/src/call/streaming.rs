@@ -17,8 +17,8 @@ use crate::method::Method;
 /// A call to all nodes of a configuration, where each node may reply any number of times.
 ///
 /// ```
-/// # trait Register { fn follow(&self, _: ()) -> gorums_core::StreamingCall<(), u64>; }
-/// # async fn run(nodes: impl Register) -> Result<(), gorums_core::NodeError> {
+/// # trait Register { fn follow(&self, _: ()) -> gorums::StreamingCall<(), u64>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums::NodeError> {
 /// let mut updates = nodes.follow(()).no_timeout().send();
 /// while let Some(update) = updates.next().await {
 ///     println!("node {} now has {}", update.node, update.result?);

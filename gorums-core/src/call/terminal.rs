@@ -21,7 +21,7 @@ macro_rules! terminals {
         /// Waits for the first successful reply.
         ///
         /// ```
-        /// # trait Register { fn read(&self, _: ()) -> gorums_core::QuorumCall<(), u64>; }
+        /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
         /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
         /// let fastest = nodes.read(()).first().await?;
         /// # Ok(()) }
@@ -37,7 +37,7 @@ macro_rules! terminals {
         /// replied first may have missed the last write.
         ///
         /// ```
-        /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+        /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
         /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
         /// nodes.write(7).majority().await?; // two of three nodes have stored it
         /// # Ok(()) }
@@ -50,7 +50,7 @@ macro_rules! terminals {
         /// Waits for successful replies from every node, and returns the first of them.
         ///
         /// ```
-        /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+        /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
         /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
         /// nodes.write(7).all().await?; // fails if any node is down
         /// # Ok(()) }
@@ -63,7 +63,7 @@ macro_rules! terminals {
         /// Waits for successful replies from `replies` nodes, and returns the first of them.
         ///
         /// ```
-        /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+        /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
         /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
         /// nodes.write(7).threshold(2).await?; // goes to every node, and waits for two
         /// # Ok(()) }
@@ -76,7 +76,6 @@ macro_rules! terminals {
         /// Waits until a quorum function has decided. The function is called after each reply, with all replies so far.
         ///
         /// ```
-        /// # use gorums_core as gorums;
         /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
         /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
         /// let at_least_seven = |replies: &mut gorums::ReplySet<u64>| {

@@ -15,7 +15,6 @@ use crate::codec::{Encoding, Format, MessageError};
 /// `#[quorumcall(codec = MyCodec)]`. Both ends have to use the same one: the wire does not name it.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Codec, CodecError};
 ///
 /// struct Utf8;

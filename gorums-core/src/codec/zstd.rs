@@ -15,7 +15,6 @@ use crate::codec::custom::{Codec, CodecError};
 /// larger messages, so a few bytes from a peer cannot expand until memory is full.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Codec, Prost, Zstd};
 ///
 /// let text = "a".repeat(10_000);

@@ -61,7 +61,7 @@ impl Configuration {
     /// All nodes except those with these ids. Ids that no node has are ignored.
     ///
     /// ```
-    /// # async fn run(configuration: gorums_core::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
     /// let followers = configuration.without([1]);
     /// assert!(!followers.contains(1));
     /// # Ok(()) }
@@ -106,8 +106,7 @@ impl Configuration {
     /// - A [local node](crate::ConfigurationBuilder::local_node) stays local, whatever its address is.
     ///
     /// ```
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
-    /// # use gorums_core as gorums;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
     /// use gorums::Configuration;
     ///
     /// let old = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;
@@ -163,7 +162,6 @@ impl Configuration {
     /// [`last_error`](crate::last_error), or a closure of your own.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # fn run(nodes: gorums::Configuration) {
     /// use gorums::{last_error, latency};
     ///

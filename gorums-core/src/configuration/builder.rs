@@ -26,8 +26,7 @@ use crate::transport::Connector;
 ///
 /// ```
 /// # use std::time::Duration;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
-/// # use gorums_core as gorums;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use gorums::Configuration;
 ///
 /// let nodes = Configuration::builder()
@@ -60,7 +59,6 @@ impl ConfigurationBuilder {
     /// order: 1, 2, 3, .. These ids are only positions in the list: the servers may have others.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// let builder = gorums::Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]);
     /// assert_eq!(builder.connect_lazy()?.node(2).unwrap().address(), "10.0.0.2:8080");
@@ -86,7 +84,6 @@ impl ConfigurationBuilder {
     /// Adds nodes with these ids, from 1 up, and these addresses.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// let builder = gorums::Configuration::builder().node_map([(4, "10.0.0.4:8080"), (7, "10.0.0.7:8080")]);
     /// ```
     pub fn node_map<I: AsNodeId, A: ToString>(self, nodes: impl IntoIterator<Item = (I, A)>) -> Self {
@@ -286,7 +283,6 @@ impl ConfigurationBuilder {
     /// Returns the configuration at once. It connects to each node when the node is first used.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// let builder = gorums::Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]);
     /// let configuration = builder.connect_lazy()?; // succeeds even if the nodes are down
@@ -323,7 +319,6 @@ impl ConfigurationBuilder {
     /// Creates the configuration, and waits until every node is connected.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// let builder = gorums::Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]);
     /// let configuration = builder.connect().await?; // fails if a node is down

@@ -57,8 +57,8 @@ impl ConfigurationExt {
     /// may have been lost, so this is the time to repeat them, or to tell your protocol.
     ///
     /// ```
-    /// # fn send_state_to(_: gorums_core::NodeId) {}
-    /// # async fn run(nodes: gorums_core::Configuration) {
+    /// # fn send_state_to(_: gorums::NodeId) {}
+    /// # async fn run(nodes: gorums::Configuration) {
     /// use futures_util::StreamExt;
     ///
     /// let mut connections = nodes.new_connections();

@@ -13,9 +13,9 @@ impl ConfigurationExt {
     /// Describes a quorum call that runs an async function for each node: several steps, or a call and a check of its reply.
     ///
     /// ```
-    /// # async fn prepare(_: &gorums_core::Node) -> Result<u64, gorums_core::NodeError> { Ok(1) }
-    /// # async fn commit(_: &gorums_core::Node, _: u64) -> Result<(), gorums_core::NodeError> { Ok(()) }
-    /// # async fn run(nodes: gorums_core::Configuration) -> Result<(), gorums_core::QuorumError> {
+    /// # async fn prepare(_: &gorums::Node) -> Result<u64, gorums::NodeError> { Ok(1) }
+    /// # async fn commit(_: &gorums::Node, _: u64) -> Result<(), gorums::NodeError> { Ok(()) }
+    /// # async fn run(nodes: gorums::Configuration) -> Result<(), gorums::QuorumError> {
     /// let both_steps = nodes.each(|node| async move {
     ///     let ticket = prepare(&node).await?;
     ///     commit(&node, ticket).await

@@ -9,8 +9,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// If this node does not answer, tries those of `nodes`, one after the other, until one does.
     ///
     /// ```
-    /// # trait Register { fn version(&self, _: ()) -> gorums_core::Rpc<(), u64>; }
-    /// # async fn run(node: impl Register, nodes: gorums_core::Configuration) -> Result<(), gorums_core::NodeError> {
+    /// # trait Register { fn version(&self, _: ()) -> gorums::Rpc<(), u64>; }
+    /// # async fn run(node: impl Register, nodes: gorums::Configuration) -> Result<(), gorums::NodeError> {
     /// let version = node.version(()).failover(&nodes).await?;
     /// # Ok(()) }
     /// ```
@@ -47,9 +47,9 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// its error. Returns the node that has replied, and its reply.
     ///
     /// ```
-    /// # use gorums_core::{Configuration, NodeError, NodeId};
-    /// # trait Log { fn append(&self, _: u64) -> gorums_core::Rpc<u64, u64>; }
-    /// # impl Log for gorums_core::Node { fn append(&self, _: u64) -> gorums_core::Rpc<u64, u64> { unreachable!() } }
+    /// # use gorums::{Configuration, NodeError, NodeId};
+    /// # trait Log { fn append(&self, _: u64) -> gorums::Rpc<u64, u64>; }
+    /// # impl Log for gorums::Node { fn append(&self, _: u64) -> gorums::Rpc<u64, u64> { unreachable!() } }
     /// async fn append(nodes: &Configuration, leader: &mut NodeId, entry: u64) -> Result<u64, NodeError> {
     ///     let hint = |error: &NodeError| error.status()?.metadata().get("leader")?.to_str().ok()?.parse().ok();
     ///     let (replier, index) = nodes.node(*leader).unwrap().append(entry).failover_with(nodes, hint).await?;

@@ -6,9 +6,9 @@ use crate::quorum::tally::Quorum;
 /// A configuration whose quorum calls and multicasts know how many nodes they wait for.
 ///
 /// ```
-/// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, (), gorums_core::Decided> { panic!() } }
-/// # impl Register for gorums_core::QuorumConfiguration {}
-/// # async fn run(configuration: gorums_core::Configuration) -> Result<(), gorums_core::QuorumError> {
+/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, (), gorums::Decided> { panic!() } }
+/// # impl Register for gorums::QuorumConfiguration {}
+/// # async fn run(configuration: gorums::Configuration) -> Result<(), gorums::QuorumError> {
 /// configuration.all().write(7).await?;
 ///
 /// let two = configuration.threshold(2); // cheap to make, to clone and to keep

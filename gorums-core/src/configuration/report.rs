@@ -20,7 +20,7 @@ use crate::link::node::stats::NodeStats;
 /// ```
 ///
 /// ```
-/// # fn run(nodes: gorums_core::Configuration) {
+/// # fn run(nodes: gorums::Configuration) {
 /// let stats = nodes.stats();
 /// println!("{stats}");
 /// let missed: u64 = stats.nodes.iter().map(|node| node.stats.missed).sum();

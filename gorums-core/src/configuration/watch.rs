@@ -17,7 +17,6 @@ impl Configuration {
     /// ```
     /// # use std::time::Duration;
     /// # use futures_util::StreamExt;
-    /// # use gorums_core as gorums;
     /// # async fn run(nodes: gorums::Configuration) {
     /// use gorums::{Configuration, latency};
     ///

@@ -7,7 +7,6 @@ use crate::error::{NodeErrorKind, ambiguity, broken_call};
 /// What to do after an error: try again, ask another node, or report it.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{ErrorClass, Status};
 ///
 /// let next_step = match ErrorClass::of(&Status::failed_precondition("not the leader")) {

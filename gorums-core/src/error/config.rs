@@ -11,7 +11,6 @@ use crate::id::NodeId;
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() {
-/// # use gorums_core as gorums;
 /// use gorums::{ConfigError, Configuration};
 ///
 /// let error = Configuration::builder().nodes(["10.0.0.1"]).connect_lazy().unwrap_err();
@@ -109,7 +108,6 @@ fn list(errors: &[NodeError]) -> String {
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() {
-/// # use gorums_core as gorums;
 /// use gorums::{Server, ServerError};
 ///
 /// let result = Server::builder().bind("no port").await;

@@ -19,7 +19,7 @@ impl NodeError {
     /// out, because they are true only of the nested call. An error without a status is converted as by `?`.
     ///
     /// ```
-    /// # use gorums_core::{NodeError, Rpc, Status};
+    /// # use gorums::{NodeError, Rpc, Status};
     /// # trait Log { fn append(&self, _: u64) -> Rpc<u64, ()>; }
     /// # async fn handler(leader: impl Log, entry: u64) -> Result<(), Status> {
     /// leader.append(entry).await.map_err(NodeError::into_forwarded_status)

@@ -17,7 +17,6 @@ pub(crate) type Source = Arc<dyn Error + Send + Sync>;
 /// What happened to a call on one node.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # fn show(error: gorums::QuorumError) {
 /// use gorums::NodeErrorKind;
 ///
@@ -182,7 +181,7 @@ impl Fault {
 /// `{error:#}` prints the source, too.
 ///
 /// ```
-/// # trait Register { fn add(&self, _: u64) -> gorums_core::Rpc<u64, ()>; }
+/// # trait Register { fn add(&self, _: u64) -> gorums::Rpc<u64, ()>; }
 /// # async fn run(node: impl Register) {
 /// if let Err(error) = node.add(1).await {
 ///     println!("{error:#}"); // node 2 (10.0.0.2:80): no connection, .. : Connection refused

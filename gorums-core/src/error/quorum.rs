@@ -11,7 +11,6 @@ use crate::ordered::sort_by_key;
 /// Why a quorum was not reached.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) {
 /// use gorums::QuorumErrorKind;
@@ -58,7 +57,7 @@ impl QuorumErrorKind {
 /// [source](Error::source), because the nodes may have failed for different reasons.
 ///
 /// ```
-/// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
 /// # async fn run(nodes: impl Register) {
 /// if let Err(error) = nodes.write(7).majority().await {
 ///     println!("{} of {} replies", error.replies(), error.needed());
@@ -187,7 +186,7 @@ impl QuorumError {
     /// call again.
     ///
     /// ```
-    /// # trait Register { fn write(&self, _: u64) -> gorums_core::QuorumCall<u64, ()>; }
+    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
     /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
     /// match nodes.write(7).majority().await {
     ///     Ok(()) => println!("a majority has the value"),

@@ -17,7 +17,6 @@ use crate::wire::{Any, MAX_STATUS};
 /// an ordinary status.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Code, ServiceError};
 ///
 /// #[derive(prost::Message, thiserror::Error)]

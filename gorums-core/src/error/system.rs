@@ -9,7 +9,6 @@ use crate::error::{ConfigError, ServerError, print};
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() {
-/// # use gorums_core as gorums;
 /// use gorums::{System, SystemError};
 ///
 /// let result = System::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).bind().await;

@@ -37,8 +37,7 @@ use crate::sync::{Mutex, watch};
 /// when the last handle is dropped.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use gorums::Configuration;
 ///
 /// let configuration = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;
@@ -133,8 +132,8 @@ impl Node {
     /// configuration, and a call can override it.
     ///
     /// ```
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
-    /// # let configuration = gorums_core::Configuration::builder().nodes(["10.0.0.1:8080"]).connect_lazy()?;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
+    /// # let configuration = gorums::Configuration::builder().nodes(["10.0.0.1:8080"]).connect_lazy()?;
     /// const BULK: u8 = 1;
     /// let node = &configuration.nodes()[0];
     /// let for_bulk = node.with_order_key(BULK); // calls on `node` do not wait for calls on it

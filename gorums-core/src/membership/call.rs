@@ -24,7 +24,6 @@ use crate::sync::watch;
 /// A quorum call, an upload or an `each` on the members, made by [`Members::call`]. A terminal method such as `majority` sends it.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # #[derive(Clone)] pub struct Value { pub text: String, pub version: u64 }
 /// # trait Register {
 /// #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value> { panic!() }

@@ -8,7 +8,6 @@ use crate::membership::view::Nodes;
 /// A change of the members, for [`Members::change`](crate::membership::Members::change).
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::membership::Change;
 ///
 /// let joins = Change::join(4, "10.0.0.4:8080");

@@ -42,12 +42,11 @@ type Transfer = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> 
 /// A service that makes a node a member of a system whose members can change. Add it to the server of the node.
 ///
 /// ```
-/// # use gorums_core::{Methods, Service};
+/// # use gorums::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
-/// # async fn copy(members: gorums_core::membership::Members) -> Result<(), gorums_core::QuorumError> { Ok(()) }
+/// # async fn copy(members: gorums::membership::Members) -> Result<(), gorums::QuorumError> { Ok(()) }
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # use gorums_core as gorums;
 /// use gorums::membership::{Member, Members, Memory, View};
 /// use gorums::{Configuration, Server};
 ///

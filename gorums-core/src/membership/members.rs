@@ -32,7 +32,6 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 /// A handle for calls to the current members of a system.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()> { panic!() } }
 /// # impl Register for gorums::Configuration {}
 /// # async fn run(value: u64) -> Result<(), Box<dyn std::error::Error>> {
@@ -236,7 +235,6 @@ impl Members {
     /// changes are made one after the other.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # use std::time::Duration;
     /// # async fn run(members: gorums::membership::Members) -> Result<(), Box<dyn std::error::Error>> {
     /// use gorums::membership::Change;

@@ -15,7 +15,6 @@ use crate::sync::Mutex;
 /// Use [`File`], or implement this trait for the storage that your nodes already have. In tests, use [`Memory`].
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # struct Database;
 /// # impl Database {
 /// #     fn get(&self, _: &str) -> io::Result<Option<Vec<u8>>> { Ok(None) }
@@ -74,7 +73,6 @@ impl View {
 /// A [`Storage`] in one file.
 ///
 /// ```no_run
-/// # use gorums_core as gorums;
 /// use gorums::membership::{File, Storage};
 ///
 /// let mut file = File::new("/var/lib/store/membership");
@@ -123,7 +121,6 @@ impl Storage for File {
 /// A [`Storage`] for tests. Clones share the saved state, so that a test can restart a node.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::membership::{Memory, Storage};
 ///
 /// let mut memory = Memory::default();

@@ -17,7 +17,6 @@ pub(crate) type Nodes = BTreeMap<u32, String>;
 /// members and a quorum of the next members.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::membership::View;
 ///
 /// let view = View::first([(1, "10.0.0.1:8080"), (2, "10.0.0.2:8080"), (3, "10.0.0.3:8080")]);
@@ -168,7 +167,6 @@ pub(super) fn ids(nodes: &Nodes) -> Vec<NodeId> {
 /// The quorums of a [`View`], made by [`View::quorums`].
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::Quorum;
 /// use gorums::membership::View;
 /// use gorums::quorum::QuorumSystem;

@@ -23,7 +23,6 @@ static ONE_IN: AtomicU32 = AtomicU32::new(1);
 /// rates from the counters, which stay exact. Like the recorder, this applies to the whole process. 0 counts as 1.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// // At 100,000 calls a second, each histogram still gets 3,000 durations a second.
 /// gorums::sample_histograms(32);
 /// ```

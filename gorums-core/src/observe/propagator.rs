@@ -15,7 +15,6 @@ use tracing::Span;
 /// have those of its request, unless they set their own.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{MetadataMap, Propagator};
 /// use tracing::Span;
 ///

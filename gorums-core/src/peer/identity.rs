@@ -13,7 +13,6 @@ use crate::wire;
 /// The id of a cluster: a random number that it gets at its founding, and keeps. As text, it is 32 hex digits.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::ClusterId;
 ///
 /// let id = ClusterId::random();
@@ -98,7 +97,7 @@ impl FromStr for Token {
 /// Who a server says it is when it accepts a stream.
 ///
 /// ```
-/// # fn show(node: gorums_core::Node) {
+/// # fn show(node: gorums::Node) {
 /// if let Some(server) = node.identity() {
 ///     println!("{node} is {server}, of the cluster {:?}", server.cluster_id());
 /// }

@@ -96,7 +96,6 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
 /// The output of [`QuorumRule::or`]: the output of the rule that has decided.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// use gorums::quorum::{OneOf, QuorumRule, all, matching};

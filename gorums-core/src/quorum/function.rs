@@ -7,7 +7,6 @@ use crate::quorum::rule::{QuorumRule, Reason, Verdict};
 /// The reply of one node, or its error.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) {
 /// use gorums::NodeReply;
@@ -29,7 +28,6 @@ pub struct NodeReply<Resp> {
 /// The replies of a call so far, as a [quorum function](QuorumFunction) sees them.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{NodeId, NodeReply, ReplySet};
 ///
 /// /// The largest number that a majority knows.
@@ -117,7 +115,6 @@ impl<Resp> ReplySet<Resp> {
 /// What a [`QuorumFunction`] says about the replies so far.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # async fn run(call: gorums::QuorumCall<(), bool>) -> Result<(), gorums::QuorumError> {
 /// use gorums::{Decision, ReplySet};
 ///
@@ -176,7 +173,6 @@ impl<T> IntoDecision for Option<T> {
 /// earlier, return a [`Decision`] instead.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::ReplySet;
 ///
 /// /// The largest of `count` numbers.

@@ -22,7 +22,6 @@ pub struct Gather<S, Resp> {
 /// Waits for successful replies from a quorum of `system`, and returns all of them.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
 /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// use gorums::quorum::{Byzantine, gather};
@@ -44,7 +43,6 @@ pub fn any<Resp>() -> Gather<Quorum, Resp> {
 /// `majority()` returns only the first.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// use gorums::quorum::majority;

@@ -37,7 +37,6 @@ pub struct TooManyNodes {
 /// after a change.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::quorum::disjoint_quorums;
 /// use gorums::{NodeId, Quorum};
 ///
@@ -111,7 +110,6 @@ fn divide(sides: &mut [Side<'_>; 2], rest: &[NodeId]) -> bool {
 /// write, and writes meet each other.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::NodeId;
 /// use gorums::quorum::{Grid, QuorumSystem, ReadWrite};
 ///

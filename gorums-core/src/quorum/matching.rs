@@ -26,7 +26,6 @@ pub struct Matching<F, K, Resp> {
 /// If at most f nodes lie, ask for f + 1 equal replies: at least one of them is from a correct node.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
 /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
 /// use gorums::quorum::matching;
@@ -42,7 +41,6 @@ pub fn matching<Resp: Clone + PartialEq>(needed: usize) -> Matching<fn(&Resp) ->
 /// Waits for replies with equal keys from `needed` nodes; 0 counts as 1. The output is these replies.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # struct Value { version: u64 }
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>; }
 /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {

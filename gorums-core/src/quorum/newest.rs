@@ -17,7 +17,6 @@ use crate::quorum::tally::Quorum;
 /// of several replies is the newest.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::Versioned;
 ///
 /// #[derive(Clone, PartialEq, prost::Message)]
@@ -82,7 +81,6 @@ pub struct NewestRule<R, W, F, Resp> {
 /// without a closure. Use this rule for other types, and to learn which nodes have the value.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # #[derive(Clone)] struct Value { version: u64, writer: u32 }
 /// # trait Register {
 /// #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>;

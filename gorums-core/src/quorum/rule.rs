@@ -10,7 +10,6 @@ use crate::quorum::tally::Quorum;
 /// What a rule says about the replies so far. Every verdict except `Undecided` is final.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::quorum::{Reason, Verdict};
 ///
 /// fn vote(yes: usize, no: usize, nodes: usize) -> Verdict {
@@ -40,7 +39,6 @@ pub enum Verdict {
 /// order of arrival. When the rule has decided, the call returns its output. You can do the same in a test:
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::NodeId;
 /// use gorums::quorum::{QuorumRule, Verdict, matching};
 ///

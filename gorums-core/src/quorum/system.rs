@@ -9,7 +9,6 @@ use crate::quorum::tally::Quorum;
 /// Says which sets of nodes are quorums. [`gather`](crate::quorum::gather) waits for one of them.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::quorum::QuorumSystem;
 /// use gorums::{NodeId, Quorum};
 ///
@@ -102,7 +101,6 @@ impl QuorumSystem for Quorum {
 /// there is no quorum.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::NodeId;
 /// use gorums::quorum::{Byzantine, QuorumSystem};
 ///
@@ -134,7 +132,6 @@ impl QuorumSystem for Byzantine {
 /// Quorums by weight: a set of nodes is a quorum if its total weight is high enough.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::NodeId;
 /// use gorums::quorum::{QuorumSystem, Weighted};
 ///
@@ -180,7 +177,6 @@ impl QuorumSystem for Weighted {
 /// Quorums that you list one by one.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::NodeId;
 /// use gorums::quorum::{QuorumSystem, Quorums};
 ///
@@ -212,7 +208,6 @@ impl QuorumSystem for Quorums {
 /// to a column. If writers also have to meet each other, write to `grid.rows().and(grid.columns())`.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register {
 /// #     fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>;
 /// #     fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>;

@@ -3,7 +3,6 @@
 /// How many nodes of a configuration have to answer.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::Quorum;
 ///
 /// assert_eq!(Quorum::Majority.needed(4), 3);

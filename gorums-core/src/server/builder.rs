@@ -26,11 +26,10 @@ use crate::transport::{ServerSecurity, TransportOptions};
 /// Sets the services and options of a [`Server`](crate::Server), and starts it.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # use gorums_core::{Methods, Service};
+/// # use gorums::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ServerError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ServerError> {
 /// use std::time::Duration;
 ///
 /// use gorums::Server;
@@ -140,7 +139,6 @@ impl ServerBuilder {
     /// Adds a service.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # struct Disk;
     /// # struct StorageServer;
     /// # impl StorageServer { fn new(_: Disk) -> Self { Self } }
@@ -224,7 +222,6 @@ impl ServerBuilder {
     /// [order key](crate::CallOptions::order_key) of their own. Otherwise, they can wait behind a request that waits for them.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// // The disk gains nothing from more than four writers.
     /// let server = gorums::Server::builder().max_concurrent_handlers("storage.Storage.Write", 4);
     /// ```
@@ -373,7 +370,7 @@ impl ServerBuilder {
     /// The future of the hook is dropped when the client cancels, or when the time limit has passed.
     ///
     /// ```
-    /// # use gorums_core::{Server, Status};
+    /// # use gorums::{Server, Status};
     /// let server = Server::builder().on_connect(|client| async move {
     ///     match client.metadata().get("tenant") {
     ///         Some(tenant) if tenant == "a" => Ok(()),

@@ -38,7 +38,7 @@ use crate::wire;
 /// The client that calls an ordinary gRPC service. Each request has it in its extensions.
 ///
 /// ```
-/// # use gorums_core::{GrpcPeer, Status};
+/// # use gorums::{GrpcPeer, Status};
 /// fn handle(request: tonic::Request<()>) -> Result<tonic::Response<String>, Status> {
 ///     let peer = request.extensions().get::<GrpcPeer>().and_then(GrpcPeer::peer_addr);
 ///     Ok(tonic::Response::new(format!("{peer:?}")))

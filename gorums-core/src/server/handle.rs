@@ -18,7 +18,6 @@ use crate::server::tasks::{Counted, ServerStats};
 /// A handle to a server: shuts it down, and finds its peers and clients. Clones belong to the same server.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use gorums::Server;
 ///
@@ -50,7 +49,6 @@ impl ServerHandle {
     /// address again.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
     /// let server = gorums::Server::builder().add_service(storage).bind("127.0.0.1:0").await?;
     /// let handle = server.handle();

@@ -1,7 +1,6 @@
 //! Hooks that decide who may connect.
 
 use std::fmt;
-use std::future::Future;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -22,7 +21,6 @@ use crate::transport::PeerCertificates;
 /// [`ServerBuilder::on_connect`](crate::ServerBuilder::on_connect) get it.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{ConnectRequest, Server, Status};
 ///
 /// async fn only_this_host(client: ConnectRequest) -> Result<(), Status> {

@@ -39,8 +39,7 @@ use crate::wire;
 /// when the last one is dropped.
 ///
 /// ```no_run
-/// # use gorums_core as gorums;
-/// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn run(storage: impl gorums::codegen::Service) -> Result<(), Box<dyn std::error::Error>> {
 /// # let signal = async {};
 /// let mounted = gorums::Server::builder().add_service(storage).mount()?;
 /// let node = mounted.handle();

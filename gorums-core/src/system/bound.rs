@@ -52,8 +52,7 @@ impl Drop for Parts {
 /// it serves.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # use gorums_core::{Methods, Service};
+/// # use gorums::{Methods, Service};
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
 /// use gorums::{Configuration, System};
 ///

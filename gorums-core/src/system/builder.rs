@@ -23,7 +23,7 @@ use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # use gorums_core::{Configuration, Server, System, SystemError};
+/// # use gorums::{Configuration, Server, System, SystemError};
 /// # async fn run() -> Result<(), SystemError> {
 /// let bound = System::builder()
 ///     .nodes(["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"])

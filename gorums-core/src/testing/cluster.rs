@@ -30,8 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// calls in flight, handlers, connections or tasks behind.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # use gorums_core::{Methods, Service};
+/// # use gorums::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
 /// use gorums::testing::{Cluster, Traffic};
@@ -110,8 +109,7 @@ impl Cluster {
     /// that has to survive a restart outside of it.
     ///
     /// ```
-    /// # use gorums_core as gorums;
-    /// # use gorums_core::{Configuration, Methods, Service};
+    /// # use gorums::{Configuration, Methods, Service};
     /// # struct Replica { members: Configuration }
     /// # impl Service for Replica { const NAME: &'static str = "R"; fn register(self, _: &mut Methods) {} }
     /// use gorums::testing::{Cluster, Direction, Traffic};

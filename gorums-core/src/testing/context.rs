@@ -23,7 +23,6 @@ use crate::testing::Network;
 /// clients. Calls that the handler makes do not inherit the deadline or the cancellation.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::testing::TestContext;
 /// use gorums::{ServerContext, Status};
 ///

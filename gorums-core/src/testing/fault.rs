@@ -18,7 +18,6 @@ use crate::sync::Mutex;
 /// What a faulty link does with the bytes in one direction, and with the end of the connection.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::testing::{Network, Traffic};
 ///
 /// let slow = Network::new().listen("node1:9000").faults();
@@ -67,7 +66,6 @@ impl Traffic {
 /// A direction of a link.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::testing::{Direction, Network, Traffic};
 ///
 /// let deaf = Network::new().listen("node1:9000").faults();
@@ -85,7 +83,6 @@ pub enum Direction {
 /// The faults of a link. They can be changed at any time, and clones control the same link.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::testing::{Direction, Network, Traffic};
 ///
 /// let network = Network::new();
@@ -186,7 +183,6 @@ impl Faults {
     /// Gives the link a round trip, and a bandwidth in each direction. With a paused clock, both take virtual time.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # use std::time::Duration;
     /// let network = gorums::testing::Network::new();
     /// network.between("oslo:1", "tokyo:1").set_link(Duration::from_millis(240), 100_000_000);

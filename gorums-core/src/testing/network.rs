@@ -27,12 +27,11 @@ const BACKLOG: usize = 64;
 /// With Tokio's paused clock, tests of timeouts and back-off take no time.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # use gorums_core::{Methods, Service};
+/// # use gorums::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-/// # async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # async fn main() -> Result<(), gorums::ConfigError> {
 /// use gorums::testing::Network;
 /// use gorums::{Configuration, Server};
 ///

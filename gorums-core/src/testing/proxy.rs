@@ -15,7 +15,6 @@ use crate::testing::fault::Faults;
 /// closes it and all its connections.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
 /// use gorums::testing::{Proxy, Traffic};
 ///

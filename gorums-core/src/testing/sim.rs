@@ -6,7 +6,6 @@
 //! A `Workload` combines clients, faults and a history into a ready test.
 //!
 //! ```
-//! # use gorums_core as gorums;
 //! # use gorums::{Methods, Service};
 //! # struct Storage;
 //! # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }

@@ -30,8 +30,7 @@ use crate::transport::{BoxedIo, Connector};
 /// # Examples
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # use gorums_core::{Methods, Service};
+/// # use gorums::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
 /// use gorums::testing::{TurmoilConnector, TurmoilIncoming};

@@ -17,7 +17,6 @@ const NODE_URI: &str = "gorums://node/";
 /// [verified](crate::Incoming::verified_as) the peer, there is only its node id.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{PeerCertificates, Server, Status};
 ///
 /// fn is_replica(certificates: &PeerCertificates) -> bool {

@@ -35,7 +35,6 @@ pub type BoxedIo = Box<dyn Io>;
 /// understands. Here they are paths of Unix sockets:
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # #[cfg(unix)]
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::sync::Arc;
@@ -96,8 +95,7 @@ where
 /// timeout. It also tries another address of a name if the first hangs or leads to another node. A connector of your own can build on this one:
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use std::sync::Arc;
 ///
 /// use gorums::{Configuration, Connector, TcpConnector};

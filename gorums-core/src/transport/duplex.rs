@@ -1,6 +1,5 @@
 //! One HTTP/2 stream as a duplex of byte batches. Its data travels in [lean frames](super::lean) if both ends use them.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 

@@ -11,7 +11,6 @@ use crate::id::{AsNodeId, NodeId};
 /// Your own clients, such as those of tonic, as the nodes of quorum calls.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # #[derive(Clone)] struct StoreClient;
 /// # impl StoreClient { async fn put(&mut self, _: u64) -> Result<(), gorums::Status> { Ok(()) } }
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {

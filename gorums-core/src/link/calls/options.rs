@@ -35,12 +35,11 @@ pub(crate) enum Timeout {
 /// that is not set anywhere has the default that its method names.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use std::time::Duration;
 ///
 /// use gorums::{CallOptions, Configuration, Retry};
 ///
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// let patient = CallOptions::new().timeout(Duration::from_secs(30)).wait_for_ready(true).retry(Retry::up_to(5));
 /// let configuration = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;
 /// // The same nodes and connections, for calls that are not in a hurry.
@@ -73,7 +72,6 @@ impl CallOptions {
     /// 5 s unless you change it. The remaining time travels with the request.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # use std::time::Duration;
     /// # async fn run(nodes: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
     /// let patient = nodes.with_options(gorums::CallOptions::new().timeout(Duration::from_secs(30)));
@@ -118,7 +116,6 @@ impl CallOptions {
     /// that waits in the same queue.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # trait Bank {
     /// #     fn prepare(&self, _: u64) -> gorums::QuorumCall<u64, ()>;
     /// #     fn commit(&self, _: u64) -> gorums::QuorumCall<u64, ()>;
@@ -149,7 +146,6 @@ impl CallOptions {
     /// large transfers do not delay them, or a few keys to handle independent objects concurrently.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// use gorums::CallOptions;
     ///
     /// const HEARTBEATS: u8 = 1;

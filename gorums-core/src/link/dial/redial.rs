@@ -14,8 +14,7 @@ use tokio::time::Instant;
 /// to `max`.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use std::time::Duration;
 ///
 /// use gorums::{Backoff, Configuration};

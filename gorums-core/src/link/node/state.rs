@@ -5,8 +5,7 @@ use crate::error::Source;
 /// The state of the connection to a node.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use gorums::{Configuration, NodeState};
 ///
 /// let configuration = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;

@@ -17,8 +17,7 @@ use crate::sync::{CachePadded, Mutex};
 /// A snapshot of the counters of a node.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use gorums::Configuration;
 ///
 /// let configuration = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;

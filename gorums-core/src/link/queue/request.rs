@@ -15,7 +15,6 @@ use crate::link::ids::Place;
 /// What happens to a one-way message for which a node's queue has [no room](crate::ConfigurationBuilder::queue_limit).
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Sensor { fn report(&self, _: u64) -> gorums::Multicast<u64>; }
 /// # async fn run(nodes: impl Sensor) -> Result<(), gorums::QuorumError> {
 /// use gorums::Overflow;

@@ -63,7 +63,6 @@ impl fmt::Display for PeerId {
 /// Limits for each [peer](PeerId) of a server, over all of its connections and order keys. There are none by default.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{PeerLimits, Server};
 ///
 /// let limits = PeerLimits::new().requests_per_second(5_000).bytes_per_second(20 << 20).connections(4);

@@ -24,7 +24,6 @@ const BACKLOG: i32 = i32::MAX;
 /// side, a [`Connector`](crate::Connector) opens these connections; its documentation has an example of both sides.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// let (near, far) = tokio::io::duplex(64 << 10);
 /// let connection = gorums::Incoming::new(near, None);
 /// ```

@@ -31,7 +31,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A server that is bound to an address, but does not serve yet.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use gorums::{Configuration, Server};
 ///

@@ -31,7 +31,7 @@ impl ServerBuilder {
     /// ends for any task that still reads it.
     ///
     /// ```
-    /// # use gorums_core::{Server, ServerBuilder};
+    /// # use gorums::{Server, ServerBuilder};
     /// # use tonic_health::server::health_reporter;
     /// let (_, any_service) = health_reporter();
     /// let server = Server::builder().add_grpc_service(any_service);
@@ -61,7 +61,6 @@ impl ServerBuilder {
     /// offered. For a mounted server, also add a `MountedServer::plain_service` to the host for each service.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run(storage: impl gorums::Service) -> Result<(), gorums::ServerError> {
     /// gorums::Server::builder().add_service(storage).plain_grpc(true).serve("0.0.0.0:8080").await
     /// # }
@@ -88,7 +87,6 @@ impl ServerBuilder {
     /// call. Set limits if you do not trust your clients: each can now hold connections and memory for as long as it likes.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run(storage: impl gorums::Service) -> Result<(), gorums::ServerError> {
     /// gorums::Server::builder().add_service(storage).plain_grpc_like_tonic().serve("0.0.0.0:8080").await
     /// # }
@@ -106,8 +104,7 @@ impl ServerBuilder {
     /// serving, and their calls end. They do not delay the shutdown.
     ///
     /// ```no_run
-    /// # use gorums_core as gorums;
-    /// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), gorums_core::ServerError> {
+    /// # async fn run(storage: impl gorums::codegen::Service) -> Result<(), gorums::ServerError> {
     /// use gorums::{Health, Server};
     ///
     /// Server::builder().add_service(storage).health(&Health::new()).serve("0.0.0.0:8080").await
@@ -135,8 +132,7 @@ impl ServerBuilder {
     /// [`ServerError::BadDescriptors`](crate::ServerError::BadDescriptors) if a set is not an encoded `FileDescriptorSet`.
     ///
     /// ```
-    /// # use gorums_core as gorums;
-    /// # fn main() -> Result<(), gorums_core::ServerError> {
+    /// # fn main() -> Result<(), gorums::ServerError> {
     /// use gorums::Server;
     ///
     /// # const STORAGE: &[u8] = &[];

@@ -28,7 +28,6 @@ impl ServerBuilder {
     /// [`local_addr`](BoundServer::local_addr) returns.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
     /// let server = gorums::Server::builder().add_service(storage).bind("127.0.0.1:0").await?;
     /// println!("listening on {}", server.local_addr());
@@ -48,7 +47,6 @@ impl ServerBuilder {
     /// operating system.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     /// let server = gorums::Server::builder().with_listener(listener)?;
@@ -86,7 +84,6 @@ impl ServerBuilder {
     /// To shut down gracefully, use [`bind`](Self::bind) and keep a [handle](BoundServer::handle).
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
     /// gorums::Server::builder().add_service(storage).serve("0.0.0.0:8080").await?;
     /// # Ok(()) }

@@ -24,7 +24,6 @@ use crate::server::handler::services::Services;
 /// have set.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Health, Server};
 ///
 /// let health = Health::new();

@@ -30,9 +30,8 @@ use crate::transport::PeerCertificates;
 /// it has returned or called [`release`](Self::release).
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # use std::sync::Arc;
-/// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
+/// # use gorums::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
 /// # static APPEND: Method<String, u64> = Method::prost("Log.Append", CallType::QuorumCall);
 /// # trait Log { async fn append(&self, ctx: &ServerContext, entry: String) -> Result<u64, Status>; }
 /// # struct Disk;
@@ -93,7 +92,6 @@ impl ServerContext {
     /// this method. If a handler calls its own node within the process, it gets this error at once.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # fn append_to_log(_: u64) {}
     /// # async fn sync_to_disk() {}
     /// # async fn run(ctx: &gorums::ServerContext, entry: u64) -> Result<(), Box<dyn std::error::Error>> {
@@ -210,7 +208,6 @@ impl ServerContext {
     /// The handler keeps running unless it reacts, for example with `tokio::select!`.
     ///
     /// ```
-    /// # use gorums_core as gorums;
     /// # async fn search() -> u64 { 7 }
     /// # async fn run(ctx: &gorums::ServerContext) -> Result<(), Box<dyn std::error::Error>> {
     /// let reply = tokio::select! {
@@ -280,7 +277,6 @@ impl Drop for ServerContext {
 /// An interceptor gets it from [`ServerCall::turn`](crate::ServerCall::turn):
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn durable(call: ServerCall, next: Next) -> Result<Reply, Status> {

@@ -22,7 +22,6 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
 /// The requests of an upload, in the order in which they were sent.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Requests, Status};
 ///
 /// async fn measure(mut chunks: Requests<Vec<u8>>) -> Result<u64, Status> {

@@ -5,8 +5,6 @@
 
 pub(super) mod chain;
 
-use std::future::Future;
-
 use bytes::Bytes;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -32,7 +30,6 @@ use crate::server::handler::context::{ServerContext, Turn};
 /// Functions and closures that take a [`ServerCall`] and a [`Next`], and return a future, are interceptors:
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn log(call: ServerCall, next: Next) -> Result<Reply, Status> {
@@ -97,7 +94,6 @@ where
 /// A request on its way to its handler, as an [`Interceptor`] gets it.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn limit(call: ServerCall, next: Next) -> Result<Reply, Status> {
@@ -200,7 +196,6 @@ impl_debug! { ServerCall, |call| context = call.context, payload_len = call.payl
 /// The reply of a handler that succeeded, on its way to the caller. For a one-way or streaming call it is `()`.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn in_capitals(call: ServerCall, next: Next) -> Result<Reply, Status> {

@@ -22,8 +22,7 @@ const CODES: usize = Code::Unauthenticated as usize + 1;
 /// Add it yourself for the services that a client offers to its servers, and for those of a local node:
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use gorums::{Configuration, MeasureHandlers, Methods};
 ///
 /// let services = Methods::new().interceptor(MeasureHandlers::new("client"));

@@ -10,13 +10,12 @@ use crate::transport::PeerCertificates;
 /// A service that only the members of the system can call, for example for calls between replicas.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # use gorums_core::{Methods, Service};
+/// # use gorums::{Methods, Service};
 /// # #[derive(Clone)] struct Store;
 /// # impl Service for Store { const NAME: &'static str = "Store"; fn register(self, _: &mut Methods) {} }
 /// # #[derive(Clone)] struct Replica;
 /// # impl Service for Replica { const NAME: &'static str = "Replica"; fn register(self, _: &mut Methods) {} }
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::SystemError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::SystemError> {
 /// use gorums::{MembersOnly, System};
 ///
 /// for bound in System::local_cluster(3).await? {

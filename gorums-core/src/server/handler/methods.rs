@@ -40,15 +40,14 @@ pub trait Service: Sized {
 /// [`serve_callbacks`](crate::ConfigurationBuilder::serve_callbacks). A single service converts to it automatically.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # use gorums_core::Service;
+/// # use gorums::Service;
 /// # struct Events;
 /// # impl Service for Events { const NAME: &'static str = "Events"; fn register(self, _: &mut Methods) {} }
 /// # struct Admin;
 /// # impl Service for Admin { const NAME: &'static str = "Admin"; fn register(self, _: &mut Methods) {} }
 /// use gorums::{Configuration, Methods, TraceHandlers};
 ///
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// let services = Methods::new().interceptor(TraceHandlers::new()).add_service(Events).add_service(Admin);
 /// let nodes = Configuration::builder().nodes(["10.0.0.1:8080"]).serve_callbacks(services).connect_lazy()?;
 /// # Ok(()) }

@@ -246,9 +246,8 @@ impl Replier {
 /// the caller has gone or the server is shutting down. Whatever it returns after that, the caller sees no regular end.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # use std::sync::Arc;
-/// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
+/// # use gorums::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
 /// # static COUNT: Method<u64, u64> = Method::prost("Counter.Count", CallType::StreamingQuorumCall);
 /// # trait Counter {
 /// #     async fn count(&self, ctx: &ServerContext, to: u64, updates: Updates<u64>) -> Result<(), Status>;

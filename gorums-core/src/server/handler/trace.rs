@@ -19,7 +19,6 @@ use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 /// - `otel.status_code`, which is `ERROR` if the handler failed. Then `error.type` has the name of the code, too.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{Server, TraceHandlers};
 ///
 /// let server = Server::builder().interceptor(TraceHandlers::new());

@@ -26,7 +26,6 @@ use crate::testing::mock::script::{Script, recorded};
 /// Clones are handles to the same method.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
 /// # trait Storage {
 /// #     #[quorumcall]

@@ -36,10 +36,10 @@ use crate::testing::{Faults, Network};
 /// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
 /// # trait Storage {
 /// #     #[quorumcall]
-/// #     async fn read(&self, key: String) -> Result<u64, gorums_core::Status>;
+/// #     async fn read(&self, key: String) -> Result<u64, gorums::Status>;
 /// # }
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-/// # async fn main() -> Result<(), gorums_core::QuorumError> {
+/// # async fn main() -> Result<(), gorums::QuorumError> {
 /// let nodes = StorageMock::nodes(3);
 /// nodes[0].read.replies(1);
 /// nodes[1].read.answers(|request| Ok(request.len() as u64));

@@ -20,7 +20,7 @@ use crate::testing::mock::script::{Script, dropped, recorded};
 /// [`MockMethod`](super::MockMethod). Clones are handles to the same method.
 ///
 /// ```
-/// # use gorums_core::{Status, Updates};
+/// # use gorums::{Status, Updates};
 /// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
 /// # trait Storage {
 /// #     #[quorumcall(stream)]

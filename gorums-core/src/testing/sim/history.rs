@@ -29,7 +29,6 @@ use crate::one_line::OneLine;
 /// simulation, on any number of threads:
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::testing::sim::{History, Model};
 ///
 /// #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -29,7 +29,6 @@ const DEFAULT_RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// succeed at each client that uses it. At the end of the run, the history has to be linearizable.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # use gorums::testing::sim::{Model, Sim, Workload};
 /// # #[derive(Clone, Debug)] enum Op { Read, Write(u64) }
 /// # #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)] struct Register;

@@ -35,7 +35,6 @@ use crate::transport::{BoxedIo, PeerCertificates, TransportError};
 /// connections of all clones use them, even in existing configurations.
 ///
 /// ```no_run
-/// # use gorums_core as gorums;
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 /// use gorums::{ClientTls, Configuration};
 ///

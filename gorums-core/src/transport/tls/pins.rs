@@ -15,7 +15,6 @@ use crate::transport::tls::{PublicKey, TlsError};
 /// A [`Committee`](crate::Committee) pins its keys for you. Use this type if something else keeps track of the addresses.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// use gorums::{ClientTls, Configuration, PinnedKeys, PrivateKey, Server, ServerTls};
 ///
 /// # let [key, second, third] = [1, 2, 3].map(|seed| PrivateKey::ed25519([seed; 32]));
@@ -25,7 +24,7 @@ use crate::transport::tls::{PublicKey, TlsError};
 /// let nodes = Configuration::builder().tls(ClientTls::pinned(&key, &keys));
 /// // .. later, node 3 takes the place of node 2:
 /// keys.replace([(1, key.public_key()), (3, third)])?;
-/// # Ok::<(), gorums_core::TlsError>(())
+/// # Ok::<(), gorums::TlsError>(())
 /// ```
 #[derive(Clone, Default)]
 pub struct PinnedKeys(Arc<Mutex<State>>);

@@ -27,7 +27,6 @@ use crate::transport::{BoxedIo, PeerCertificates};
 /// use them, even in a running server. Existing connections keep the old certificates.
 ///
 /// ```no_run
-/// # use gorums_core as gorums;
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 /// use gorums::{Server, ServerTls};
 ///

@@ -12,7 +12,6 @@ use crate::wire::signal::{REPLY_CREDIT, cost};
 /// What happens when the [mailbox](crate::StreamingCall::mailbox) of a streaming call is full.
 ///
 /// ```
-/// # use gorums_core as gorums;
 /// # trait Register { fn follow(&self, _: ()) -> gorums::StreamingCall<(), u64>; }
 /// # async fn run(nodes: impl Register) {
 /// use gorums::MailboxOverflow;

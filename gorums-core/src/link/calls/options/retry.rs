@@ -32,8 +32,7 @@ use crate::link::dial::redial::Backoff;
 /// - *Cancel safety*: nodes are asked again while the call is polled. Dropping the call stops the retries.
 ///
 /// ```
-/// # use gorums_core as gorums;
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
 /// use std::time::Duration;
 ///
 /// use gorums::{Backoff, CallOptions, Configuration, Retry};

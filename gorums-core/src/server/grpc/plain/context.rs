@@ -47,7 +47,7 @@ impl ServerContext {
 /// compression.
 ///
 /// ```
-/// # use gorums_core::{MetadataMap, ServerContext, Status};
+/// # use gorums::{MetadataMap, ServerContext, Status};
 /// # fn handler(ctx: &ServerContext) -> Result<(), Status> {
 /// if let Some(grpc) = ctx.grpc() {
 ///     let mut headers = MetadataMap::new();
