@@ -15,6 +15,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 TRAILER = "Refactors-Tests: yes"
+GUIDE = "docs/guide/src"
+# A block of Rust in the guide, with the comment before it that has its hidden lines.
+EXAMPLE = re.compile(r"(?ms)^(<!-- test\n((?!-->).)*-->\n)?```rust.*?^```$")
 
 
 def git(*arguments: str) -> str:
@@ -85,6 +88,18 @@ def turn_off_unaffected(program: Path, edited: list[Path]) -> None:
         file.write_text(re.sub(r"(?m)^ *#\[(tokio::)?test\b", r"#[cfg(any())] \g<0>", text), encoding="utf-8")
 
 
+def turn_off_unchanged_examples(copy: Path) -> None:
+    """Turns off those code blocks of the guide in COPY that today's guide has, too, with the same hidden lines."""
+    today = "".join(page.read_text(encoding="utf-8") for page in (ROOT / GUIDE).glob("*.md"))
+    unchanged = {block[0] for block in EXAMPLE.finditer(today)}
+    for page in (copy / GUIDE).glob("*.md"):
+        text = EXAMPLE.sub(
+            lambda block: block[0].replace("```rust", "```rust,ignore") if block[0] in unchanged else block[0],
+            page.read_text(encoding="utf-8"),
+        )
+        page.write_text(text, encoding="utf-8")
+
+
 def module_of(file: Path, program: Path) -> str:
     return file.relative_to(program).parts[0].removesuffix(".rs")
 
@@ -95,6 +110,7 @@ def main() -> None:
         return
     copy = Path(sys.argv[2])
     edited = [copy / path for path in edited_files(sys.argv[3], sys.argv[4:])]
+    turn_off_unchanged_examples(copy)
     for tests in copy.glob("gorums-*/tests"):
         programs = [main.parent for main in tests.glob("*/main.rs")]
         names = {program.name for program in programs} | {file.stem for file in tests.glob("*.rs")}
