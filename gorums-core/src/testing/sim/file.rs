@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,9 @@ const SECTOR: usize = 512;
 const SYNC_TIME: RangeInclusive<u64> = 1..=15;
 /// Turns a wrong offset into an error, before it exhausts the memory.
 const MAX_LEN: usize = 1 << 30;
+/// A file takes memory in blocks of so many bytes.
+const BLOCK: usize = 16 << 10;
+static ZEROS: [u8; BLOCK] = [0; BLOCK];
 
 /// A file on the simulated disk of a host, from [`Host::file`]. Clones are the same handle.
 ///
@@ -35,12 +38,20 @@ pub struct File {
 
 #[derive(Default)]
 struct Content {
-    visible: Vec<u8>,
-    durable: Vec<u8>,
+    visible: Image,
+    durable: Image,
     /// Leads from `durable` to `visible`.
     unsynced: Vec<Change>,
     synced_changes: usize,
     generation: u64,
+}
+
+/// The bytes of a file. It is sparse, because most of a database's file is zeros.
+#[derive(Clone, Default)]
+struct Image {
+    /// `None` stands for zeros. The rest of the last block is zeros, too.
+    blocks: Vec<Option<Vec<u8>>>,
+    len: usize,
 }
 
 enum Change {
@@ -70,7 +81,9 @@ impl File {
     /// Makes a synced file that belongs to no host, so that you [crash](Self::crash) it yourself. It also works outside of a
     /// simulation, where a crash loses all unsynced writes.
     pub fn with_bytes(bytes: Vec<u8>) -> Self {
-        let content = Content { visible: bytes.clone(), durable: bytes, ..Content::default() };
+        let mut image = Image::default();
+        Change::Replace(bytes).apply(&mut image);
+        let content = Content { visible: image.clone(), durable: image, ..Content::default() };
         Self { content: Arc::new(Mutex::new(content)), generation: 0 }
     }
 
@@ -82,19 +95,24 @@ impl File {
 
     /// The length in bytes.
     pub fn size(&self) -> io::Result<u64> {
-        Ok(self.open()?.visible.len() as u64)
+        Ok(self.open()?.visible.len as u64)
     }
 
     /// Reads the whole file.
     pub fn read(&self) -> io::Result<Vec<u8>> {
-        Ok(self.open()?.visible.clone())
+        let content = self.open()?;
+        let mut bytes = vec![0; content.visible.len];
+        content.visible.read(0, &mut bytes);
+        Ok(bytes)
     }
 
     /// Fills the buffer from this offset. Fails if the file ends first.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let (content, end) = (self.open()?, end_of(offset, buffer.len())?);
-        buffer
-            .copy_from_slice(content.visible.get(offset as usize..end).ok_or(io::ErrorKind::UnexpectedEof)?);
+        if end > content.visible.len {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        content.visible.read(offset as usize, buffer);
         Ok(())
     }
 
@@ -199,17 +217,20 @@ impl File {
 impl_debug! { File, |file| size = file.size().ok() }
 
 impl Change {
-    fn apply(&self, file: &mut Vec<u8>) {
+    fn apply(&self, file: &mut Image) {
         match self {
-            Self::Write(offset, bytes) => write(file, *offset, bytes),
-            Self::Resize(len) => resize(file, *len),
-            Self::Replace(bytes) => file.clone_from(bytes),
+            Self::Write(offset, bytes) => file.write(*offset, bytes),
+            Self::Resize(len) => file.resize(*len),
+            Self::Replace(bytes) => {
+                file.resize(0);
+                file.write(0, bytes);
+            }
         }
     }
 }
 
 /// Applies the changes up to a random point. Each sector may stop earlier, because a disk writes them in any order.
-fn apply_some(changes: &[Change], file: &mut Vec<u8>, rng: &mut Rng) {
+fn apply_some(changes: &[Change], file: &mut Image, rng: &mut Rng) {
     let mut stopped = BTreeSet::new();
     for change in &changes[..rng.usize(..=changes.len())] {
         let Change::Write(start, bytes) = change else {
@@ -222,22 +243,48 @@ fn apply_some(changes: &[Change], file: &mut Vec<u8>, rng: &mut Rng) {
                 stopped.insert(sector);
             } else {
                 let (from, to) = ((sector * SECTOR).max(*start), ((sector + 1) * SECTOR).min(end));
-                write(file, from, &bytes[from - start..to - start]);
+                file.write(from, &bytes[from - start..to - start]);
             }
         }
     }
 }
 
-fn write(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
-    let end = offset + bytes.len();
-    resize(file, end.max(file.len()));
-    file[offset..end].copy_from_slice(bytes);
+impl Image {
+    fn read(&self, offset: usize, buffer: &mut [u8]) {
+        for (number, in_block, in_buffer) in pieces(offset, buffer.len()) {
+            buffer[in_buffer].copy_from_slice(&self.blocks[number].as_deref().unwrap_or(&ZEROS)[in_block]);
+        }
+    }
+
+    fn write(&mut self, offset: usize, bytes: &[u8]) {
+        self.resize(self.len.max(offset + bytes.len()));
+        for (number, in_block, in_bytes) in pieces(offset, bytes.len()) {
+            let (block, piece) = (&mut self.blocks[number], &bytes[in_bytes]);
+            if block.is_some() || *piece != ZEROS[..piece.len()] {
+                block.get_or_insert_with(|| ZEROS.to_vec())[in_block].copy_from_slice(piece);
+            }
+        }
+    }
+
+    fn resize(&mut self, len: usize) {
+        self.blocks.resize(len.div_ceil(BLOCK), None);
+        if len < self.len
+            && let Some(Some(last)) = self.blocks.get_mut(len / BLOCK)
+        {
+            last[len % BLOCK..].fill(0);
+        }
+        self.len = len;
+    }
 }
 
-/// Like `Vec::resize`, which writes one byte at a time in a build without optimization.
-fn resize(file: &mut Vec<u8>, len: usize) {
-    file.truncate(len);
-    file.extend_from_slice(&vec![0; len - file.len()]);
+/// Splits `len` bytes from this offset at the ends of blocks. Each piece has the number of its block, its place in the block,
+/// and its place in the bytes.
+fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
+    (offset / BLOCK..(offset + len).div_ceil(BLOCK)).map(move |number| {
+        let start = number * BLOCK;
+        let (from, to) = (start.max(offset), (start + BLOCK).min(offset + len));
+        (number, from - start..to - start, from - offset..to - offset)
+    })
 }
 
 fn end_of(offset: u64, len: usize) -> io::Result<usize> {
