@@ -108,7 +108,8 @@ pub(crate) fn leads(metrics: &RaftMetrics<Types>) -> bool {
 
 /// Whether this node is the only voter, and needs nobody to confirm it.
 pub(crate) fn is_alone(metrics: &RaftMetrics<Types>) -> bool {
-    metrics.membership_config.membership().voter_ids().all(|id| id == metrics.id)
+    // This runs with each heartbeat, and `voter_ids` would build a set.
+    metrics.membership_config.membership().get_joint_config().iter().flatten().all(|id| *id == metrics.id)
 }
 
 fn facts(metrics: &RaftMetrics<Types>) -> Facts {
