@@ -137,15 +137,18 @@ fn a_full_disk_fails_reads_and_not_the_changes() {
 fn every_command_takes_bad_arguments_without_a_panic() {
     let help = run(&["-e", "help"]).out;
     let commands = help.lines().take_while(|line| !line.starts_with("Operations"));
-    let names: Vec<_> = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+    let mut names: Vec<_> = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
     assert!(names.contains(&"rpc") && names.contains(&"exit"), "{help}");
-    for name in names {
-        let lines = ["", "9", "1 read", "1:9 write k", "x y z w v", "'' '' ''"]
-            .map(|arguments| format!("{name} {arguments}"));
-        let options: Vec<&str> = lines.iter().flat_map(|line| ["-e", line.as_str()]).collect();
-        let run = run(&options);
-        assert!(matches!(run.code, Some(0 | 1 | 4 | 5)) && !run.err.contains("panicked"), "{name}: {run:?}");
-    }
+    // These come last, so that the others find an empty store and no node 9.
+    names.sort_by_key(|name| ["put", "join", "exit"].iter().position(|last| last == name));
+    let arguments = ["", "9", "1 read", "1:9 write k", "x y z w v", "'' '' ''"];
+    let lines: Vec<_> =
+        names.iter().flat_map(|name| arguments.map(|arguments| format!("{name} {arguments}"))).collect();
+    let options: Vec<&str> = lines.iter().flat_map(|line| ["-e", line.as_str()]).collect();
+    let run = run(&options);
+    // The exit code is that of the worst failure.
+    assert!(matches!(run.code, Some(0 | 1 | 4 | 5)) && !run.err.contains("panicked"), "{run:?}");
+    assert!(run.err.contains("`join x y z w v`"), "it has ended early: {run:?}");
 }
 
 #[test]
@@ -205,19 +208,19 @@ fn data_that_is_kept_is_there_the_next_time() {
 
 #[test]
 fn a_backslash_that_escapes_nothing_special_is_dropped_with_a_warning() {
-    for (word, stored, warns) in [
+    let cases = [
         (r"'C:\new'", "C:new", true),
         (r#"'\"x\"'"#, "\"x\"", true),
         (r"'C:\\new'", r"C:\new", false),
         (r#"a\ b\;\'"\"""#, "a b;'\"", false),
-    ] {
-        let run = script(format!("qc write k {word}\nqc read k").as_bytes());
-        assert_eq!((run.out, run.code), (format!("Write OK\nk = {stored}\n"), Some(0)));
-        assert_eq!(
-            run.err.contains("line 1: the backslash") && run.err.contains(r"write \\ to"),
-            warns,
-            "{word}"
-        );
+    ];
+    let run = script(cases.map(|(word, ..)| format!("qc write k {word}\nqc read k\n")).concat().as_bytes());
+    let expected = cases.map(|(_, stored, _)| format!("Write OK\nk = {stored}\n")).concat();
+    assert_eq!((run.out, run.code), (expected, Some(0)));
+    for (number, (word, _, warns)) in (1..).step_by(2).zip(cases) {
+        let start = format!("line {number}: the backslash");
+        let is_warning = |line: &str| line.contains(&start) && line.contains(r"write \\ to");
+        assert_eq!(run.err.lines().any(is_warning), warns, "{word}");
     }
 }
 
