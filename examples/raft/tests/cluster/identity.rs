@@ -96,13 +96,17 @@ async fn assert_reads(client: &Client, value: &str) {
 #[tokio::test(start_paused = true)]
 async fn a_majority_founds_an_id_that_all_keep() {
     let mut world = World::with(&[B]).await;
+    let other = world.id(4);
+    for host in B {
+        world.kill(B, host).await;
+    }
     for id in A {
         world.start(A, id, id).await;
         sleep(10 * SECOND).await;
         assert_eq!(world.node(id).cluster_id().is_some(), id > 1);
     }
     let id = world.id(1);
-    assert_ne!(id, world.id(4), "although both have the same seeds");
+    assert_ne!(id, other, "although both have the same seeds");
     assert_eq!(world.client(&A).put("k", "v").await.unwrap().revision, 1);
     for host in A {
         world.kill(A, host).await;

@@ -104,7 +104,12 @@ async fn comparisons_keep_to_their_rate_and_show_how_far_they_are() {
     sleep(6 * SECOND).await;
     let comparison = world.status(3).comparison.unwrap();
     assert!((1..10_000).contains(&comparison.done) && comparison.total == 10_000, "{comparison:?}");
-    sleep(600 * SECOND).await;
+    let copied = async {
+        while world.status(3).keys < 10_000 {
+            sleep(5 * SECOND).await;
+        }
+    };
+    timeout(600 * SECOND, copied).await.unwrap();
     assert_eq!(world.status(3).keys, 10_000);
 }
 

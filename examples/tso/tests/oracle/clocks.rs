@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use common::monitor::{RESERVE, Usage};
 use common::testing::SECOND;
-use raft::Storage;
-use tokio::time::{Instant, sleep};
+use raft::{Leadership, Storage};
+use tokio::time::{Instant, sleep, timeout};
 use tso::{Client, Clock, Error, Options, Timestamp, TsoNode};
 
 use crate::embedded::Cluster;
@@ -123,7 +123,9 @@ async fn leadership_passes_a_low_disk_and_a_wrong_clock_to_the_healthy_node() {
     raft(1).disk().pretend(Usage { size: 0, free: RESERVE });
     cluster.clocks[1].shift(YEAR_MS);
     // Each round of about two seconds has an even chance to end at node 3.
-    sleep(60 * SECOND).await;
-    assert_eq!(cluster.leader().await, 3);
+    timeout(60 * SECOND, raft(3).leadership().wait_for(Leadership::is_leading)).await.unwrap().unwrap();
+    let term = raft(3).status().term;
+    sleep(10 * SECOND).await;
+    assert_eq!((cluster.leader().await, raft(3).status().term), (3, term), "it stays there");
     cluster.client().get().await.unwrap();
 }
