@@ -5,6 +5,7 @@
 use std::error::Error;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use gorums::{ClientTls, PrivateKey, PublicKey, ServerTls};
 
@@ -22,19 +23,32 @@ const FUNCTIONS: &str = r#"
     authority() { openssl req -x509 -key ca.key -subj /CN=ca -out ca.pem "$@"; }
 "#;
 
+const NAMES: [&str; 4] = ["ca.key", "ca.pem", "node.key", "node.pem"];
+
+/// The contents of the files with these [`NAMES`], if there is OpenSSL 3. They are made once, because OpenSSL is slow to start.
+static WORKING: LazyLock<Option<[Vec<u8>; 4]>> = LazyLock::new(|| {
+    let version = Command::new("openssl").arg("version").output().ok()?;
+    version.stdout.starts_with(b"OpenSSL 3").then(|| {
+        let files = Files(tempfile::tempdir().unwrap());
+        files.run("curve P-256 >ca.key; curve P-256 >node.key; authority; issue $SAN");
+        NAMES.map(|name| std::fs::read(files.path(name)).unwrap())
+    })
+});
+
 /// A directory that starts with a working CA, certificate and key.
 struct Files(tempfile::TempDir);
 
 impl Files {
     fn new() -> Option<Self> {
-        let version = Command::new("openssl").arg("version").output();
-        if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")) {
+        let Some(working) = &*WORKING else {
             assert!(std::env::var_os("CI").is_none(), "OpenSSL 3 is missing");
             eprintln!("skipped, without OpenSSL 3");
             return None;
-        }
+        };
         let files = Self(tempfile::tempdir().unwrap());
-        files.run("curve P-256 >ca.key; curve P-256 >node.key; authority; issue $SAN");
+        for (name, contents) in NAMES.into_iter().zip(working) {
+            std::fs::write(files.path(name), contents).unwrap();
+        }
         Some(files)
     }
 
