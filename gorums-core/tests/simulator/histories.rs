@@ -64,13 +64,15 @@ fn a_report_marks_the_failed_writes_that_explain_its_result() {
 /// A search through all subsets of the ambiguous operations would never end.
 #[test]
 fn a_wrong_result_is_found_and_named_among_many_ambiguous_operations() {
-    let history = History::new();
+    let history = History::<OneCopy>::new();
     for number in 1..=60 {
         history.invoke(Op::Write(1_000 + number)).ambiguous("lost");
         history.invoke(Op::Read).ambiguous("lost");
         history.invoke(Op::Write(number)).returned(number);
     }
-    assert!(!reads(&history, &[60, 59, 60]));
+    for number in [60, 59, 60] {
+        history.invoke(Op::Read).returned(number);
+    }
     let error = history.check().unwrap_err().to_string();
     assert!(error.contains("> events 363 to 364: Read → 59"), "{error}");
 }
