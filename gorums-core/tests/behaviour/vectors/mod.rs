@@ -1,6 +1,7 @@
 //! The recorded messages, and the messages of the storage service that they carry.
 
 use std::fmt;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use prost::Message;
@@ -31,8 +32,13 @@ impl Vector {
 
 /// All recorded messages.
 pub(crate) fn recorded() -> Vec<Vector> {
+    static RECORDED: LazyLock<Vec<Vector>> = LazyLock::new(|| parse(include_str!("recorded.txt")));
+    RECORDED.clone()
+}
+
+fn parse(recording: &str) -> Vec<Vector> {
     let mut vectors: Vec<Vector> = Vec::new();
-    for line in include_str!("recorded.txt").lines() {
+    for line in recording.lines() {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
