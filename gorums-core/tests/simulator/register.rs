@@ -132,8 +132,7 @@ fn a_correct_register_passes() {
 #[test]
 fn planted_bugs_are_found_within_fifty_seeds() {
     for bug in [Bug::SmallWriteQuorum, Bug::NoWriteBack, Bug::NoDisk] {
-        // One failure is shrunk, to show that its reason and its mark survive that. This one has the fewest faults to try.
-        let simulation = Simulation::new().fixed_seeds(1..51).shrink(bug == Bug::SmallWriteQuorum);
+        let simulation = Simulation::new().fixed_seeds(1..51).shrink(bug == Bug::NoWriteBack);
         let failure = simulation.try_run(async move |sim| script(sim, bug).await).unwrap_err();
         assert!(failure.reason().contains("not linearizable"), "{failure}");
         let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();

@@ -19,10 +19,7 @@ fn workload() -> Workload<OneCopy> {
 }
 
 /// Tests a perfect register, whose operations have to pass `gate` first.
-fn behind(
-    workload: fn() -> Workload<OneCopy>,
-    gate: impl AsyncFn(&Op) -> sim::Result + Copy + Send + Sync + 'static,
-) -> Result<Report, Failure> {
+fn behind(gate: impl AsyncFn(&Op) -> sim::Result + Copy + Send + Sync + 'static) -> Result<Report, Failure> {
     one_seed().shrink(false).try_run(async move |sim| {
         idle_node(&sim, 1);
         let register = RefCell::new(OneCopy::default());
@@ -58,25 +55,17 @@ fn a_correct_register_passes_and_repeats_while_clients_crash() {
 
 #[test]
 fn each_kind_of_operation_has_to_succeed_after_the_faults() {
-    // Spares the cases that never recover the default minute of waiting.
-    let impatient = || workload().recovery_time(5 * SECOND);
-    behind(workload, async |_| Ok(())).unwrap();
+    behind(async |_| Ok(())).unwrap();
     let refuse_if = |refuses: bool| if refuses { Err("refused".into()) } else { Ok(()) };
     assert_fails(
-        behind(impatient, async move |op| refuse_if(matches!(op, Op::Read))),
+        behind(async move |op| refuse_if(matches!(op, Op::Read))),
         "still tries Read; last error: refused",
     );
+    assert_fails(behind(async move |op| refuse_if(matches!(op, Op::Write(_)))), "client1 still tries Write");
+    assert_fails(behind(async move |_| refuse_if(sim::elapsed() > SECOND)), "has not recovered within 60s");
+    assert_fails(behind(async |_| std::future::pending().await), "client2 still waits for Read");
     assert_fails(
-        behind(impatient, async move |op| refuse_if(matches!(op, Op::Write(_)))),
-        "client1 still tries Write",
-    );
-    assert_fails(
-        behind(workload, async move |_| refuse_if(sim::elapsed() > SECOND)),
-        "has not recovered within 60s",
-    );
-    assert_fails(behind(impatient, async |_| std::future::pending().await), "client2 still waits for Read");
-    assert_fails(
-        behind(workload, async move |_| refuse_if(sim::elapsed() < 3 * SECOND)),
+        behind(async move |_| refuse_if(sim::elapsed() < 3 * SECOND)),
         "no operation has returned while",
     );
 }
