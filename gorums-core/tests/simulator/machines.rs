@@ -213,6 +213,30 @@ fn the_trace_names_the_files_that_a_crash_finds_unsynced() {
 }
 
 #[test]
+fn a_file_has_the_bytes_that_a_vector_would_have() {
+    let (file, mut expected, mut rng) = (File::default(), Vec::new(), fastrand::Rng::with_seed(1));
+    for _ in 0..500 {
+        // Multiples of 4 KiB and their neighbours are at the ends of the blocks in which a file is kept.
+        let [start, len] =
+            [20, 8].map(|pages| ((rng.usize(..pages) << 12) + rng.usize(..3)).saturating_sub(1));
+        if rng.bool() {
+            let bytes = vec![rng.u8(..3); len];
+            file.write_at(start as u64, &bytes).unwrap();
+            expected.extend_from_slice(&vec![0; (start + len).saturating_sub(expected.len())]);
+            expected[start..start + len].copy_from_slice(&bytes);
+        } else {
+            file.set_len(start as u64).unwrap();
+            expected.truncate(start);
+            expected.extend_from_slice(&vec![0; start - expected.len()]);
+        }
+        assert!(file.read().unwrap() == expected, "after a change at {start}");
+        let (from, mut part) = (rng.usize(..=expected.len()), vec![9; len]);
+        let read = file.read_at(from as u64, &mut part).ok().map(|()| &part[..]);
+        assert!(read == expected.get(from..from + len), "{len} bytes from {from}");
+    }
+}
+
+#[test]
 fn a_file_refuses_offsets_beyond_its_limits() {
     let file = File::with_bytes(b"abc".to_vec());
     assert!(file.read_at(2, &mut [0; 2]).is_err());
