@@ -65,6 +65,14 @@ fn leave(queue: &mut Queue, id: u64) -> Detach {
     queue.detach(unsent(id, false), Waker::noop(), Instant::now())
 }
 
+/// A queue with the requests of `calls` calls, of which the first `room` have returned and used up its room.
+fn full_queue(room: u64, calls: u64) -> Queue {
+    let mut queue = room_for(room as usize);
+    assert!((1..=calls).all(|id| push(&mut queue, call(id))));
+    assert!((1..=room).all(|id| leave(&mut queue, id) == Detach::Accepted));
+    queue
+}
+
 /// Checks the budget as the timer does, until the node lags. Returns when that was, and how many calls were woken.
 fn wait_until_lagging(queue: &mut Queue, mut now: Instant) -> (Instant, usize) {
     for _ in 0..1_000 {
@@ -100,9 +108,7 @@ fn drop_oldest_spares_what_calls_have_left() {
 
 #[test]
 fn drop_oldest_drops_itself_when_nothing_else_may_go() {
-    let mut queue = room_for(1);
-    assert!(push(&mut queue, call(1)));
-    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
+    let mut queue = full_queue(1, 1);
     assert_eq!(drop_oldest_for(&mut queue, 2), 2);
     assert_eq!((ids(&mut queue), queue.missed_one_way_count()), (vec![1], 1));
 }
@@ -124,9 +130,7 @@ fn drop_oldest_finds_what_has_waited_for_room() {
 /// Calls have room for what they hold, and wait in their order for that of what they leave behind.
 #[test]
 fn what_calls_leave_behind_waits_for_room() {
-    let mut queue = room_for(1);
-    assert!((1..=5).all(|id| push(&mut queue, call(id))));
-    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
+    let mut queue = full_queue(1, 5);
     assert!((2..=5).all(|id| leave(&mut queue, id) == Detach::Blocked));
     assert!(queue.unblock_calls().is_empty());
     // One is given up, and one is sent; the next has its room.
@@ -143,10 +147,8 @@ fn what_calls_leave_behind_waits_for_room() {
 /// A node that takes nothing misses what calls would leave to it, but nothing of what they still wait for.
 #[test]
 fn a_node_that_lags_is_left_behind() {
-    let mut queue = room_for(1);
     let now = Instant::now();
-    assert!((1..=4).all(|id| push(&mut queue, call(id))));
-    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
+    let mut queue = full_queue(1, 4);
     assert_eq!(leave(&mut queue, 2), Detach::Blocked);
     let (since, woken) = wait_until_lagging(&mut queue, now);
     assert!(woken == 1 && queue.backlog.budget.is_lagging());
@@ -194,9 +196,7 @@ fn a_node_that_has_just_lagged_lags_again_before_small_requests_block_a_call() {
 /// A node that stops taking requests right after it has made room for some of those that wait.
 #[test]
 fn a_node_that_stops_between_two_calls_is_left_behind() {
-    let (mut queue, now) = (room_for(4), Instant::now());
-    assert!((1..=10).all(|id| push(&mut queue, call(id))));
-    assert!((1..=4).all(|id| leave(&mut queue, id) == Detach::Accepted));
+    let (now, mut queue) = (Instant::now(), full_queue(4, 10));
     assert!((5..=10).all(|id| leave(&mut queue, id) == Detach::Blocked));
     let mut taken = VecDeque::new();
     queue.take(3 * call(1).len(), &mut taken, now);
@@ -208,9 +208,7 @@ fn a_node_that_stops_between_two_calls_is_left_behind() {
 /// One-way messages fill its queue again as soon as it has taken some.
 #[test]
 fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
-    let (mut queue, now) = (room_for(4), Instant::now());
-    assert!((1..=5).all(|id| push(&mut queue, call(id))));
-    assert!((1..=4).all(|id| leave(&mut queue, id) == Detach::Accepted));
+    let (now, mut queue) = (Instant::now(), full_queue(4, 5));
     assert_eq!(leave(&mut queue, 5), Detach::Blocked);
     assert_eq!(wait_until_lagging(&mut queue, now).1, 1);
     let (mut taken, later) = (VecDeque::new(), now + Duration::from_secs(60));
