@@ -266,23 +266,25 @@ impl From<QuorumError> for Status {
 mod tests {
     use super::*;
     use crate::error::Fault;
+    use crate::error::NodeErrorKind::{ConnectionLost, DeadlineExceeded, Overloaded, QueueFull, Unavailable};
     use crate::id::NodeId;
 
-    fn node(id: u32, kind: NodeErrorKind) -> NodeError {
-        Fault::sent(kind, None).at(NodeId::new(id).unwrap(), format!("host{id}:1").into())
+    fn incomplete(counts: (usize, usize, usize), failures: &[(u32, NodeErrorKind)]) -> QuorumError {
+        let nodes = failures.iter().map(|(id, kind)| {
+            Fault::sent(kind.clone(), None).at(NodeId::new(*id).unwrap(), format!("host{id}:1").into())
+        });
+        QuorumError::new(QuorumErrorKind::Incomplete, "p.S.M", counts, nodes.collect())
     }
 
     #[test]
     fn a_handler_passes_overload_on() {
-        let nodes = vec![node(1, NodeErrorKind::Overloaded), node(2, NodeErrorKind::Overloaded)];
-        let error = QuorumError::new(QuorumErrorKind::Incomplete, "p.S.M", (2, 0, 2), nodes);
+        let error = incomplete((2, 0, 2), &[(1, Overloaded), (2, Overloaded)]);
         assert_eq!(Status::from(error).code(), Code::ResourceExhausted);
     }
 
     #[test]
     fn names_every_node_in_order() {
-        let nodes = vec![node(3, NodeErrorKind::DeadlineExceeded), node(1, NodeErrorKind::ConnectionLost)];
-        let error = QuorumError::new(QuorumErrorKind::Incomplete, "p.S.M", (2, 1, 3), nodes);
+        let error = incomplete((2, 1, 3), &[(3, DeadlineExceeded), (1, ConnectionLost)]);
         assert_eq!(
             error.to_string(),
             "p.S.M: quorum out of reach: 1 of 3 nodes had succeeded, 2 needed; node 1 (host1:1): the connection \
@@ -301,20 +303,15 @@ mod tests {
 
     #[test]
     fn what_some_nodes_have_done_is_ambiguous() {
-        let failed = |replies| {
-            let nodes = vec![node(1, NodeErrorKind::Unavailable)];
-            QuorumError::new(QuorumErrorKind::Incomplete, "p.S.M", (2, replies, 2), nodes)
-        };
+        let failed = |replies| incomplete((2, replies, 2), &[(1, Unavailable)]);
         assert_eq!([0, 1].map(|replies| failed(replies).is_ambiguous()), [false, true]);
     }
 
     #[test]
     fn nodes_that_stepped_down_class_the_quorum() {
         let not_leader = || NodeErrorKind::Status(Status::failed_precondition("not the leader"));
-        let nodes = vec![node(1, not_leader()), node(2, not_leader()), node(3, NodeErrorKind::QueueFull)];
-        let error = |needed| {
-            QuorumError::new(QuorumErrorKind::Incomplete, "p.S.M", (needed, 0, 3), nodes.clone()).class()
-        };
+        let failures = [(1, not_leader()), (2, not_leader()), (3, QueueFull)];
+        let error = |needed| incomplete((needed, 0, 3), &failures).class();
         assert_eq!([error(1), error(2)], [ErrorClass::Transient, ErrorClass::SteppedDown]);
         assert_eq!(error(4), ErrorClass::Permanent);
     }
@@ -322,8 +319,7 @@ mod tests {
     #[test]
     fn permanent_failures_that_rule_the_quorum_out_are_not_transient() {
         let refused = || NodeErrorKind::Status(Status::permission_denied("no"));
-        let nodes = vec![node(1, refused()), node(2, refused()), node(3, NodeErrorKind::ConnectionLost)];
-        let error = QuorumError::new(QuorumErrorKind::Incomplete, "p.S.M", (2, 0, 3), nodes);
+        let error = incomplete((2, 0, 3), &[(1, refused()), (2, refused()), (3, ConnectionLost)]);
         assert!(!error.is_transient());
         assert_eq!(Status::from(error).code(), Code::PermissionDenied);
     }
