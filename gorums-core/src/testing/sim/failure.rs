@@ -15,7 +15,8 @@ const CONTEXT_LINES: usize = 5;
 
 /// Why a simulation has failed. Printing it shows the seed, the reason, the faults that matter, the command that repeats the
 /// run, and where its diagram is.
-#[derive(Clone)]
+#[derive(Clone, thiserror::Error)]
+#[error("{}", .0.printed)]
 pub struct Failure(Box<Details>);
 
 #[derive(Clone, Default)]
@@ -117,20 +118,12 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.printed)
-    }
-}
-
 /// The same as `Display`, so that `unwrap` prints something readable.
 impl fmt::Debug for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
-
-impl std::error::Error for Failure {}
 
 fn fault_lines(run: &Run) -> Vec<String> {
     let mut faults: Vec<_> = run.faults.iter().collect();
