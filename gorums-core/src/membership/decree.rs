@@ -82,12 +82,11 @@ impl Acceptor {
     }
 
     /// Returns a new ballot for the proposer on the same node, higher than all ballots that the acceptor has seen. The
-    /// acceptor promises it at once, so that no ballot is used twice, even after a restart. `None` if it knows another epoch.
+    /// acceptor promises it at once, so that no ballot is used twice, even after a restart. `None` if it knows another epoch,
+    /// or no higher ballot exists.
     pub(super) fn ballot(&mut self, epoch: u64, proposer: u32) -> Option<Ballot> {
-        (epoch == self.view.epoch).then(|| {
-            self.promised = Ballot { round: self.promised.round + 1, proposer };
-            self.promised
-        })
+        let ballot = Ballot { round: self.promised.round.checked_add(1)?, proposer };
+        self.vote(Vote { epoch, ballot, view: None }).map(|_| ballot)
     }
 
     /// `None` if it knows another epoch, or has promised to ignore this ballot.

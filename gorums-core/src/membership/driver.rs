@@ -50,6 +50,11 @@ impl Member {
                 // Others may have made further changes since.
                 return Ok(view.clone());
             }
+            if view.epoch == u64::MAX {
+                return Err(Status::out_of_range(
+                    "the view has the highest possible epoch, so no change can follow it; start a new system",
+                ));
+            }
             let wanted = change.apply(view.latest())?;
             // Held until the members have agreed, so that the same change does not copy everything twice at a time.
             let _copies;

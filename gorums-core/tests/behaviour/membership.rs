@@ -479,6 +479,22 @@ async fn a_change_that_was_taken_back_does_not_begin_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_change_follows_the_last_epoch() {
+    // Only a faulty peer or a damaged disk can bring such a view. The epoch is its first field.
+    let (mut last, mut field) = (founders(), Vec::new());
+    prost::encoding::uint64::encode(1, &u64::MAX, &mut field);
+    prost::Message::merge(&mut last, &field[..]).unwrap();
+    let world = World::found(last, |member| member);
+    let members = world.members();
+    let error = members.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
+    assert!(error.to_string().contains("the highest possible epoch") && !error.is_transient(), "{error}");
+    assert_eq!(
+        members.refresh().await.map(|view| (view.epoch(), ids(&view))).unwrap(),
+        (u64::MAX, vec![1, 2, 3])
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn members_whose_quorums_would_not_meet_are_refused() {
     let mut world = World::start_with(|member| member.quorums(Quorum::Threshold(2)));
     let members = world.members();

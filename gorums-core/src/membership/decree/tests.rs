@@ -42,6 +42,13 @@ fn an_acceptor_keeps_its_promises() {
     assert_eq!(acceptor, Acceptor::new(wanted(2)), "the next decree begins, and no older one comes back");
 }
 
+#[test]
+fn no_ballot_follows_the_last_round() {
+    let (mut acceptor, last) = (acceptor(), ballot(u64::MAX, 2));
+    assert!(acceptor.vote(Vote { epoch: 7, ballot: last, view: None }).is_some());
+    assert_eq!((acceptor.ballot(7, 1), acceptor.promised), (None, last));
+}
+
 /// A node that proposes and accepts.
 struct Node {
     acceptor: Acceptor,
