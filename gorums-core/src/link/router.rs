@@ -141,7 +141,7 @@ impl MessageRouter {
         let limit = self.max_metadata_size;
         let is_too_large = message.metadata_size() > limit;
         if id.initiator() == self.local_end {
-            if is_too_large && message.status().is_none() {
+            if is_too_large && message.status_code().is_none() {
                 return Err(DecodeError::Metadata { limit });
             }
             self.route_reply(id, &message, now);

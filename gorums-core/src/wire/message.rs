@@ -1,6 +1,6 @@
 //! One message as it came: where its parts are. Nothing is copied, and nothing is allocated for a usual one.
 //!
-//! Reads what [`Envelope`] reads, and refuses what that refuses; the tests compare the two. A stream
+//! Reads what [`Envelope`](super::Envelope) reads, and refuses what that refuses; the tests compare the two. A stream
 //! reads some hundred thousand messages a second, and most of the fields of most of them are looked at once, or never.
 
 mod usual;
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use prost::DecodeError as Malformed;
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field};
-use prost::{DecodeError as Malformed, Message as _};
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
 
-use super::envelope::{self, DecodeError, Envelope};
+use super::envelope::{self, DecodeError};
 use super::{RpcStatus, timeout};
 
 /// What an entry counts for beyond its bytes, as a header in HTTP/2 (RFC 9113, 6.5.2).
@@ -131,20 +131,25 @@ impl<'a> Message<'a> {
     }
 
     /// The status of an error reply, or of the end of a streaming call.
-    #[inline]
+    #[cold]
     pub(crate) fn status(&self) -> Option<RpcStatus> {
-        self.status_code.and_then(|_| self.decode_status())
+        // Decoding the whole envelope would also allocate its entries, however many they are.
+        let (mut fields, mut status) = (Fields { rest: self.bytes }, None::<RpcStatus>);
+        while let Some((tag, wire_type)) = fields.next().ok()? {
+            if tag == field::STATUS {
+                let content = self.data.slice_ref(fields.content(tag, wire_type).ok()?);
+                status.get_or_insert_default().merge_bounded(content).ok()?;
+            } else {
+                fields.skip(tag, wire_type).ok()?;
+            }
+        }
+        status
     }
 
     /// The code of the [status](Self::status), which costs nothing to read.
     #[inline]
     pub(crate) fn status_code(&self) -> Option<Code> {
         self.status_code.map(Code::from_i32)
-    }
-
-    #[cold]
-    fn decode_status(&self) -> Option<RpcStatus> {
-        Envelope::decode(self.to_bytes()).ok()?.status
     }
 
     /// The request or the reply, encoded.
@@ -214,7 +219,7 @@ impl<'a> Message<'a> {
                     // If the field is repeated, its parts are merged.
                     let code = message.status_code.unwrap_or_default();
                     let mut status = RpcStatus { code, ..RpcStatus::default() };
-                    status.merge(&mut data.slice_ref(content))?;
+                    status.merge_bounded(data.slice_ref(content))?;
                     message.status_code = Some(status.code);
                 }
                 field::ENTRY => {

@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
@@ -68,6 +69,19 @@ impl RpcStatus {
     /// that is longer than 64 KiB is cut, and details that are longer are left out: an error must not cost the connection.
     pub fn from_status(status: &Status) -> Self {
         Self::with_note(status, "")
+    }
+
+    /// Like [`Message::merge`], but beyond [`MAX_DETAILS`], each detail replaces the one before it. So the last one stays, which
+    /// can mark an ambiguous error.
+    pub(super) fn merge_bounded(&mut self, mut encoded: Bytes) -> Result<(), prost::DecodeError> {
+        while !encoded.is_empty() {
+            let (tag, wire_type) = decode_key(&mut encoded)?;
+            self.merge_field(tag, wire_type, &mut encoded, DecodeContext::default())?;
+            if self.details.len() > MAX_DETAILS {
+                self.details.swap_remove(MAX_DETAILS - 1);
+            }
+        }
+        Ok(())
     }
 
     /// The status and the metadata of an error reply.
@@ -165,6 +179,10 @@ fn doubt() -> Bytes {
 
 /// The longest text and the longest details of a status.
 pub(crate) const MAX_STATUS: usize = 64 << 10;
+
+/// The most details that are kept of a received status: as many as fit into [`MAX_STATUS`]. An empty one has 2 bytes on the
+/// wire, and 32 in memory.
+const MAX_DETAILS: usize = MAX_STATUS / 2;
 
 /// The largest metadata of a status. Receivers of earlier releases end the stream at twice as much.
 pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;

@@ -1,11 +1,13 @@
 //! What a peer can make the server keep while its stream is open: no more than its window, some times over.
 
 use bytes::{Bytes, BytesMut};
-use gorums_core::wire::{CANCEL, Entry, Envelope};
+use gorums_core::Server;
+use gorums_core::wire::{CANCEL, Entry, Envelope, RpcStatus};
 
-use crate::common::soon;
+use crate::common::{Test, soon};
 use crate::peer::{ECHO, HIGH_BIT, Peer, Stream, message, open, request};
-use crate::scene::Scene;
+use crate::scene::{Scene, total_allocated_bytes};
+use crate::stopwatch::alone;
 use crate::tools::{SECOND, length, report, resident_bytes};
 
 /// A stream on which the first request keeps the turn, and all others wait.
@@ -163,4 +165,29 @@ async fn of_streams_that_wait_for_an_older_one() {
     soon("they are no clients", SECOND, || scene.server.clients().len() == 1).await;
     peer.close().await;
     scene.has_borne("streams that wait for an older one").await;
+}
+
+/// An empty entry or detail has two bytes on the wire, and many times as much once it is decoded.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_errors_with_many_empty_parts() {
+    const PARTS: usize = 1 << 20;
+    // Healthy clients would add their own allocations.
+    let _alone = alone().await;
+    let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
+    let (address, handle) = (server.local_addr(), server.handle());
+    tokio::spawn(server.serve());
+    let (peer, mut stream) = open(address, &[]).await;
+    let mut ratios = Vec::new();
+    for (entries, details) in [(PARTS, 0), (0, PARTS)] {
+        let status = RpcStatus { code: 2, details: vec![Bytes::new(); details], ..RpcStatus::default() };
+        let entry = vec![Entry::default(); entries];
+        let error = message(&Envelope { status: Some(status), entry, ..request(HIGH_BIT | 1, ECHO, "") });
+        let before = total_allocated_bytes();
+        stream.send(error.clone()).await;
+        stream.is_served().await;
+        ratios.push((total_allocated_bytes() - before) / error.len());
+    }
+    assert!(ratios.iter().all(|ratio| *ratio < 10), "allocated {ratios:?} times their length");
+    peer.close().await;
+    handle.shutdown().await;
 }

@@ -27,6 +27,11 @@ fn allocated_bytes() -> u64 {
     stats.bytes_allocated.saturating_sub(stats.bytes_deallocated) as u64
 }
 
+/// The bytes that were ever allocated, freed or not.
+pub(crate) fn total_allocated_bytes() -> usize {
+    ALLOCATOR.stats().bytes_allocated
+}
+
 /// Of so many calls the latency is kept.
 const MAX_MEASURED: usize = 100_000;
 

@@ -75,6 +75,15 @@ fn many_small_entries_and_one_large_one_weigh_the_same() {
     assert_eq!(size(1, 1000), 1000 + 3 + PER_ENTRY);
 }
 
+#[test]
+fn of_too_many_details_the_first_ones_and_the_last_one_are_kept() {
+    let details: Vec<Bytes> = (0..40_000_u32).map(|number| number.to_le_bytes().to_vec().into()).collect();
+    let status = RpcStatus { details: details.clone(), ..RpcStatus::default() };
+    let bytes = Envelope { status: Some(status), ..Envelope::default() }.encode_to_vec().into();
+    let kept = Message::parse(&bytes).unwrap().status().unwrap().details;
+    assert!(kept == [&details[..32_767], &details[39_999..]].concat(), "{} were kept", kept.len());
+}
+
 proptest! {
     #[test]
     fn what_gorums_writes_is_read_the_short_way(
