@@ -9,7 +9,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::alarm::Alarm;
+use crate::alarm::{Alarm, earlier};
 use crate::backlog::{Detach, LeftBehind};
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
@@ -28,11 +28,7 @@ impl RoomWait {
     /// Begins a wait that ends at `deadline`. Unless the call needs the nodes, it also leaves time to the handler that made it.
     pub(super) fn new(deadline: Option<Instant>, needs_nodes: bool) -> Self {
         let for_handler = handling::limit_for_optional_wait().filter(|_| !needs_nodes);
-        Self {
-            since: Instant::now(),
-            gives_up_at: deadline.into_iter().chain(for_handler).min(),
-            alarm: Alarm::default(),
-        }
+        Self { since: Instant::now(), gives_up_at: earlier(deadline, for_handler), alarm: Alarm::default() }
     }
 
     /// Ready when the call has to stop waiting.

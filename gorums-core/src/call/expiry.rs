@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::alarm::Alarm;
+use crate::alarm::{Alarm, earlier};
 use crate::error::QuorumErrorKind;
 use crate::link::calls::handling::{self, NestedCallGuard};
 use crate::link::pool::Pool;
@@ -45,7 +45,7 @@ impl Expiry {
     fn link_to_handler(&mut self, awaits_replies: bool) {
         let Some(inherited) = handling::inherit_from_handler(awaits_replies) else { return };
         let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
-        self.deadline = self.deadline.into_iter().chain(inherited.deadline).min();
+        self.deadline = earlier(self.deadline, inherited.deadline);
         let handler = CallingHandler { caller_gone, nested_call_guard: inherited.nested_call_guard };
         self.calling_handler = Outlined::new(Some(Box::new(handler)));
     }
