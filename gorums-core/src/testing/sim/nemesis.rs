@@ -15,7 +15,7 @@ mod trigger;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join_all, join4};
+use futures_util::future::{LocalBoxFuture, OptionFuture, join_all, join4};
 use tokio::time::sleep;
 
 pub use self::kind::FaultKind;
@@ -209,6 +209,15 @@ impl Sim {
     ///
     /// If the future is dropped, the faults that are in effect stay.
     pub async fn nemesis(&self, nemesis: Nemesis) {
+        self.boxed_faults(nemesis).await;
+    }
+
+    /// The box keeps each crate that awaits the faults from compiling them again.
+    fn boxed_faults(&self, nemesis: Nemesis) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.cause_faults(nemesis))
+    }
+
+    async fn cause_faults(&self, nemesis: Nemesis) {
         let (hosts, now) = (self.hosts(), self.world.now());
         self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
         let mut schedule = nemesis.draw(self);
