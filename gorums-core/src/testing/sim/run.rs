@@ -13,7 +13,7 @@ use super::coverage::Coverage;
 use super::nemesis::Timeline;
 use super::reduction::Reduction;
 use super::scheduler::Scheduler;
-use super::script::Sim;
+use super::script::{DynAsyncFn, Sim};
 use super::stepper::Stepper;
 use super::trace::Trace;
 use super::world::{FaultRecord, Problem, World, derive_seed};
@@ -50,7 +50,7 @@ pub(super) struct Run {
 
 impl Runner {
     pub(super) fn new(
-        script: impl AsyncFn(Sim) + Send + Sync + 'static,
+        script: Box<dyn DynAsyncFn<Sim, ()> + Send + Sync>,
         latency: RangeInclusive<Duration>,
         time_limit: Duration,
     ) -> Self {
@@ -58,7 +58,7 @@ impl Runner {
         let script = Arc::new(script);
         let script: Script = Arc::new(move |sim| {
             let script = script.clone();
-            Box::pin(async move { script(sim).await })
+            Box::pin(async move { script.start(sim).await })
         });
         Self { script, latency, time_limit }
     }

@@ -58,7 +58,7 @@ impl Sim {
     #[track_caller]
     pub fn node(&self, id: impl AsNodeId, program: impl AsyncFn(Host) -> Result + 'static) -> Host {
         let id = node_id(id);
-        self.add(&format!("node{id}"), Role::Node(id), boxed(program))
+        self.add(&format!("node{id}"), Role::Node(id), shared(Box::new(program)))
     }
 
     /// Adds a node twice, with the same id, address and program, to test a protocol that tolerates liars.
@@ -72,7 +72,7 @@ impl Sim {
     /// If the id is 0, or in use.
     #[track_caller]
     pub fn twins(&self, id: impl AsNodeId, program: impl AsyncFn(Host) -> Result + 'static) -> [Host; 2] {
-        let (id, program) = (node_id(id), boxed(program));
+        let (id, program) = (node_id(id), shared(Box::new(program)));
         let first = self.add(&format!("node{id}"), Role::Node(id), program.clone());
         let second = self.add(&format!("node{id}-twin"), Role::Twin(id), program);
         self.world.links.lock().add_twins([first.id, second.id]);
@@ -86,7 +86,7 @@ impl Sim {
     /// If the name is in use.
     #[track_caller]
     pub fn client(&self, name: impl Display, program: impl AsyncFn(Host) -> Result + 'static) -> Host {
-        self.add(&name.to_string(), Role::Client, boxed(program))
+        self.add(&name.to_string(), Role::Client, shared(Box::new(program)))
     }
 
     /// Adds a host that is no node, and for which the run does not wait: a proxy, or a service that the nodes use.
@@ -96,7 +96,7 @@ impl Sim {
     /// If the name is in use.
     #[track_caller]
     pub fn host(&self, name: impl Display, program: impl AsyncFn(Host) -> Result + 'static) -> Host {
-        self.add(&name.to_string(), Role::Other, boxed(program))
+        self.add(&name.to_string(), Role::Other, shared(Box::new(program)))
     }
 
     #[track_caller]
@@ -246,10 +246,21 @@ fn node_id(id: impl AsNodeId) -> NodeId {
     id
 }
 
-fn boxed(program: impl AsyncFn(Host) -> Result + 'static) -> Program {
+fn shared(program: Box<dyn DynAsyncFn<Host, Result>>) -> Program {
     let program = Rc::new(program);
     Rc::new(move |host| {
         let program = program.clone();
-        Box::pin(async move { program(host).await })
+        Box::pin(async move { program.start(host).await })
     })
+}
+
+/// An `AsyncFn` as a trait object, so that the code around it is not compiled again for each closure.
+pub(super) trait DynAsyncFn<Argument, Output> {
+    fn start(&self, argument: Argument) -> LocalBoxFuture<'_, Output>;
+}
+
+impl<Argument: 'static, Output, F: AsyncFn(Argument) -> Output> DynAsyncFn<Argument, Output> for F {
+    fn start(&self, argument: Argument) -> LocalBoxFuture<'_, Output> {
+        Box::pin(self(argument))
+    }
 }

@@ -135,7 +135,7 @@ impl Simulation {
     ///
     /// If an environment variable cannot be read.
     pub fn try_run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Result<Report, Failure> {
-        self.run_and_judge(&Runner::new(script, self.latency.clone(), self.time_limit))
+        self.run_and_judge(&Runner::new(Box::new(script), self.latency.clone(), self.time_limit))
     }
 
     fn run_and_judge(&self, runner: &Runner) -> Result<Report, Failure> {
