@@ -15,7 +15,7 @@ use self::client::{HABITS, Progress};
 use super::history::{History, Model};
 use super::host::Result;
 use super::nemesis::Nemesis;
-use super::script::Sim;
+use super::script::{DynAsyncFn, Sim};
 use super::world::Problem;
 
 /// Time for over a dozen bursts of faults, and for single faults that outlast the default timeout of a call.
@@ -140,6 +140,14 @@ impl Sim {
         workload: Workload<M>,
         program: impl AsyncFn(Client<M>) -> Result + 'static,
     ) -> History<M> {
+        self.run_workload(workload, Box::new(program)).await
+    }
+
+    async fn run_workload<M: Model>(
+        &self,
+        workload: Workload<M>,
+        program: Box<dyn DynAsyncFn<Client<M>, Result>>,
+    ) -> History<M> {
         let (count, kinds) = (workload.clients, workload.reads.len() + workload.writes.len());
         assert!(
             !self.hosts().is_empty(),
@@ -169,7 +177,7 @@ impl Sim {
                     shared.progress.borrow_mut()[index].is_done = true;
                     return Ok(());
                 }
-                program(Client::new(host, index, shared.clone())).await
+                program.start(Client::new(host, index, shared.clone())).await
             })
         };
         let clients: Vec<_> = (0..count).map(add_client).collect();
