@@ -95,11 +95,7 @@ impl Cluster {
         size: u32,
         server: impl Fn(NodeId) -> ServerBuilder + Send + Sync + 'static,
     ) -> Self {
-        let start = move |id, network: &Network| {
-            let server = server(id).with_incoming(network.listen(address(id)));
-            Running::server(server.handle(), server.serve())
-        };
-        Self::on_network(size, Box::new(start)).await
+        Self::on_network(size, start_server(Box::new(server))).await
     }
 
     /// Starts members of one system with ids from 1 to `size`, on a network in memory. Each is a [`System`] whose
@@ -154,29 +150,24 @@ impl Cluster {
         options: impl Fn(NodeId, SystemBuilder) -> SystemBuilder + Send + Sync + 'static,
         services: impl Fn(BoundSystem) -> BoundSystem + Send + Sync + 'static,
     ) -> Self {
-        let start = move |id: NodeId, network: &Network| {
-            let members = (1..=size).filter_map(NodeId::new).map(|id| (id, address(id)));
-            let builder = options(id, System::builder().own(id).node_map(members));
-            let builder = builder.on_network(network.from(&address(id)), id.get().into());
-            let bound = builder.with_incoming(network.listen(address(id)));
-            let bound = bound.unwrap_or_else(|error| panic!("node {id}: {error}"));
-            Running::System(services(bound).serve())
-        };
-        Self::on_network(size, Box::new(start)).await
+        Self::on_network(size, start_system(size, Box::new(options), Box::new(services))).await
     }
 
-    async fn on_network(size: u32, start: StartInMemory) -> Self {
-        let network = Network::new();
-        let mut cluster = Self::empty(Some(network.clone()));
-        let listens = network.clone();
-        let start: Start = Arc::new(move |id| Box::pin(ready(start(id, &listens))));
-        for id in (1..=size).filter_map(NodeId::new) {
-            let (address, start) = (address(id), start.clone());
-            let faults = network.listen(address.as_str()).faults();
-            cluster.members.push(Member { id, address, faults, proxy: None, start, running: None });
-            cluster.start(id).await;
-        }
-        cluster
+    /// The box keeps each crate that awaits this from compiling it again.
+    fn on_network(size: u32, start: StartInMemory) -> BoxFuture<'static, Self> {
+        Box::pin(async move {
+            let network = Network::new();
+            let mut cluster = Self::empty(Some(network.clone()));
+            let listens = network.clone();
+            let start: Start = Arc::new(move |id| Box::pin(ready(start(id, &listens))));
+            for id in (1..=size).filter_map(NodeId::new) {
+                let (address, start) = (address(id), start.clone());
+                let faults = network.listen(address.as_str()).faults();
+                cluster.members.push(Member { id, address, faults, proxy: None, start, running: None });
+                cluster.start(id).await;
+            }
+            cluster
+        })
     }
 
     /// Starts servers with ids from 1 to `size`, each on a free port behind a [`Proxy`]. `server` is called
@@ -460,6 +451,28 @@ impl Running {
             }
         }
     }
+}
+
+fn start_server(server: Box<dyn Fn(NodeId) -> ServerBuilder + Send + Sync>) -> StartInMemory {
+    Box::new(move |id: NodeId, network: &Network| {
+        let server = server(id).with_incoming(network.listen(address(id)));
+        Running::server(server.handle(), server.serve())
+    })
+}
+
+fn start_system(
+    size: u32,
+    options: Box<dyn Fn(NodeId, SystemBuilder) -> SystemBuilder + Send + Sync>,
+    services: Box<dyn Fn(BoundSystem) -> BoundSystem + Send + Sync>,
+) -> StartInMemory {
+    Box::new(move |id: NodeId, network: &Network| {
+        let members = (1..=size).filter_map(NodeId::new).map(|id| (id, address(id)));
+        let builder = options(id, System::builder().own(id).node_map(members));
+        let builder = builder.on_network(network.from(&address(id)), id.get().into());
+        let bound = builder.with_incoming(network.listen(address(id)));
+        let bound = bound.unwrap_or_else(|error| panic!("node {id}: {error}"));
+        Running::System(services(bound).serve())
+    })
 }
 
 /// The address of a node in memory.
