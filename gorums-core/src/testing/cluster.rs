@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, ready};
+use futures_util::future::{BoxFuture, LocalBoxFuture, ready};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -370,7 +370,16 @@ impl Cluster {
     ///
     /// Also if calls are still in flight, or if handlers, connections or tasks have not ended within 10 s after
     /// everything was closed. All tasks of the runtime count, so the test has to end its own tasks first.
-    pub async fn finish(mut self) {
+    pub async fn finish(self) {
+        self.boxed_finish().await;
+    }
+
+    /// The box keeps each crate that awaits this from compiling it again.
+    fn boxed_finish(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.close_and_check())
+    }
+
+    async fn close_and_check(mut self) {
         let mut left = String::new();
         let pools: Vec<_> = self.pools.drain(..).filter_map(|pool| pool.upgrade()).collect();
         let calls = || pools.iter().map(|pool| pool.pending().calls_in_flight()).sum();
