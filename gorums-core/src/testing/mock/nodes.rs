@@ -14,7 +14,7 @@ use crate::link::channel::Channel;
 use crate::link::node::directory::Directory;
 use crate::link::node::state::Connectivity;
 use crate::server::handler::Service;
-use crate::server::{Server, ServerHandle};
+use crate::server::{Server, ServerBuilder, ServerHandle};
 use crate::sync::Mutex;
 use crate::testing::mock::journal::Journal;
 use crate::testing::{Faults, Network};
@@ -86,14 +86,9 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         let journal = Journal::default();
         let ids = (1..=size).filter_map(NodeId::new);
         let mocks: Vec<M> = ids.map(|id| journal.of_node(id, M::default)).collect();
-        let member = |id: NodeId| {
-            let address = format!("mock{id}:1");
-            let faults = network.listen(address.as_str()).faults();
-            Member { id, address, faults, running: Mutex::new(None) }
-        };
-        let members: Vec<_> = (1..=size).filter_map(NodeId::new).map(member).collect();
+        let members = members(size, &network);
         for (member, mock) in members.iter().zip(&mocks) {
-            member.start(mock, &network);
+            member.start(&|| Server::builder().add_service(mock.clone()), &network);
         }
         let configuration = builder(&members, &network).connect_lazy();
         let configuration = configuration.unwrap_or_else(|error| panic!("no fake nodes: {error}"));
@@ -165,7 +160,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
     pub async fn start(&self, id: impl AsNodeId) {
         let index = self.position(id);
         let member = &self.members[index];
-        if !member.start(&self.mocks[index], &self.network) {
+        if !member.start(&|| Server::builder().add_service(self.mocks[index].clone()), &self.network) {
             return;
         }
         for channel in self.channels(member.id) {
@@ -204,19 +199,27 @@ impl<M> MockNodes<M> {
 
 impl Member {
     /// Starts the node. Returns false if it was running already.
-    fn start<M: Service + Clone>(&self, mock: &M, network: &Network) -> bool {
+    fn start(&self, server: &dyn Fn() -> ServerBuilder, network: &Network) -> bool {
         let mut running = self.running.lock();
         if running.is_some() {
             return false;
         }
-        let server =
-            Server::builder().add_service(mock.clone()).with_incoming(network.listen(self.address.as_str()));
+        let server = server().with_incoming(network.listen(self.address.as_str()));
         let handle = server.handle();
         let serving = CancellationToken::new();
         tokio::spawn(serving.clone().run_until_cancelled_owned(server.serve()));
         *running = Some(Running { handle, _serving: serving.drop_guard() });
         true
     }
+}
+
+fn members(size: u32, network: &Network) -> Vec<Member> {
+    let member = |id: NodeId| {
+        let address = format!("mock{id}:1");
+        let faults = network.listen(address.as_str()).faults();
+        Member { id, address, faults, running: Mutex::new(None) }
+    };
+    (1..=size).filter_map(NodeId::new).map(member).collect()
 }
 
 fn builder(members: &[Member], network: &Network) -> ConfigurationBuilder {
