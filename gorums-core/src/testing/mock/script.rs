@@ -139,7 +139,7 @@ impl<Req, Out> Script<Req, Out> {
             (state.planned.pop_front(), state.standing.clone())
         };
         if planned.is_some() || !matches!(*standing, Standing::Answers(_)) {
-            self.received.send_modify(|received| *received += 1);
+            count_up(&self.received);
         }
         match (planned, &*standing) {
             (Some(Planned::Given(answer)), _) => Ok(answer),
@@ -160,11 +160,16 @@ impl<Req, Out> Script<Req, Out> {
                 let answer = catch_unwind(AssertUnwindSafe(|| (answers.lock())(request)));
                 let answer = answer.inspect_err(|panic| self.journal.panicked(&self.name, &**panic));
                 // Only now, so that a test that has waited for the request does not end before its assertions fail.
-                self.received.send_modify(|received| *received += 1);
+                count_up(&self.received);
                 Ok(answer.unwrap_or_else(|panic| resume_unwind(panic)))
             }
         }
     }
+}
+
+/// Outside of [`Script`], so that it is not compiled for each mocked method.
+fn count_up(received: &watch::Sender<usize>) {
+    received.send_modify(|received| *received += 1);
 }
 
 pub(super) fn dropped() -> Status {
