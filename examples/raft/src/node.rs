@@ -237,6 +237,8 @@ impl Node {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // With one type for all tasks, tokio's code for a task is compiled only once.
+        let task: BoxFuture<'static, ()> = Box::pin(task);
         self.inner.tasks.spawn(self.inner.stopping.clone().run_until_cancelled_owned(task));
     }
 
