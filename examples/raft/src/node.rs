@@ -55,6 +55,7 @@ use self::reads::ReadRounds;
 use self::rollback::WitnessService;
 use self::roster::{RosterJob, RosterService};
 pub use self::routines::LeaderContext;
+use self::routines::Routine;
 use crate::error::Error;
 use crate::network::{Admission, Connect, LeaderContact, PeerService, Peers, Standing, network};
 use crate::node::service::{AdminService, IdentityService, KvService};
@@ -314,6 +315,10 @@ impl Node {
         F: Fn(LeaderContext) -> Fut + Send + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
+        self.spawn_routine(name, Box::new(move |leader| Box::pin(routine(leader))));
+    }
+
+    fn spawn_routine(&self, name: &'static str, routine: Routine) {
         self.spawn(routines::run(self.clone(), name, self.leadership(), routine));
     }
 

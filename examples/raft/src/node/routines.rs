@@ -1,12 +1,12 @@
 //! Work that only the leader does.
 
 use std::any::Any;
-use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -16,6 +16,9 @@ use crate::node::leadership::Leadership;
 /// The pause after the first panic of a routine; it doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// A routine in a box, so that [`run`] is compiled once for all of them.
+pub(crate) type Routine = Box<dyn Fn(LeaderContext) -> BoxFuture<'static, ()> + Send>;
 
 /// What a routine knows of the leadership that it runs under.
 #[derive(Clone, Debug)]
@@ -52,15 +55,12 @@ impl LeaderContext {
 ///
 /// The future of the routine is dropped as soon as leadership is lost or cannot be confirmed. One that returns is done until
 /// the next time; one that panics is started again after a pause.
-pub(crate) async fn run<F, Fut>(
+pub(crate) async fn run(
     node: Node,
     name: &'static str,
     mut leadership: watch::Receiver<Leadership>,
-    routine: F,
-) where
-    F: Fn(LeaderContext) -> Fut + Send + 'static,
-    Fut: Future<Output = ()> + Send,
-{
+    routine: Routine,
+) {
     loop {
         let Ok(leading) = leadership.wait_for(Leadership::is_leading).await.map(|now| now.clone()) else {
             return;
