@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use common::addresses::warn_of_undialable;
 use common::options::node_list;
+use futures_util::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
@@ -29,6 +30,15 @@ impl Node {
     ///
     /// The node itself is not a member, or has stopped.
     pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
+        self.initialize_boxed(members).await
+    }
+
+    /// The box keeps the code in this crate, as in [`start_boxed`](Self::start_boxed).
+    fn initialize_boxed(&self, members: BTreeMap<Id, String>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.begin_founding(members))
+    }
+
+    async fn begin_founding(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
         warn_of_undialable(members.iter().map(|(id, address)| (*id, address.as_str())));
         let members: BTreeMap<_, _> =
             members.into_iter().map(|(id, address)| (id, Member { address })).collect();
