@@ -20,7 +20,7 @@ use crate::metrics::Meters;
 use crate::node::service::TsoService;
 use crate::oracle::{Defect, Options, Oracle};
 use crate::proto::{ClocksServer, FaultsServer, TsoServer};
-use crate::shared_clock::{ClocksService, ComparingStore, SharedClock};
+use crate::shared_clock::{ClocksService, ComparingStore, Connect, SharedClock};
 use crate::store::RaftStore;
 use crate::timestamp::Timestamp;
 
@@ -75,6 +75,17 @@ impl TsoNode {
         let connect = Arc::new(connect);
         let of_raft = connect.clone();
         let raft = raft::Node::start(raft, storage, move |builder| of_raft(builder), MarkMachine).await?;
+        Ok(Self::start_oracle(raft, connect, options, defect, clock))
+    }
+
+    /// Starts the oracle's tasks. This is neither generic nor async, so that only this crate compiles them.
+    fn start_oracle(
+        raft: raft::Node,
+        connect: Connect,
+        options: Options,
+        defect: Option<Defect>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         let (clock, failures) =
             (Arc::new(SharedClock::new(clock, raft.clone(), connect)), Arc::<AtomicU32>::default());
         let watched = clock.clone();
@@ -88,7 +99,7 @@ impl TsoNode {
         let oracle = Oracle::new(store, clock.clone(), allocator.clone(), options);
         let oracle = oracle.with(meters.clone(), defect).run(raft.leadership());
         let oracle = tokio::spawn(oracle).abort_handle();
-        Ok(Self { raft, allocator, clock, system_clock: Arc::default(), max_ahead, failures, meters, oracle })
+        Self { raft, allocator, clock, system_clock: Arc::default(), max_ahead, failures, meters, oracle }
     }
 
     /// Offers the services of this node, those of the Raft node among them; and with `faults`, a service that orders faults,

@@ -23,7 +23,7 @@ const COMPARE_EVERY: Duration = Duration::from_millis(500);
 /// A reading is wrong by at most half its round trip, so this keeps it within half the tolerance.
 const READING_TIMEOUT: Duration = Duration::from_millis(TOLERANCE_MS);
 
-type Connect = Arc<dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync>;
+pub(crate) type Connect = Arc<dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync>;
 
 /// The clock from which a node grants timestamps.
 pub(crate) struct SharedClock {
