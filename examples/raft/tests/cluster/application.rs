@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::common::SECOND;
+use crate::common::{SECOND, spawn};
 use bytes::Bytes;
 use gorums::{ErrorClass, Server};
 use raft::testing::{Cluster, Disk, Links};
@@ -42,7 +42,7 @@ async fn start(links: &Links, disks: &(Disk, Disk), id: u32) -> (Node, tokio::ta
     let connect = move |builder: gorums::ConfigurationBuilder| builder.connector(from.clone());
     let node = Node::start(options, storage, connect, Mark).await.unwrap();
     let server = node.add_services(Server::builder(), false).with_incoming(links.listen(id));
-    let serving = tokio::spawn(async move { server.serve().await.unwrap() });
+    let serving = spawn(async move { server.serve().await.unwrap() });
     (node, serving)
 }
 
@@ -95,7 +95,7 @@ async fn whoever_waits_when_the_node_stops_is_told() {
         cluster.links().set_around(other, gorums::testing::Traffic::Drop);
     }
     let reader = node.clone();
-    let read = tokio::spawn(async move { reader.linearize(Consistency::Linearizable, None).await });
+    let read = spawn(async move { reader.linearize(Consistency::Linearizable, None).await });
     sleep(SECOND / 10).await;
     node.shutdown().await;
     let read = timeout(SECOND, read).await.unwrap().unwrap();

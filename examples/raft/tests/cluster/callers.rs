@@ -1,6 +1,6 @@
 //! What callers do to each other: nothing.
 
-use crate::common::{MS, SECOND, metric};
+use crate::common::{MS, SECOND, metric, spawn};
 use gorums::testing::Traffic;
 use gorums::{Code, Configuration};
 use raft::proto::{GetRequest, KvNodeClient, Put, PutRequest, Session};
@@ -28,7 +28,7 @@ async fn one_of_a_batch_is_cancelled_and_the_others_are_not() {
     let mut writes = Vec::new();
     for number in 0..10 {
         let node = node.clone();
-        writes.push(tokio::spawn(async move { node.write(put(format!("k{number}")), None).await }));
+        writes.push(spawn(async move { node.write(put(format!("k{number}")), None).await }));
     }
     let proposed = async {
         while node.status().last_index == before {
@@ -124,7 +124,7 @@ async fn what_an_earlier_attempt_may_have_done_is_not_forgotten() {
     let (node, first) = (cluster.node(asked).clone(), cluster.node(leader).clone());
     let before = first.status().last_index;
     let deadline = Instant::now() + 3 * SECOND;
-    let write = tokio::spawn(async move { node.write(put("k".into()), Some(deadline)).await });
+    let write = spawn(async move { node.write(put("k".into()), Some(deadline)).await });
     let proposed = async {
         while first.status().last_index == before {
             sleep(MS).await;
@@ -157,7 +157,7 @@ async fn one_read_of_a_round_is_cancelled_and_the_others_are_not() {
     let mut reads: Vec<_> = (0..10)
         .map(|_| {
             let node = node.clone();
-            tokio::spawn(async move { node.linearize(Consistency::Linearizable, None).await })
+            spawn(async move { node.linearize(Consistency::Linearizable, None).await })
         })
         .collect();
     sleep(10 * MS).await;

@@ -5,7 +5,7 @@ use raft::testing::Cluster;
 use raft::{Consistency, Extras, Options};
 use tokio::time::{sleep, timeout};
 
-use crate::common::{MS, SECOND};
+use crate::common::{MS, SECOND, spawn};
 
 const FULL: Usage = Usage { size: 1 << 30, free: RESERVE - 1 };
 
@@ -119,7 +119,7 @@ async fn a_hung_disk_blocks_no_change_of_the_members() {
         let client = cluster.client();
         client.put("k", "v").await.unwrap();
         for file in cluster.node(hung).disk().files() {
-            tokio::spawn(async move { file.hang(3_600 * SECOND).await });
+            spawn(async move { file.hang(3_600 * SECOND).await });
         }
         // From the next election on, the engine of the hung node waits for its vote to be saved.
         client.transfer((leader + 1) % 3 + 1).await.unwrap();
@@ -148,7 +148,7 @@ async fn replayed_entries_are_synced_before_they_leave_the_log() {
     // The full disk makes the node purge its log, while it cannot sync its state again.
     disk.pretend(FULL);
     let state_file = disk.files().remove(1);
-    tokio::spawn(async move { state_file.hang(10 * SECOND).await });
+    spawn(async move { state_file.hang(10 * SECOND).await });
     sleep(3 * SECOND).await;
     assert!(cluster.node(id).status().purged >= first_put);
     cluster.kill(id).await;
@@ -164,7 +164,7 @@ async fn appends_that_wait_share_a_sync_even_with_commits_between_them() {
     client.put("k", "v").await.unwrap();
     sleep(SECOND).await;
     let (log, before) = (cluster.node(leader).disk().files().remove(0), cluster.log_disk(leader).syncs());
-    let busy = tokio::spawn(async move { log.hang(SECOND).await });
+    let busy = spawn(async move { log.hang(SECOND).await });
     for _ in 0..10 {
         client.put("k", "v").await.unwrap();
     }

@@ -10,7 +10,7 @@ use raft::{Client, Consistency, NoApplication, Node, Options, Storage};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::common::SECOND;
+use crate::common::{SECOND, spawn};
 
 /// The hosts of the nodes 1, 2 and 3.
 type Hosts = [u32; 3];
@@ -51,7 +51,7 @@ impl World {
         let node = Node::start(options, storage, connect, NoApplication).await.unwrap();
         node.initialize(list(&cluster)).await.unwrap();
         let bound = node.add_services(Server::builder(), false).with_incoming(self.links.listen(host));
-        self.running.insert(host, (node, tokio::spawn(async { bound.serve().await.unwrap() })));
+        self.running.insert(host, (node, spawn(async { bound.serve().await.unwrap() })));
     }
 
     async fn kill(&mut self, cluster: Hosts, host: u32) {

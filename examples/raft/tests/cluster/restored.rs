@@ -9,7 +9,7 @@ use raft::testing::{Cluster, Disk, Links};
 use raft::{Consistency, NoApplication, Node, Options, Storage};
 use tokio::time::{sleep, timeout};
 
-use crate::common::{MS, SECOND};
+use crate::common::{MS, SECOND, spawn};
 
 async fn put(cluster: &Cluster, value: &'static str) {
     cluster.client_of([cluster.leader().await]).put("k", value).await.unwrap();
@@ -83,7 +83,7 @@ async fn a_leader_may_lose_a_committed_entry_that_it_has_not_synced() {
     put(&cluster, "old").await;
     let (copy, log) = (cluster.copy_disks(1), cluster.node(1).disk().files().remove(0));
     let committed = cluster.node(2).status().committed;
-    tokio::spawn(async move { log.hang(4 * SECOND).await });
+    spawn(async move { log.hang(4 * SECOND).await });
     put(&cluster, "new").await;
     assert!(cluster.node(2).status().committed > committed);
     cluster.restore(1, copy).await;
@@ -113,7 +113,7 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     // The leader appends entries that nobody else gets. The first one is committed only after its last sync.
     for id in [2, 3] {
         let log = cluster.node(id).disk().files().remove(0);
-        tokio::spawn(async move { log.hang(SECOND / 2).await });
+        spawn(async move { log.hang(SECOND / 2).await });
     }
     for _ in 0..400 {
         let _ = timeout(MS, cluster.node(1).propose("".into(), None)).await;

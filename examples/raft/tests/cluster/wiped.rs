@@ -11,7 +11,7 @@ use raft::testing::{Cluster, Links};
 use raft::{Consistency, NoApplication, Node, Options, Storage};
 use tokio::time::{sleep, timeout};
 
-use crate::common::SECOND;
+use crate::common::{SECOND, spawn};
 
 /// Restarts a node on empty disks: as one of these founders, or without any, to wait for a cluster.
 async fn restart_empty(cluster: &mut Cluster, id: u32, founders: &[u32]) -> Node {
@@ -213,7 +213,7 @@ async fn a_founder_with_other_spellings_is_let_in_unless_it_has_lost_its_data() 
         let node = Node::start(options, storage, connect, NoApplication).await.unwrap();
         node.initialize((1..=3).map(|id| (id, format!("alias{id}:1"))).collect()).await.unwrap();
         let bound = node.add_services(Server::builder(), false).with_incoming(cluster.links().listen(3));
-        tokio::spawn(async { bound.serve().await.unwrap() });
+        spawn(async { bound.serve().await.unwrap() });
         if started.contains(&3) {
             assert_lost(&node).await;
         } else {
