@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) struct Running {
     pub(crate) node: TsoNode,
-    serving: JoinHandle<()>,
+    serving: JoinHandle<Result<(), gorums::ServerError>>,
 }
 
 /// Nodes, and the disks that outlive them.
@@ -64,7 +64,7 @@ impl Cluster {
         .await
         .unwrap();
         let bound = node.add_services(Server::builder(), false, false).with_incoming(self.links.listen(id));
-        let serving = tokio::spawn(async move { drop(bound.serve().await) });
+        let serving = tokio::spawn(bound.serve());
         let members = (1..=3).map(|id| (id, Links::address(id))).collect();
         node.raft().initialize(members).await.unwrap();
         self.running[index] = Some(Running { node, serving });
