@@ -22,8 +22,15 @@ pub mod terminate;
 pub mod testing;
 mod tls;
 
+use futures_util::future::BoxFuture;
+
 pub use directory::Directory;
 pub use tls::{Tls, TlsOptions};
+
+/// Boxes a task to save compile time: Tokio compiles its scheduler anew for each type of task.
+pub fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
+    Box::pin(task)
+}
 
 /// A random number that is not 0. In a simulation it follows from the seed, so that a run can be repeated.
 pub fn unique_number() -> u64 {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use common::boxed;
 use common::monitor::Monitor;
 use common::options::node_list;
 use futures_util::{FutureExt, StreamExt};
@@ -119,16 +120,16 @@ impl Node {
 
         let mut tasks = JoinSet::new();
         let (naming, may_name) = watch::channel(!is_anonymous(&replica.members().view()));
-        tasks.spawn(join_founders(replica.clone(), nodes.clone(), naming));
-        tasks.spawn(disk.monitor().clone().run(DISK_LIMIT).map(Ok));
-        tasks.spawn(log_changes(replica.clone()));
-        tasks.spawn(make_checkpoints(replica.clone()));
-        tasks.spawn(found(replica.clone(), nodes));
-        tasks.spawn(collect(replica.clone(), options.forget_every));
-        tasks.spawn(look_after_others(replica.clone()));
-        tasks.spawn(resume_joining(replica.clone()));
+        tasks.spawn(boxed(join_founders(replica.clone(), nodes.clone(), naming)));
+        tasks.spawn(boxed(disk.monitor().clone().run(DISK_LIMIT).map(Ok)));
+        tasks.spawn(boxed(log_changes(replica.clone())));
+        tasks.spawn(boxed(make_checkpoints(replica.clone())));
+        tasks.spawn(boxed(found(replica.clone(), nodes)));
+        tasks.spawn(boxed(collect(replica.clone(), options.forget_every)));
+        tasks.spawn(boxed(look_after_others(replica.clone())));
+        tasks.spawn(boxed(resume_joining(replica.clone())));
         let mut checked = replica.clone();
-        tasks.spawn(async move {
+        tasks.spawn(boxed(async move {
             loop {
                 // This also teaches the nodes that have missed a change. If it fails, the next attempt may succeed.
                 let _ = reports(checked.members(), Quorum::All).await;
@@ -138,7 +139,7 @@ impl Node {
                 sleep(if view.epoch() > 0 && view.cluster_id().is_none() { REFRESH / 20 } else { REFRESH })
                     .await;
             }
-        });
+        }));
         Ok((Self { replica: replica.clone(), tasks }, Services { replica, member, may_name }))
     }
 
@@ -289,9 +290,9 @@ async fn look_after_others(replica: Replica) -> Result<(), Status> {
         for node in nodes.iter().filter(|node| replica.is_member() && node.id() != replica.id()) {
             repairs.entry(node.id()).or_insert_with(|| {
                 let mut tasks = JoinSet::new();
-                tasks.spawn(send_hints(replica.clone(), node.clone()));
-                tasks.spawn(share_checkpoints(replica.clone(), node.clone()));
-                tasks.spawn(keep_up(replica.clone(), node.clone()));
+                tasks.spawn(boxed(send_hints(replica.clone(), node.clone())));
+                tasks.spawn(boxed(share_checkpoints(replica.clone(), node.clone())));
+                tasks.spawn(boxed(keep_up(replica.clone(), node.clone())));
                 (node.clone(), tasks)
             });
         }
