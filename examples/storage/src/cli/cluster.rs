@@ -38,7 +38,7 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
     let connect = format!("--nodes {}", node_list(members.iter().cloned()));
     let wording = Wording { noun: "node", ended: "exited", invitation: "Connect", connect };
     let arguments = |id, _: &str| [vec!["serve".into()], processes::arguments(id, &members, &data)].concat();
-    supervise(args, members.clone(), wording, arguments).await
+    supervise(args, members.clone(), wording, &arguments).await
 }
 
 /// Runs this program for each member, with the `arguments` for its id and address.
@@ -46,7 +46,7 @@ pub(crate) async fn supervise(
     args: &Args,
     members: Vec<(u32, String)>,
     wording: Wording,
-    arguments: impl Fn(u32, &str) -> Vec<OsString>,
+    arguments: &dyn Fn(u32, &str) -> Vec<OsString>,
 ) -> Result<ExitCode, Failure> {
     let Wording { noun, ended, .. } = wording;
     // Finds invalid addresses before any node starts.

@@ -80,7 +80,7 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, Failure> {
     let connect = format!("--connect {peers}");
     let wording = Wording { noun: "server", ended: "ended", invitation: "Talk", connect };
     let arguments = |_, address: &str| ["--listen", address, "--peers", &peers].map(OsString::from).into();
-    cluster::supervise(args, (1..).zip(addresses).collect(), wording, arguments).await
+    cluster::supervise(args, (1..).zip(addresses).collect(), wording, &arguments).await
 }
 
 async fn serve(address: &str, args: &Args) -> Result<ExitCode, Failure> {
