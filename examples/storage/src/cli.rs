@@ -17,6 +17,7 @@ mod serve;
 
 use std::process::ExitCode;
 
+use futures_util::FutureExt;
 use tokio::runtime::Runtime;
 
 use self::args::{Args, Cluster, Command, Serve, log_level};
@@ -42,7 +43,7 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
     let usual = if is_node { 3 } else { 2 };
     let logs = Logs::start(log_level(usual, args.verbose, args.quiet), is_node);
     match command {
-        None if args.compat.are_used() => runtime.block_on(compat::run(&args)),
+        None if args.compat.are_used() => block_on(&runtime, compat::run(&args)),
         Some(_) if args.compat.are_used() => Err(Failure::usage(
             "--listen and --cluster do not go before a command: write `serve --listen` or `cluster --nodes`",
         )),
@@ -54,27 +55,32 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
             Err(Failure::usage("--data before a command is for the prompt: write it after the command"))
         }
         Some(Command::Serve(options)) => {
-            runtime.block_on(serve::run(options, args.connection, &args.interceptors))
+            block_on(&runtime, serve::run(options, args.connection, &args.interceptors))
         }
-        Some(Command::Cluster(options)) => runtime.block_on(cluster::run(options, &args)),
+        Some(Command::Cluster(options)) => block_on(&runtime, cluster::run(options, &args)),
         Some(Command::Backup { file, force, from: None }) => {
-            runtime.block_on(backup::save(&args.connection, &file, force))
+            block_on(&runtime, backup::save(&args.connection, &file, force))
         }
         Some(Command::Backup { file, force, from: Some(directory) }) => {
             backup::save_directory(&directory, &file, force)
         }
         Some(Command::PutFile { key, file }) => {
-            runtime.block_on(client::put_file(&args.connection, key, &file))
+            block_on(&runtime, client::put_file(&args.connection, key, &file))
         }
         Some(Command::GetFile { key, file }) => {
-            runtime.block_on(client::get_file(&args.connection, key, file))
+            block_on(&runtime, client::get_file(&args.connection, key, file))
         }
-        Some(Command::Health) => runtime.block_on(client::health(&args.connection)),
-        Some(Command::Restore { file }) => runtime.block_on(backup::restore(&args.connection, &file)),
-        Some(Command::Bench(options)) => runtime.block_on(client::bench(options, &args.connection)),
-        Some(Command::Top { every }) => runtime.block_on(client::top(&args.connection, every)),
+        Some(Command::Health) => block_on(&runtime, client::health(&args.connection)),
+        Some(Command::Restore { file }) => block_on(&runtime, backup::restore(&args.connection, &file)),
+        Some(Command::Bench(options)) => block_on(&runtime, client::bench(options, &args.connection)),
+        Some(Command::Top { every }) => block_on(&runtime, client::top(&args.connection, every)),
         Some(Command::Store(command)) => {
-            runtime.block_on(client::operation(&args.connection, command, args.json))
+            block_on(&runtime, client::operation(&args.connection, command, args.json))
         }
     }
+}
+
+/// Boxes the command to save compile time: Tokio compiles `block_on` anew for each type of future.
+fn block_on<T>(runtime: &Runtime, command: impl Future<Output = T>) -> T {
+    runtime.block_on(command.boxed_local())
 }
