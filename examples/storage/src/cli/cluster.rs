@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::ValueEnum;
 use common::options::node_list;
 use common::processes::{self, Process, free_addresses};
-use common::{Directory, terminate};
+use common::{Directory, boxed, terminate};
 use tokio::task::JoinSet;
 
 use crate::cli::args::{Args, Cluster, Connection};
@@ -84,12 +84,12 @@ pub(crate) async fn supervise(
     let (stop, stopped) = tokio::sync::watch::channel(());
     for (_, address, mut process) in nodes {
         let mut stopped = stopped.clone();
-        running.spawn(async move {
+        running.spawn(boxed(async move {
             tokio::select! {
                 status = process.ended() => output::notice(&format!("the {noun} at {address} has {ended}: {status}")),
                 _ = stopped.changed() => process.stop().await,
             }
-        });
+        }));
     }
     tokio::select! {
         () = requested => {}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use ::common::boxed;
 use ::common::testing::length;
 use bytes::Bytes;
 use gorums::Configuration;
@@ -37,14 +38,14 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
         let (mut writers, failed) = (JoinSet::new(), Arc::<AtomicU64>::default());
         for (key, acknowledged) in acknowledged.iter().cloned().enumerate() {
             let (store, failed) = (store.clone(), failed.clone());
-            writers.spawn(async move {
+            writers.spawn(boxed(async move {
                 for number in first.. {
                     match store.put(format!("k{key}"), number.to_string()).await {
                         Ok(()) => acknowledged.store(number, Relaxed),
                         Err(_) => drop(failed.fetch_add(1, Relaxed)),
                     }
                 }
-            });
+            }));
         }
         let written =
             || acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum::<u64>();

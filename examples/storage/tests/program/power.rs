@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use ::common::boxed;
 use ::common::testing::length;
 use storage::{Options, Store};
 use tokio::task::{JoinSet, yield_now};
@@ -32,7 +33,7 @@ async fn no_acknowledged_write_is_lost_when_the_power_of_all_nodes_fails() {
         let (store, first) = (world.client(round), u64::from(round) * 1_000_000);
         let mut writers = JoinSet::new();
         for (key, acknowledged) in acknowledged.iter().enumerate() {
-            writers.spawn(write(store.clone(), key, acknowledged.clone(), first));
+            writers.spawn(boxed(write(store.clone(), key, acknowledged.clone(), first)));
         }
         sleep(MS * (100 + 13 * (round % 10))).await;
         // The disks take no virtual time, so also vary the step within a millisecond.

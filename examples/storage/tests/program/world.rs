@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ::common::database;
 use ::common::testing::Disk as Power;
+use ::common::{boxed, database};
 use gorums::membership::{Members, View};
 use gorums::testing::{Faults, Network, Traffic};
 use gorums::{Configuration, Next, NodeId, Server, ServerCall, ServerHandle};
@@ -156,7 +156,7 @@ impl World {
         };
         let server = Server::builder().interceptor(delay).add_service(services).with_incoming(listener);
         let handle = server.handle();
-        let serving = tokio::spawn(async move { server.serve().await.unwrap() });
+        let serving = tokio::spawn(boxed(async move { server.serve().await.unwrap() }));
         self.nodes.insert(node, Host { disk, faults, running: Some((running, handle, serving)) });
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use common::addresses::warn_of_undialable;
+use common::boxed;
 use common::options::node_list;
 use gorums::membership::{Change, View};
 use gorums::{Configuration, Node, NodeError, NodeId, QuorumError, Versioned};
@@ -146,7 +147,7 @@ impl Runner {
     /// Asks for the members in the background, for completion.
     pub(crate) fn learn_members(&self) {
         let members = self.store.members().clone();
-        tokio::spawn(async move { members.refresh().await.is_ok() });
+        tokio::spawn(boxed(async move { drop(members.refresh().await) }));
     }
 
     /// A table of the nodes and their connections.

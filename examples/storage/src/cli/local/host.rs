@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::mpsc;
 
+use common::boxed;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
@@ -31,10 +32,10 @@ impl Host {
         let ((pause, resumed), (blocked, on_blocked)) = (mpsc::channel(), oneshot::channel::<()>());
         self.pause = Some(pause);
         // Both channels signal by being closed.
-        self.handle.spawn(async move {
+        self.handle.spawn(boxed(async move {
             drop(blocked);
             let _ = resumed.recv();
-        });
+        }));
         let _ = on_blocked.await;
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use ::common::boxed;
 use ::common::testing::{MS, SECOND, alone, length, percentile, report};
 use gorums::Configuration;
 use storage::Store;
@@ -61,11 +62,11 @@ async fn put_all(store: &Store, keys: Range<u32>) {
     let mut writers = JoinSet::new();
     for first in 0..64 {
         let (store, keys) = (store.clone(), keys.clone());
-        writers.spawn(async move {
+        writers.spawn(boxed(async move {
             for key in keys.skip(first).step_by(64) {
                 store.put(format!("k{key:06}"), &VALUE[..]).await.unwrap();
             }
-        });
+        }));
     }
     writers.join_all().await;
 }

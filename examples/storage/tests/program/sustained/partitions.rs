@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ::common::boxed;
 use ::common::testing::model::History;
 use ::common::testing::namespace::{self, Hosts};
 use ::common::testing::{MS, SECOND, Served, Storm, length, report};
@@ -47,7 +48,7 @@ async fn storm() {
     admin.put("up", "v").await.unwrap();
     let (load, mut clients) = (Load::new(), JoinSet::new());
     for number in 1..=CLIENTS {
-        clients.spawn(client(connect(), number, load.clone()));
+        clients.spawn(boxed(client(connect(), number, load.clone())));
     }
 
     let mut storm = Storm::new(&mut hosts, load.served.clone(), true);
