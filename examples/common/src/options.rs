@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{Arg, Command, Parser, value_parser};
+use clap::{Arg, ArgMatches, Command, Parser, value_parser};
 use toml::de::{DeTable, DeValue};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -27,7 +27,11 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 ///
 /// In the file, a path may begin with `~`. Everywhere, commas, spaces or newlines separate the nodes of `--nodes`.
 pub fn parse<T: Parser>(prefix: &str) -> T {
-    let command = with_environment(T::command(), prefix).arg(
+    T::from_arg_matches(&read_options(T::command(), prefix)).unwrap_or_else(|error| error.exit())
+}
+
+fn read_options(command: Command, prefix: &str) -> ArgMatches {
+    let command = with_environment(command, prefix).arg(
         Arg::new("config")
             .long("config")
             .env(format!("{prefix}_CONFIG"))
@@ -52,7 +56,7 @@ pub fn parse<T: Parser>(prefix: &str) -> T {
             }
         }
     };
-    T::from_arg_matches(&command.get_matches_from(line)).unwrap_or_else(|error| error.exit())
+    command.get_matches_from(line)
 }
 
 fn fail(mut command: Command, message: String) -> ! {
