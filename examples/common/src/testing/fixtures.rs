@@ -13,14 +13,22 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// The folders in a directory, in order. Panics if there is none, because a test of each would pass.
 pub fn folders(directory: impl AsRef<Path>) -> Vec<PathBuf> {
-    let mut folders: Vec<_> = entries(directory.as_ref()).filter(|path| path.is_dir()).collect();
-    assert!(!folders.is_empty(), "{} has no folders", directory.as_ref().display());
+    folders_in(directory.as_ref())
+}
+
+fn folders_in(directory: &Path) -> Vec<PathBuf> {
+    let mut folders: Vec<_> = entries(directory).filter(|path| path.is_dir()).collect();
+    assert!(!folders.is_empty(), "{} has no folders", directory.display());
     folders.sort();
     folders
 }
 
 /// The content of a compressed file.
 pub fn read(file: impl AsRef<Path>) -> Vec<u8> {
+    decompress(file.as_ref())
+}
+
+fn decompress(file: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
     GzDecoder::new(File::open(file).unwrap()).read_to_end(&mut bytes).unwrap();
     bytes
@@ -36,5 +44,9 @@ pub fn unpack(from: impl AsRef<Path>, to: impl AsRef<Path>) {
 
 /// The files in a directory with their bytes, to check that nothing has changed.
 pub fn contents(directory: impl AsRef<Path>) -> BTreeMap<PathBuf, Vec<u8>> {
-    entries(directory.as_ref()).map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    contents_of(directory.as_ref())
+}
+
+fn contents_of(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    entries(directory).map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
