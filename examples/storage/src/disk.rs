@@ -74,7 +74,10 @@ impl Disk {
     /// The directory cannot be used, belongs to another node or program, or is in use by another process, or the data is
     /// corrupted or of a newer format.
     pub fn open(directory: impl AsRef<Path>, node: NodeId) -> Result<Self, DiskError> {
-        let directory = directory.as_ref();
+        Self::open_directory(directory.as_ref(), node)
+    }
+
+    fn open_directory(directory: &Path, node: NodeId) -> Result<Self, DiskError> {
         let path = directory.join(FILE);
         let failed = |reason: String| DiskError { path: path.clone(), reason };
         format::prepare_directory(directory, &[FILE])
