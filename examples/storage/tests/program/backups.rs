@@ -16,6 +16,9 @@ use crate::world::{SECOND, World};
 
 const FORMAT_1: &[u8] = include_bytes!("../releases/backup-1");
 
+/// Ignores the progress. Unlike closures, it has one type, so backups and restores are compiled once.
+pub fn quiet(_: Progress<'_>) {}
+
 pub async fn all(store: &Store) -> Vec<(Bytes, Bytes)> {
     let (mut entries, mut next) = (Vec::new(), Some(Bytes::new()));
     while let Some(start) = next {
@@ -49,14 +52,14 @@ async fn a_backup_under_load_survives_a_restore_that_is_interrupted() {
         }
     };
     tokio::select! {
-        saved = save(&store, &file, |_| {}) => assert!(saved.unwrap().keys >= 300 && writes.get() > 1),
+        saved = save(&store, &file, quiet) => assert!(saved.unwrap().keys >= 300 && writes.get() > 1),
         () = load => {}
     }
 
     let world = World::start(2, Options::default()).await;
     let (store, has_begun) = (world.client(1), Notify::new());
     store.put(expected[0].0.clone(), "a trial").await.unwrap();
-    assert!(matches!(restore(&store, &file, |_| {}).await, Err(BackupError::NotEmpty(_))));
+    assert!(matches!(restore(&store, &file, quiet).await, Err(BackupError::NotEmpty(_))));
     store.put(expected[0].0.clone(), expected[0].1.clone()).await.unwrap();
     let report = |progress: Progress<'_>| {
         if matches!(progress, Progress::Copied(..)) {
@@ -67,7 +70,7 @@ async fn a_backup_under_load_survives_a_restore_that_is_interrupted() {
         restored = restore(&store, &file, report) => panic!("{restored:?}"),
         () = has_begun.notified() => assert!((2..300).contains(&all(&store).await.len())),
     }
-    restore(&world.client(2), &file, |_| {}).await.unwrap();
+    restore(&world.client(2), &file, quiet).await.unwrap();
     assert!(all(&store).await.into_iter().filter(|(key, _)| !key.starts_with(b"load")).eq(expected));
 }
 
@@ -76,16 +79,16 @@ async fn a_restore_brings_no_deleted_key_back_even_if_the_deletion_is_forgotten(
     let (directory, world) = (tempdir().unwrap(), World::start(3, Options::default()).await);
     let (file, store) = (directory.path().join("backup"), world.client(1));
     store.put("secret", "x").await.unwrap();
-    save(&store, &file, |_| {}).await.unwrap();
+    save(&store, &file, quiet).await.unwrap();
     store.delete("secret").await.unwrap();
     for (pause, remembered) in [(1, 1), (100, 0)] {
         sleep(pause * SECOND).await;
         assert_eq!([1, 2, 3].map(|node| world.status(node).deleted), [remembered; 3]);
-        assert!(matches!(restore(&store, &file, |_| {}).await, Err(BackupError::NotNew)));
+        assert!(matches!(restore(&store, &file, quiet).await, Err(BackupError::NotNew)));
         assert_eq!(store.get("secret").await.unwrap(), None);
     }
     let new = World::start(1, Options::default()).await;
-    restore(&new.client(1), &file, |_| {}).await.unwrap();
+    restore(&new.client(1), &file, quiet).await.unwrap();
     assert_eq!(new.client(2).get("secret").await.unwrap().unwrap(), "x");
 }
 
@@ -98,7 +101,7 @@ async fn format_1_is_read_and_written_and_any_damage_is_refused_before_a_write()
         altered[place] ^= 2;
         for bytes in [&altered, &FORMAT_1[..place], &[FORMAT_1, &FORMAT_1[place..]].concat()] {
             fs::write(&file, bytes).unwrap();
-            let error = restore(&store, &file, |_| {}).await.unwrap_err();
+            let error = restore(&store, &file, quiet).await.unwrap_err();
             assert!(
                 matches!(error, BackupError::Damaged(_) | BackupError::NoBackup | BackupError::Newer(_)),
                 "{error}"
@@ -107,15 +110,15 @@ async fn format_1_is_read_and_written_and_any_damage_is_refused_before_a_write()
     }
     assert_eq!(world.status(1).writes, 0);
     fs::write(&file, FORMAT_1).unwrap();
-    restore(&store, &file, |_| {}).await.unwrap();
+    restore(&store, &file, quiet).await.unwrap();
     let expected: [(&[u8], &[u8]); 2] = [(b"", b"\xff\0\n"), (b"k\xff", b"")];
     assert_eq!(all(&store).await, expected.map(|(key, value)| (key.into(), value.into())));
     fs::write(&file, "a thesis").unwrap();
-    assert!(matches!(save(&store, &file, |_| {}).await, Err(BackupError::WouldOverwrite)));
+    assert!(matches!(save(&store, &file, quiet).await, Err(BackupError::WouldOverwrite)));
     fs::remove_file(&file).unwrap();
-    save(&store, &file, |_| {}).await.unwrap();
+    save(&store, &file, quiet).await.unwrap();
     store.close().await;
-    save(&store, &file, |_| {}).await.unwrap_err();
+    save(&store, &file, quiet).await.unwrap_err();
     assert_eq!(
         contents(&directory),
         [(file, FORMAT_1.to_vec())].into(),

@@ -13,6 +13,7 @@ use storage::{Disk, Node, Options, Store};
 use tempfile::tempdir;
 use tokio::time::{sleep, timeout};
 
+use crate::backups::quiet;
 use crate::common::{Process, free_addresses, on, run};
 use crate::world::{MS, SECOND, World};
 
@@ -83,7 +84,7 @@ async fn the_backup_of_each_release_is_restored_whole() {
     for release in folders(RELEASES).iter().filter(|release| !release.ends_with("523aeab")) {
         let world = World::start(1, Options::default()).await;
         let store = world.client(1);
-        storage::backup::restore(&store, &release.join("backup"), |_| {}).await.unwrap();
+        storage::backup::restore(&store, &release.join("backup"), quiet).await.unwrap();
         let expected = ENTRIES.map(|(key, value)| (key.into(), value.into()));
         assert_eq!(store.scan("", "").await.unwrap().entries, expected, "{release:?}");
     }
