@@ -72,6 +72,24 @@ impl Limits<'_> {
         Reason(self.reason.take().unwrap_or_else(|| error.to_string()))
     }
 
+    /// Applies [`put`](Self::put) to an error. With `map_err`, a closure would be compiled for each method of each visitor.
+    #[inline]
+    fn put_err<T, E: Error>(&self, result: Result<T, Reason>) -> Result<T, E> {
+        match result {
+            Ok(value) => Ok(value),
+            Err(reason) => Err(self.put(reason)),
+        }
+    }
+
+    /// Applies [`take`](Self::take) to an error, likewise without a closure.
+    #[inline]
+    fn take_err<T, E: Error>(&self, result: Result<T, E>) -> Result<T, Reason> {
+        match result {
+            Ok(value) => Ok(value),
+            Err(error) => Err(self.take(&error)),
+        }
+    }
+
     /// There is one element more, if it `counts`.
     fn element(&self, counts: bool) -> Result<(), Reason> {
         let left = self.elements.get().checked_sub(usize::from(counts));
@@ -124,7 +142,7 @@ macro_rules! forward {
     ($limit:ident: $($name:ident($($argument:ident: $type:ty),*)),* $(,)?) => {$(
         fn $name<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Reason> {
             let visitor = self.$limit(visitor);
-            self.inner.$name($($argument,)* visitor).map_err(|error| self.limits.take(&error))
+            self.limits.take_err(self.inner.$name($($argument,)* visitor))
         }
     )*};
 }
@@ -149,7 +167,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
         let visitor = Limited { is_untyped: true, ..self.with(visitor) };
-        self.inner.deserialize_any(visitor).map_err(|error| self.limits.take(&error))
+        self.limits.take_err(self.inner.deserialize_any(visitor))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -161,7 +179,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
 macro_rules! visit {
     ($($name:ident: $type:ty),* $(,)?) => {$(
         fn $name<E: Error>(self, value: $type) -> Result<V::Value, E> {
-            self.inner.$name(value).map_err(|reason| self.limits.put(reason))
+            self.limits.put_err(self.inner.$name(value))
         }
     )*};
 }
@@ -177,7 +195,7 @@ macro_rules! visit_bytes {
             } else {
                 self.inner.$name(bytes)
             };
-            value.map_err(|reason| self.limits.put(reason))
+            self.limits.put_err(value)
         }
     )*};
 }
@@ -186,7 +204,7 @@ macro_rules! visit_compound {
     ($($name:ident: $trait:ident),* $(,)?) => {$(
         fn $name<T: $trait<'de>>(self, inner: T) -> Result<V::Value, T::Error> {
             let below = self.below(inner).map_err(|reason| self.limits.put(reason))?;
-            self.inner.$name(below).map_err(|reason| self.limits.put(reason))
+            self.limits.put_err(self.inner.$name(below))
         }
     )*};
 }
@@ -217,11 +235,11 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
             self.limits.untyped.has_null.set(true);
             return self.visit_unit();
         }
-        self.inner.visit_none().map_err(|reason| self.limits.put(reason))
+        self.limits.put_err(self.inner.visit_none())
     }
 
     fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
-        self.inner.visit_unit().map_err(|reason| self.limits.put(reason))
+        self.limits.put_err(self.inner.visit_unit())
     }
 }
 
@@ -230,7 +248,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<'_, S> {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
         let deserializer = self.with(deserializer);
-        self.inner.deserialize(deserializer).map_err(|reason| self.limits.put(reason))
+        self.limits.put_err(self.inner.deserialize(deserializer))
     }
 }
 
@@ -239,8 +257,11 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Reason> {
         let seed = self.with(seed);
-        let element = self.inner.next_element_seed(seed).map_err(|error| self.limits.take(&error))?;
-        element.map(|element| self.limits.element(self.counts).map(|()| element)).transpose()
+        let element = self.limits.take_err(self.inner.next_element_seed(seed))?;
+        if element.is_some() {
+            self.limits.element(self.counts)?;
+        }
+        Ok(element)
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -253,13 +274,16 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Reason> {
         let seed = self.with(seed);
-        let key = self.inner.next_key_seed(seed).map_err(|error| self.limits.take(&error))?;
-        key.map(|key| self.limits.element(self.counts).map(|()| key)).transpose()
+        let key = self.limits.take_err(self.inner.next_key_seed(seed))?;
+        if key.is_some() {
+            self.limits.element(self.counts)?;
+        }
+        Ok(key)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Reason> {
         let seed = self.with(seed);
-        self.inner.next_value_seed(seed).map_err(|error| self.limits.take(&error))
+        self.limits.take_err(self.inner.next_value_seed(seed))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -273,7 +297,7 @@ impl<'de, 'l, A: EnumAccess<'de>> EnumAccess<'de> for Limited<'l, A> {
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), Reason> {
         let (seed, rest) = (self.with(seed), self.with(()));
-        let (value, variant) = self.inner.variant_seed(seed).map_err(|error| self.limits.take(&error))?;
+        let (value, variant) = self.limits.take_err(self.inner.variant_seed(seed))?;
         Ok((value, rest.with(variant)))
     }
 }
@@ -282,12 +306,12 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
     type Error = Reason;
 
     fn unit_variant(self) -> Result<(), Reason> {
-        self.inner.unit_variant().map_err(|error| self.limits.take(&error))
+        self.limits.take_err(self.inner.unit_variant())
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Reason> {
         let seed = self.with(seed);
-        self.inner.newtype_variant_seed(seed).map_err(|error| self.limits.take(&error))
+        self.limits.take_err(self.inner.newtype_variant_seed(seed))
     }
 
     forward! { with: tuple_variant(len: usize), struct_variant(fields: &'static [&'static str]) }
