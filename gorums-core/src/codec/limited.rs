@@ -90,6 +90,10 @@ impl Limits<'_> {
         }
     }
 
+    fn too_deep<E: Error>(&self) -> E {
+        self.put(Reason(format!("it is nested more than {DEPTH} levels deep")))
+    }
+
     /// There is one element more, if it `counts`.
     fn element(&self, counts: bool) -> Result<(), Reason> {
         let left = self.elements.get().checked_sub(usize::from(counts));
@@ -110,24 +114,14 @@ struct Limited<'l, T> {
     is_untyped: bool,
 }
 
-impl<'l, T> Limited<'l, T> {
-    /// Something else on the same level.
-    fn with<U>(&self, inner: U) -> Limited<'l, U> {
-        Limited { inner, limits: self.limits, depth: self.depth, counts: false, is_untyped: false }
-    }
+/// Wraps something else on the same level. A method would be compiled for each pair of wrapped types.
+macro_rules! wrap {
+    ($base:ident, $inner:ident) => {
+        Limited { inner: $inner, limits: $base.limits, depth: $base.depth, counts: false, is_untyped: false }
+    };
+}
 
-    /// The visitor of something that has a length of its own.
-    fn counted<U>(&self, inner: U) -> Limited<'l, U> {
-        Limited { counts: true, ..self.with(inner) }
-    }
-
-    /// The limits of the next level.
-    fn below<U>(&self, inner: U) -> Result<Limited<'l, U>, Reason> {
-        let too_deep = || Reason(format!("it is nested more than {DEPTH} levels deep"));
-        let depth = self.depth.checked_sub(1).ok_or_else(too_deep)?;
-        Ok(Limited { depth, counts: self.counts, ..self.with(inner) })
-    }
-
+impl<T> Limited<'_, T> {
     /// How many elements are to come, unless a peer may just claim it: some types make room for all of them at once. The
     /// length of a tuple is that of its type, and some types insist on it. In a self-describing message, every
     /// length comes from the peer.
@@ -137,11 +131,11 @@ impl<'l, T> Limited<'l, T> {
     }
 }
 
-/// Forwards methods that take a visitor, which the method `$limit` of [`Limited`] wraps.
+/// Forwards methods that take a visitor. `counts` is true for values that have their length in the message.
 macro_rules! forward {
-    ($limit:ident: $($name:ident($($argument:ident: $type:ty),*)),* $(,)?) => {$(
+    (counts = $counts:literal; $($name:ident($($argument:ident: $type:ty),*)),* $(,)?) => {$(
         fn $name<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Reason> {
-            let visitor = self.$limit(visitor);
+            let visitor = Limited { counts: $counts, ..wrap!(self, visitor) };
             self.limits.take_err(self.inner.$name($($argument,)* visitor))
         }
     )*};
@@ -151,7 +145,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     type Error = Reason;
 
     forward! {
-        with: deserialize_bool(), deserialize_i8(), deserialize_i16(), deserialize_i32(),
+        counts = false;
+        deserialize_bool(), deserialize_i8(), deserialize_i16(), deserialize_i32(),
         deserialize_i64(), deserialize_i128(), deserialize_u8(), deserialize_u16(), deserialize_u32(),
         deserialize_u64(), deserialize_u128(), deserialize_f32(), deserialize_f64(), deserialize_char(),
         deserialize_str(), deserialize_string(), deserialize_bytes(), deserialize_byte_buf(),
@@ -163,10 +158,10 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
         deserialize_enum(name: &'static str, variants: &'static [&'static str]),
     }
 
-    forward! { counted: deserialize_seq(), deserialize_map() }
+    forward! { counts = true; deserialize_seq(), deserialize_map() }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
-        let visitor = Limited { is_untyped: true, ..self.with(visitor) };
+        let visitor = Limited { is_untyped: true, ..wrap!(self, visitor) };
         self.limits.take_err(self.inner.deserialize_any(visitor))
     }
 
@@ -203,7 +198,8 @@ macro_rules! visit_bytes {
 macro_rules! visit_compound {
     ($($name:ident: $trait:ident),* $(,)?) => {$(
         fn $name<T: $trait<'de>>(self, inner: T) -> Result<V::Value, T::Error> {
-            let below = self.below(inner).map_err(|reason| self.limits.put(reason))?;
+            let Some(depth) = self.depth.checked_sub(1) else { return Err(self.limits.too_deep()) };
+            let below = Limited { depth, counts: self.counts, ..wrap!(self, inner) };
             self.limits.put_err(self.inner.$name(below))
         }
     )*};
@@ -247,7 +243,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
-        let deserializer = self.with(deserializer);
+        let deserializer = wrap!(self, deserializer);
         self.limits.put_err(self.inner.deserialize(deserializer))
     }
 }
@@ -256,7 +252,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
     type Error = Reason;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Reason> {
-        let seed = self.with(seed);
+        let seed = wrap!(self, seed);
         let element = self.limits.take_err(self.inner.next_element_seed(seed))?;
         if element.is_some() {
             self.limits.element(self.counts)?;
@@ -273,7 +269,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
     type Error = Reason;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Reason> {
-        let seed = self.with(seed);
+        let seed = wrap!(self, seed);
         let key = self.limits.take_err(self.inner.next_key_seed(seed))?;
         if key.is_some() {
             self.limits.element(self.counts)?;
@@ -282,7 +278,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Reason> {
-        let seed = self.with(seed);
+        let seed = wrap!(self, seed);
         self.limits.take_err(self.inner.next_value_seed(seed))
     }
 
@@ -296,9 +292,9 @@ impl<'de, 'l, A: EnumAccess<'de>> EnumAccess<'de> for Limited<'l, A> {
     type Variant = Limited<'l, A::Variant>;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), Reason> {
-        let (seed, rest) = (self.with(seed), self.with(()));
+        let seed = wrap!(self, seed);
         let (value, variant) = self.limits.take_err(self.inner.variant_seed(seed))?;
-        Ok((value, rest.with(variant)))
+        Ok((value, wrap!(self, variant)))
     }
 }
 
@@ -310,11 +306,11 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Reason> {
-        let seed = self.with(seed);
+        let seed = wrap!(self, seed);
         self.limits.take_err(self.inner.newtype_variant_seed(seed))
     }
 
-    forward! { with: tuple_variant(len: usize), struct_variant(fields: &'static [&'static str]) }
+    forward! { counts = false; tuple_variant(len: usize), struct_variant(fields: &'static [&'static str]) }
 }
 
 #[cfg(test)]
