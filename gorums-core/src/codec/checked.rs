@@ -56,14 +56,17 @@ enum Refusal {
     NullInSome,
 }
 
-impl<'a, L: Layout, T> Checked<'a, L, T> {
+/// Wraps something else in the same message. A method would be compiled for each pair of wrapped types.
+macro_rules! wrap {
+    ($base:ident, $inner:ident, $in_some:expr) => {
+        Checked { inner: $inner, findings: $base.findings, in_some: $in_some, layout: $base.layout }
+    };
+}
+
+impl<L: Layout, T> Checked<'_, L, T> {
     /// How many byte strings have been written, if the layout is self-describing.
     pub(super) fn byte_strings(&self) -> usize {
         self.findings.byte_strings.get()
-    }
-
-    fn wrap<U>(&self, inner: U, in_some: bool) -> Checked<'a, L, U> {
-        Checked { inner, findings: self.findings, in_some, layout: PhantomData }
     }
 
     fn refuse_if<E: Error>(&self, condition: bool, refusal: Refusal) -> Result<(), E> {
@@ -78,7 +81,7 @@ impl<'a, L: Layout, T> Checked<'a, L, T> {
 impl<L: Layout, T: Serialize + ?Sized> Serialize for Checked<'_, L, &T> {
     #[inline]
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.inner.serialize(self.wrap(serializer, self.in_some))
+        self.inner.serialize(wrap!(self, serializer, self.in_some))
     }
 }
 
@@ -143,7 +146,7 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
-        let value = self.wrap(value, true);
+        let value = wrap!(self, value, true);
         self.inner.serialize_some(&value)
     }
 
@@ -152,7 +155,7 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         name: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        let value = self.wrap(value, self.in_some);
+        let value = wrap!(self, value, self.in_some);
         self.inner.serialize_newtype_struct(name, &value)
     }
 
@@ -167,7 +170,7 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         variant: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
-        let value = self.wrap(value, false);
+        let value = wrap!(self, value, false);
         self.inner.serialize_newtype_variant(name, index, variant, &value)
     }
 
@@ -191,7 +194,7 @@ macro_rules! parts {
 
             $(#[inline]
             fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Result<(), S::Error> {
-                let value = self.wrap(value, false);
+                let value = wrap!(self, value, false);
                 self.inner.$method($($key,)? &value)
             })*
 
