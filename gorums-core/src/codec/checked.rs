@@ -23,9 +23,10 @@ pub(super) fn encode<L, T, R, E: Display>(
     let findings = Findings::default();
     let written =
         write(&Checked { inner: message, findings: &findings, in_some: false, layout: PhantomData });
-    written.map_err(|error| {
-        findings.refusal.take().map_or_else(|| error.to_string(), |refusal| refusal.to_string())
-    })
+    match written {
+        Ok(written) => Ok(written),
+        Err(error) => Err(findings.reason(&error)),
+    }
 }
 
 /// A value or a serializer whose contents are checked.
@@ -43,6 +44,13 @@ struct Findings {
     /// Kept here because postcard's errors carry no text.
     refusal: Cell<Option<Refusal>>,
     byte_strings: Cell<usize>,
+}
+
+impl Findings {
+    /// Why encoding has failed. Closures in [`encode`] would be compiled for each message and writer.
+    fn reason(&self, error: &impl Display) -> String {
+        self.refusal.take().map_or_else(|| error.to_string(), |refusal| refusal.to_string())
+    }
 }
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
