@@ -78,10 +78,9 @@ fn read<T: DeserializeOwned, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool
     let mut rest = bytes;
     let Decoded::<T, NULL_AS_NONE, BYTES_AS_LIST>(message, untyped) =
         ciborium::de::from_reader_with_buffer(&mut rest, &mut scratch)?;
-    let message = message.and_then(|message| match rest.len() {
-        0 => Ok(message),
-        left => Err(format!("{left} of {} bytes are left over", bytes.len())),
-    });
+    if message.is_ok() && !rest.is_empty() {
+        return Ok((Err(format!("{} of {} bytes are left over", rest.len(), bytes.len())), untyped));
+    }
     Ok((message, untyped))
 }
 
