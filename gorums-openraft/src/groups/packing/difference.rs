@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde::Serialize;
 
-use super::walk::{Form, UNIT, walk};
+use super::walk::{Form, Part, UNIT, walk};
 
 /// The smaller it is, the closer is the copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,18 +22,21 @@ struct Balance {
     values: i64,
 }
 
+/// The key is a path and a kind.
+type Balances = HashMap<(u64, u64), Balance>;
+
 impl Difference {
     pub(super) fn between<T: Serialize>(original: &T, copy: &T) -> Self {
-        let mut balances = HashMap::<_, Balance>::new();
+        let mut balances = Balances::new();
         for form in [Form::Compact, Form::Text] {
             for (value, sign) in [(original, 1), (copy, -1)] {
-                walk(value, form, &mut |part| {
-                    let balance = balances.entry((part.path, part.kind)).or_default();
-                    balance.count += sign;
-                    balance.values = balance.values.wrapping_add(part.value.cast_signed().wrapping_mul(sign));
-                });
+                walk(value, form, &mut add_to(&mut balances, sign));
             }
         }
+        Self::from_balances(balances)
+    }
+
+    fn from_balances(mut balances: Balances) -> Self {
         balances.retain(|_, balance| *balance != Balance::default());
         // Null does not count as a type: a dynamic value with `skip_deserializing` becomes null on purpose.
         let paths = |sign| -> HashSet<u64> {
@@ -47,5 +50,14 @@ impl Difference {
 
     pub(crate) fn is_none(self) -> bool {
         self.places == 0
+    }
+}
+
+/// Adds or subtracts parts. It is not generic, so that all types share one serializer.
+fn add_to(balances: &mut Balances, sign: i64) -> impl FnMut(Part) {
+    move |part| {
+        let balance = balances.entry((part.path, part.kind)).or_default();
+        balance.count += sign;
+        balance.values = balance.values.wrapping_add(part.value.cast_signed().wrapping_mul(sign));
     }
 }

@@ -38,8 +38,14 @@ pub(super) fn walk<T: Serialize + ?Sized>(value: &T, form: Form, visit: &mut imp
 /// A hash of all parts of a value.
 pub(super) fn fingerprint<T: Serialize + ?Sized>(value: &T, form: Form) -> u64 {
     let mut sum = 0_u64;
-    walk(value, form, &mut |part| sum = sum.wrapping_add(hash(part)));
+    walk(value, form, &mut add_to(&mut sum));
     sum
+}
+
+/// A closure in [`fingerprint`] would have another type for each `T`, and so would the [`Walker`] of all parts of `T`.
+#[inline]
+fn add_to(sum: &mut u64) -> impl FnMut(Part) {
+    move |part| *sum = sum.wrapping_add(hash(part))
 }
 
 #[inline]
