@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::difference::Difference;
-use self::like_json::LikeJson;
+use self::like_json::{LikeJson, Rewrite};
 use self::walk::{Form, fingerprint};
 use super::wire::Chunk;
 
@@ -86,9 +86,9 @@ impl Packed {
         Ok(Self::Cbor(Chunk(bytes.into())))
     }
 
-    fn message_pack<T: Serialize>(value: &T) -> Result<Self, CodecError> {
+    fn message_pack<T: Serialize>(value: &T, rewrite: Rewrite) -> Result<Self, CodecError> {
         let mut bytes = Vec::new();
-        value
+        LikeJson(value, rewrite)
             .serialize(&mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable())?;
         Ok(Self::MessagePack(Chunk(bytes.into())))
     }
@@ -138,9 +138,9 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
         let encoders = [
             Packed::postcard,
             Packed::cbor,
-            Packed::message_pack,
-            |value: &T| Packed::message_pack(&LikeJson::<_, false>(value)),
-            |value: &T| Packed::message_pack(&LikeJson::<_, true>(value)),
+            |value: &T| Packed::message_pack(value, Rewrite::Nothing),
+            |value: &T| Packed::message_pack(value, Rewrite::UnitStructs),
+            |value: &T| Packed::message_pack(value, Rewrite::UnitStructsAndBytes),
         ];
         let (mut trials, mut reason) = (Vec::new(), String::new());
         for encode in encoders {

@@ -8,12 +8,21 @@ use serde::ser::{
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
-/// Wraps a value or a serializer. Bytes become a list only if `LISTS` is set, because that can double their size.
-pub(super) struct LikeJson<T, const LISTS: bool>(pub(super) T);
+/// Wraps a value or a serializer.
+pub(super) struct LikeJson<T>(pub(super) T, pub(super) Rewrite);
 
-impl<T: Serialize + ?Sized, const LISTS: bool> Serialize for LikeJson<&T, LISTS> {
+/// The values that get the form of JSON. As a parameter of the type, each choice would compile every `Serialize` again.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Rewrite {
+    Nothing,
+    UnitStructs,
+    /// As a list, bytes may take twice the room.
+    UnitStructsAndBytes,
+}
+
+impl<T: Serialize + ?Sized> Serialize for LikeJson<&T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(LikeJson::<_, LISTS>(serializer))
+        self.0.serialize(LikeJson(serializer, self.1))
     }
 }
 
@@ -30,22 +39,22 @@ macro_rules! scalars {
 macro_rules! newtypes {
     ($($method:ident($($argument:ident: $type:ty),*)),*) => {$(
         fn $method<T: Serialize + ?Sized>(self, $($argument: $type,)* value: &T) -> Result<S::Ok, S::Error> {
-            self.0.$method($($argument,)* &LikeJson::<_, LISTS>(value))
+            self.0.$method($($argument,)* &LikeJson(value, self.1))
         }
     )*};
 }
 
 macro_rules! compounds {
     ($($method:ident($($argument:ident: $type:ty),*) -> $compound:ident;)*) => {$(
-        type $compound = LikeJson<S::$compound, LISTS>;
+        type $compound = LikeJson<S::$compound>;
 
         fn $method(self, $($argument: $type),*) -> Result<Self::$compound, S::Error> {
-            self.0.$method($($argument),*).map(LikeJson)
+            Ok(LikeJson(self.0.$method($($argument),*)?, self.1))
         }
     )*};
 }
 
-impl<S: Serializer, const LISTS: bool> Serializer for LikeJson<S, LISTS> {
+impl<S: Serializer> Serializer for LikeJson<S> {
     type Ok = S::Ok;
     type Error = S::Error;
 
@@ -72,12 +81,16 @@ impl<S: Serializer, const LISTS: bool> Serializer for LikeJson<S, LISTS> {
         serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant;
     }
 
-    fn serialize_unit_struct(self, _: Name) -> Result<S::Ok, S::Error> {
-        self.0.serialize_unit()
+    fn serialize_unit_struct(self, name: Name) -> Result<S::Ok, S::Error> {
+        if self.1 == Rewrite::Nothing { self.0.serialize_unit_struct(name) } else { self.0.serialize_unit() }
     }
 
     fn serialize_bytes(self, bytes: &[u8]) -> Result<S::Ok, S::Error> {
-        if LISTS { self.0.collect_seq(bytes) } else { self.0.serialize_bytes(bytes) }
+        if self.1 == Rewrite::UnitStructsAndBytes {
+            self.0.collect_seq(bytes)
+        } else {
+            self.0.serialize_bytes(bytes)
+        }
     }
 
     fn is_human_readable(&self) -> bool {
@@ -88,12 +101,12 @@ impl<S: Serializer, const LISTS: bool> Serializer for LikeJson<S, LISTS> {
 /// Implements a trait for the parts of a compound value: each method wraps its part.
 macro_rules! parts {
     ($trait:ident: $($method:ident($($key:ident)?)),*) => {
-        impl<S: $trait, const LISTS: bool> $trait for LikeJson<S, LISTS> {
+        impl<S: $trait> $trait for LikeJson<S> {
             type Ok = S::Ok;
             type Error = S::Error;
 
             $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Result<(), S::Error> {
-                self.0.$method($($key,)? &LikeJson::<_, LISTS>(value))
+                self.0.$method($($key,)? &LikeJson(value, self.1))
             })*
 
             fn end(self) -> Result<S::Ok, S::Error> {
