@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, TryStreamExt};
 use gorums_core::testing::{Cluster, Listener, Network};
 use gorums_core::{
@@ -96,11 +97,25 @@ pub fn service_fn(register: impl Fn(&mut Methods) + Send + Sync + 'static) -> Se
 pub fn answering<S: Send + Sync + 'static, Req: Send + 'static, Resp: Send + 'static, Fut>(
     method: &'static Method<Req, Resp>,
     state: S,
-    handler: impl Fn(Arc<S>, ServerContext, Req) -> Fut + Clone + Send + Sync + 'static,
+    handler: impl Fn(Arc<S>, ServerContext, Req) -> Fut + Send + Sync + 'static,
 ) -> ServiceFn
 where
     Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
 {
     let state = Arc::new(state);
-    service_fn(move |methods| methods.two_way(method, &state, handler.clone()))
+    answering_boxed(method, Box::new(move |ctx, request| Box::pin(handler(state.clone(), ctx, request))))
+}
+
+/// With the boxes, the code that registers and runs a handler is compiled once for each pair of message types.
+type Handler<Req, Resp> =
+    Box<dyn Fn(ServerContext, Req) -> BoxFuture<'static, Result<Resp, Status>> + Send + Sync>;
+
+fn answering_boxed<Req: Send + 'static, Resp: Send + 'static>(
+    method: &'static Method<Req, Resp>,
+    handler: Handler<Req, Resp>,
+) -> ServiceFn {
+    let handler = Arc::new(handler);
+    service_fn(move |methods| {
+        methods.two_way(method, &handler, |handler, ctx, request| handler(ctx, request));
+    })
 }
