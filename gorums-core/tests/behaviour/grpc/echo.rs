@@ -182,7 +182,9 @@ pub(crate) async fn chat<M: prost::Message + Default + 'static>(
     let mut client = client(channel).await;
     let codec = ProstCodec::<M, M>::default();
     let path = PathAndQuery::from_static(path);
-    client.streaming(said.into_streaming_request(), path, codec).await.map(Response::into_inner)
+    // With the box, tonic's client is compiled once for each type of message.
+    let said = said.into_streaming_request().map(StreamExt::boxed);
+    client.streaming(said, path, codec).await.map(Response::into_inner)
 }
 
 async fn client(channel: Channel) -> Client<Channel> {
