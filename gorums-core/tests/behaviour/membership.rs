@@ -479,6 +479,31 @@ async fn a_change_that_was_taken_back_does_not_begin_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_says_that_no_ballot_is_left() {
+    #[derive(Clone, PartialEq, prost::Message)]
+    struct Ballot {
+        #[prost(uint64, tag = "1")]
+        round: u64,
+    }
+    #[derive(Clone, PartialEq, prost::Message)]
+    struct Vote {
+        #[prost(uint64, tag = "1")]
+        epoch: u64,
+        #[prost(message, required, tag = "2")]
+        ballot: Ballot,
+    }
+    const VOTE: Method<Vote, ()> = Method::prost("gorums.Membership.Vote", CallType::QuorumCall);
+    let world = World::start();
+    let operator = world.members();
+    let epoch = operator.refresh().await.unwrap().epoch();
+    // Only a faulty peer asks for this promise.
+    let last = Vote { epoch, ballot: Ballot { round: u64::MAX } };
+    operator.configuration().quorum_call(&VOTE, last).all().await.unwrap();
+    let error = operator.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
+    assert!(error.to_string().contains("the highest possible ballot") && !error.is_transient(), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_change_follows_the_last_epoch() {
     // Only a faulty peer or a damaged disk can bring such a view. The epoch is its first field.
     let (mut last, mut field) = (founders(), Vec::new());
