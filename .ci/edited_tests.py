@@ -16,6 +16,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 TRAILER = "Refactors-Tests: yes"
 GUIDE = "docs/guide/src"
+# The start of a test, or of the core's macro that makes tests.
+TEST = re.compile(r"(?m)^( *#\[(tokio::)?test\b|on_each_transport!)")
 # A block of Rust in the guide, with the comment before it that has its hidden lines.
 EXAMPLE = re.compile(r"(?ms)^(<!-- test\n((?!-->).)*-->\n)?```rust.*?^```$")
 
@@ -85,7 +87,7 @@ def turn_off_unaffected(program: Path, edited: list[Path]) -> None:
         return
     for file in (file for name in modules.keys() - affected for file in modules[name]):
         text = file.read_text(encoding="utf-8")
-        file.write_text(re.sub(r"(?m)^ *#\[(tokio::)?test\b", r"#[cfg(any())] \g<0>", text), encoding="utf-8")
+        file.write_text(TEST.sub(r"#[cfg(any())] \g<0>", text), encoding="utf-8")
 
 
 def turn_off_unchanged_examples(copy: Path) -> None:
