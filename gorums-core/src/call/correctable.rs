@@ -3,6 +3,7 @@
 //! Based on "Incremental Consistency Guarantees for Replicated Objects" (Guerraoui, Pavlovic, Seredinschi, OSDI 2016),
 //! as in Go Gorums: the level is the number of replies so far.
 
+use std::cell::Cell;
 use std::fmt::Debug;
 use std::future::poll_fn;
 use std::mem;
@@ -11,7 +12,9 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use tokio::task::coop::unconstrained;
 
-use crate::call::reader::Reader;
+use crate::call::decoder::Decoding;
+use crate::call::flight::Flight;
+use crate::call::reader::{AnyDecoder, Reader};
 use crate::call::replies::Replies;
 use crate::call::stage::NO_RULE;
 use crate::cooperation::cooperate;
@@ -35,11 +38,8 @@ use crate::error::{NodeError, QuorumError};
 pub struct Correctable<Resp> {
     /// The source of further replies; `None` once the call has failed.
     replies: Option<Replies<Resp>>,
-    target_level: usize,
-    level: usize,
     latest_reply: Option<Resp>,
-    failures: Vec<NodeError>,
-    error: Option<QuorumError>,
+    levels: Levels,
 }
 
 impl<Resp> Correctable<Resp> {
@@ -48,20 +48,14 @@ impl<Resp> Correctable<Resp> {
         if !replies.reader.is_intercepted {
             replies.reader.keep_only_newest_replies();
         }
-        Self {
-            replies: Some(replies),
-            target_level,
-            level: 0,
-            latest_reply: None,
-            failures: Vec::new(),
-            error: None,
-        }
+        let levels = Levels { target: target_level, reached: 0, failures: Vec::new(), error: None };
+        Self { replies: Some(replies), latest_reply: None, levels }
     }
 
     /// The number of successful replies so far. It starts at 0 and never falls.
     pub fn level(&mut self) -> usize {
         self.record_arrived_replies();
-        self.level
+        self.levels.reached
     }
 
     /// The latest reply; `None` before the first.
@@ -73,9 +67,8 @@ impl<Resp> Correctable<Resp> {
     /// Whether the last level was reached, or can no longer be reached.
     pub fn is_done(&mut self) -> bool {
         self.record_arrived_replies();
-        self.replies.is_none()
-            || self.level >= self.target_level
-            || self.is_level_unreachable(self.target_level)
+        let (Some(replies), levels) = (&self.replies, &self.levels) else { return true };
+        levels.reached >= levels.target || levels.is_unreachable(replies.flight(), levels.target)
     }
 
     /// Waits until the level is at least `level`, and returns the latest reply.
@@ -92,8 +85,8 @@ impl<Resp> Correctable<Resp> {
         let level = level.max(1);
         poll_fn(|cx| self.poll_until_level(cx, Some(level))).await;
         cooperate().await;
-        match (&self.latest_reply, &self.error) {
-            (Some(latest), _) if self.level >= level => Ok(latest),
+        match (&self.latest_reply, &self.levels.error) {
+            (Some(latest), _) if self.levels.reached >= level => Ok(latest),
             (_, Some(error)) => Err(error.clone()),
             _ => unreachable!("a call that does not reach a level ends with an error"),
         }
@@ -109,7 +102,7 @@ impl<Resp> Correctable<Resp> {
     ///
     /// You can drop the future and call this again; no reply is lost.
     pub async fn done(&mut self) -> Result<&Resp, QuorumError> {
-        self.wait_for(self.target_level).await
+        self.wait_for(self.levels.target).await
     }
 
     /// Records the replies that have already arrived, without waiting for more.
@@ -118,60 +111,90 @@ impl<Resp> Correctable<Resp> {
         unconstrained(poll_fn(|cx| self.poll_until_level(cx, None))).now_or_never();
     }
 
-    /// Whether so many nodes have failed that the call can no longer get `level` successful replies.
-    fn is_level_unreachable(&self, level: usize) -> bool {
-        let one_each = self.replies.as_ref().filter(|replies| !replies.flight().is_streaming());
-        one_each.is_some_and(|replies| replies.size() < self.failures.len() + level.min(self.target_level))
-    }
-
     /// Takes replies until the level, if one is given, is reached or out of reach, or until the call has ended.
     fn poll_until_level(&mut self, cx: &mut Context<'_>, level: Option<usize>) -> Poll<()> {
-        loop {
-            let is_out_of_reach = level.is_some_and(|level| self.is_level_unreachable(level));
-            let needed = self.target_level.max(level.unwrap_or(0));
-            let Some(replies) = &mut self.replies else { return Poll::Ready(()) };
-            let is_last = self.level >= self.target_level;
-            if is_last {
-                ready!(replies.flight_mut().poll_succeed(cx));
+        while let Some(replies) = &mut self.replies {
+            let current = Cell::new(None);
+            let decoder = &mut Decoding(&mut replies.decoder, &current);
+            let has_risen = ready!(self.levels.poll_rise(&mut replies.reader, decoder, level, cx));
+            if self.levels.error.is_some() {
+                self.replies = None;
             }
-            if level.map_or(is_last, |level| self.level >= level) {
-                return Poll::Ready(());
+            if !has_risen {
+                break;
             }
-            if is_out_of_reach {
-                ready!(replies.reader.cooperation.poll_spend(cx));
-            }
-            if is_last || is_out_of_reach {
-                self.fail(needed);
-                return Poll::Ready(());
-            }
-            match ready!(replies.poll_with(Reader::poll_result, NO_RULE, cx)) {
-                Some(reply) => self.record_reply(reply.result),
-                None => self.fail(needed),
-            }
+            self.latest_reply = current.take();
         }
-    }
-
-    fn record_reply(&mut self, reply: Result<Resp, NodeError>) {
-        match reply {
-            Ok(value) => {
-                let unintercepted = self.replies.as_mut().filter(|replies| !replies.reader.is_intercepted);
-                let replaced = unintercepted.map_or(0, |replies| replies.reader.take_replaced_count());
-                self.level += 1 + replaced;
-                self.latest_reply = Some(value);
-            }
-            Err(error) => error.replace_in(&mut self.failures),
-        }
-    }
-
-    /// Ends the call with an error, because it cannot reach the level `needed_level`.
-    fn fail(&mut self, needed_level: usize) {
-        let Some(mut replies) = self.replies.take() else { return };
-        replies.close().into_iter().for_each(|reply| self.record_reply(reply));
-        // Count the successes that were read before this `Correctable` existed. The error includes them, but `level`
-        // does not.
-        let before = replies.flight().success_and_failure_counts().0.saturating_sub(self.level);
-        self.error = Some(replies.fail(before + needed_level, mem::take(&mut self.failures)));
+        Poll::Ready(())
     }
 }
 
-impl_debug! { Correctable<Resp: Debug>, |value| level = value.level, target = value.target_level, latest = value.latest_reply }
+impl_debug! { Correctable<Resp: Debug>, |value| level = value.levels.reached, target = value.levels.target, latest = value.latest_reply }
+
+/// The progress of a [`Correctable`]. It does not know the type of the replies, so it is compiled once.
+struct Levels {
+    target: usize,
+    reached: usize,
+    failures: Vec<NodeError>,
+    error: Option<QuorumError>,
+}
+
+impl Levels {
+    /// Whether so many nodes have failed that the call can no longer get `level` successful replies.
+    fn is_unreachable(&self, flight: &Flight, level: usize) -> bool {
+        !flight.is_streaming() && flight.node_count() < self.failures.len() + level.min(self.target)
+    }
+
+    /// Takes results until the level rises, the call fails, or `level` (by default, the target) is reached. Returns whether
+    /// the level has risen. If so, the latest reply is the current one of `decoder`.
+    fn poll_rise(
+        &mut self,
+        reader: &mut Reader,
+        decoder: &mut dyn AnyDecoder,
+        level: Option<usize>,
+        cx: &mut Context<'_>,
+    ) -> Poll<bool> {
+        loop {
+            let is_out_of_reach = level.is_some_and(|level| self.is_unreachable(&reader.flight, level));
+            let is_last = self.reached >= self.target;
+            if is_last {
+                ready!(reader.flight.poll_succeed(cx));
+            }
+            if self.reached >= level.unwrap_or(self.target) {
+                return Poll::Ready(false);
+            }
+            if is_out_of_reach {
+                ready!(reader.cooperation.poll_spend(cx));
+            }
+            if is_last || is_out_of_reach {
+                break;
+            }
+            match ready!(reader.poll_result(decoder, NO_RULE, cx)) {
+                Some((_, Ok(()))) => {
+                    self.reached += 1 + if reader.is_intercepted { 0 } else { reader.take_replaced_count() };
+                    return Poll::Ready(true);
+                }
+                Some((_, Err(error))) => error.replace_in(&mut self.failures),
+                None => break,
+            }
+        }
+        Poll::Ready(self.fail(reader, decoder, self.target.max(level.unwrap_or(0))))
+    }
+
+    /// Ends the call with an error, because it cannot reach `needed_level`. Returns whether unread replies have raised the level.
+    fn fail(&mut self, reader: &mut Reader, decoder: &mut dyn AnyDecoder, needed_level: usize) -> bool {
+        let old_level = self.reached;
+        reader.close(decoder);
+        while let Some((_, result)) = reader.take_buffered(decoder) {
+            match result {
+                Ok(()) => self.reached += 1,
+                Err(error) => error.replace_in(&mut self.failures),
+            }
+        }
+        // Count the successes that were read before the `Correctable` existed. The error includes them, but the level
+        // does not.
+        let before = reader.flight.success_and_failure_counts().0.saturating_sub(self.reached);
+        self.error = Some(reader.fail(decoder, before + needed_level, mem::take(&mut self.failures)));
+        self.reached > old_level
+    }
+}

@@ -143,17 +143,6 @@ impl<Resp> Replies<Resp> {
         replies
     }
 
-    /// Ends the call. Returns the results that have arrived and were not read.
-    pub(super) fn close(&mut self) -> Vec<Result<Resp, NodeError>> {
-        let (current, mut unread) = (Cell::new(None), Vec::new());
-        let decoder = &mut Decoding(&mut self.decoder, &current);
-        self.reader.close(decoder);
-        while let Some((_, result)) = self.reader.take_buffered(decoder) {
-            unread.push(with_reply(result, &current));
-        }
-        unread
-    }
-
     /// See [`Reader::fail`].
     pub(super) fn fail(&mut self, needed: usize, errors: Vec<NodeError>) -> QuorumError {
         self.reader.fail(&mut Decoding(&mut self.decoder, &Cell::new(None)), needed, errors)
