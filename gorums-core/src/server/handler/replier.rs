@@ -92,6 +92,38 @@ impl Replier {
         }
     }
 
+    /// Waits until one of many replies may be sent: for credit, and for room in the outbox. Fails if the caller waits for no more.
+    async fn wait_for_update_room(&self, flow: Option<&FlowHandle>) -> Result<(), Status> {
+        if self.request.has_ended_stream.load(Relaxed) {
+            self.warn_of_late_reply();
+        }
+        // A handler that never has to wait still gives way to other tasks.
+        consume_budget().await;
+        if let Some(flow) = flow {
+            flow.credit().await.inspect_err(|_| self.request.cancellation().cancel())?;
+        }
+        self.session().outbox.wait_until_len_below(MAX_REPLY_BYTES).await;
+        if self.session().is_closed() || self.request.is_cancelled() {
+            return Err(self.cancel_updates());
+        }
+        Ok(())
+    }
+
+    /// Spends the credit for a reply of `sent_len` bytes, or fails if the reply was not sent.
+    fn finish_update(&self, flow: Option<&FlowHandle>, sent_len: Option<usize>) -> Result<(), Status> {
+        let len = sent_len.ok_or_else(|| self.cancel_updates())?;
+        if let Some(flow) = flow {
+            flow.spend(len);
+        }
+        Ok(())
+    }
+
+    /// Cancels the handler, and returns the error for it. A caller that got an error sends no cancellation, and the handler may wait for one.
+    fn cancel_updates(&self) -> Status {
+        self.request.cancellation().cancel();
+        Status::cancelled("the caller waits for no more replies")
+    }
+
     /// Sends one of many replies. Returns its length, or `None` if the caller waits for no more.
     fn update<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> Option<usize> {
         let response = Typed { message: response, codec };
@@ -314,28 +346,9 @@ impl<Resp> Updates<Resp> {
     ///
     /// If you drop the future, the reply was either sent as a whole or not at all.
     pub async fn send(&mut self, response: Resp) -> Result<(), Status> {
-        let (session, request) = (self.replier.session(), &self.replier.request);
-        if request.has_ended_stream.load(Relaxed) {
-            self.replier.warn_of_late_reply();
-        }
-        // A handler that never has to wait still gives way to other tasks.
-        consume_budget().await;
-        if let Some(flow) = &self.flow {
-            flow.credit().await.inspect_err(|_| request.cancellation().cancel())?;
-        }
-        session.outbox.wait_until_len_below(MAX_REPLY_BYTES).await;
-        if !session.is_closed()
-            && !request.is_cancelled()
-            && let Some(len) = self.replier.update(self.codec, response)
-        {
-            if let Some(flow) = &self.flow {
-                flow.spend(len);
-            }
-            return Ok(());
-        }
-        // A caller that got an error sends no cancellation, and the handler may wait for one.
-        request.cancellation().cancel();
-        Err(Status::cancelled("the caller waits for no more replies"))
+        self.replier.wait_for_update_room(self.flow.as_ref()).await?;
+        let len = self.replier.update(self.codec, response);
+        self.replier.finish_update(self.flow.as_ref(), len)
     }
 }
 
