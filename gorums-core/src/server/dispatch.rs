@@ -26,7 +26,8 @@ use crate::id::MessageId;
 use crate::link::calls::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::stream::serving::{Content, Dispatch, Request};
-use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
+use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
+use crate::server::dispatch::metered::Metering;
 use crate::server::dispatch::sweep::{Sweeper, Swept, expired};
 use crate::server::dispatch::time_slice::TimeSlice;
 use crate::server::dispatch::turn_queue::TurnQueue;
@@ -59,12 +60,6 @@ pub(crate) struct Dispatcher {
     slice: TimeSlice,
     /// Present if the peer has [limits](metered).
     metering: Option<Box<Metering>>,
-}
-
-struct Metering {
-    permit: Arc<Permit>,
-    /// The memory of the waiting requests, if that is limited.
-    waiting: Option<Charge>,
 }
 
 /// The place of a stream between the previous and the next one of its client. Dropping it lets the next one start.
@@ -102,9 +97,7 @@ impl MethodCache {
 impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
         let offered = services.offered.clone();
-        let metering = session.peer.permit.clone().filter(|permit| permit.is_metered()).map(|permit| {
-            Box::new(Metering { waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
-        });
+        let metering = Metering::of(&session);
         Self {
             succession: Succession::default(),
             waiting: TurnQueue::default(),
@@ -177,6 +170,27 @@ impl Dispatcher {
             self.start_request(request, now, cx);
         } else {
             self.waiting.push(request);
+        }
+    }
+
+    /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.
+    #[cold]
+    fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
+        tracing::debug!(reason = status.message(), "refused a request");
+        if self.session.is_congested() {
+            request.content = Content::Refused(Box::new(status));
+            self.start_or_queue(request, cx);
+        } else {
+            self.session.reply_status(request.id, request.content.method(), &status);
+            self.waiting.record_non_request_bytes(request.size);
+        }
+    }
+
+    /// Charges the waiting requests to the peer, if its memory is limited.
+    #[inline]
+    fn count_waiting(&mut self) {
+        if let Some(charge) = self.metering.as_mut().and_then(|metering| metering.waiting.as_mut()) {
+            charge.set_bytes(self.waiting.bytes() + REQUEST_OVERHEAD * self.waiting.len());
         }
     }
 
@@ -331,7 +345,7 @@ impl Dispatch for Dispatcher {
 
     fn push(&mut self, request: Request, cx: &mut Context<'_>) {
         if let Some(metering) = &self.metering
-            && let Err(status) = self.admit(&metering.permit, request.id, request.size, request.received_at)
+            && let Err(status) = metering.admit(&self.session, request.id, request.size, request.received_at)
         {
             self.refuse(request, status, cx);
         } else {
@@ -344,7 +358,7 @@ impl Dispatch for Dispatcher {
         let mut is_waiting = false;
         if let Some(metering) = &self.metering
             && let Err(status) =
-                self.admit(&metering.permit, MessageId::from_wire(message.id()), message.size(), now)
+                metering.admit(&self.session, MessageId::from_wire(message.id()), message.size(), now)
         {
             self.refuse(Request::from_message(message, now), status, cx);
         } else if self.is_free() {
