@@ -1,4 +1,6 @@
-//! Starts, wakes and aborts the library's tasks. They all have one type, because Tokio compiles its scheduler anew for each type of task.
+//! Starts, wakes and aborts the library's tasks. They share one type, because Tokio compiles its scheduler anew for each type of task.
+//!
+//! A server's tasks have a second type (`server/tasks.rs`): boxing their wrapper would add an allocation to each plain gRPC call.
 
 use std::future::poll_fn;
 use std::mem;

@@ -192,13 +192,13 @@ impl Pool {
     pub(crate) fn publish_metrics(self: &Arc<Self>) {
         let Some((_, every)) = self.options.metrics else { return };
         let (pool, closing) = (Arc::downgrade(self), self.close_token.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(Box::pin(async move {
             let mut ticks = crate::observe::metrics::Ticks::new(every);
             while closing.run_until_cancelled(ticks.tick()).await.is_some() {
                 let Some(pool) = pool.upgrade() else { return };
                 pool.metrics.iter().for_each(|metrics| metrics.publish(&pool.pending_calls));
             }
-        });
+        }));
     }
 }
 
