@@ -6,6 +6,7 @@ mod clients;
 mod future;
 mod peer;
 mod run;
+mod state;
 
 use std::error::Error;
 use std::iter::successors;
@@ -19,8 +20,8 @@ pub(crate) use self::admission::Admission;
 pub use self::clients::Clients;
 pub use self::future::{EachFuture, Stragglers};
 pub(crate) use self::peer::Peer;
-use self::run::Options;
 pub(crate) use self::run::Run;
+use self::state::{Options, RunState};
 use crate::call::stage::Stage;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind, QuorumError, Source};
 use crate::link::calls::options::Retry;
@@ -145,7 +146,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
             };
             Box::pin(async move { running.await.map_err(failed) })
         });
-        Run::new(peers, function, options, admission)
+        Run::new(function, RunState::new(peers, options, admission))
     }
 
     /// Waits for the first success.

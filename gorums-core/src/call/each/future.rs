@@ -59,7 +59,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
             return Poll::Pending;
         };
         decision.verdict.get_or_insert_with(|| {
-            let verdict = rule.begin(&run.node_ids);
+            let verdict = rule.begin(&run.state.node_ids);
             if !matches!(verdict, Verdict::Impossible(_)) {
                 run.start(rule.counts(), &|nodes, has| rule.would_decide(nodes, has));
             }
@@ -73,8 +73,8 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
             }
         }
         let Some((mut run, rule)) = self.run_and_rule.take() else { return Poll::Pending };
-        run.unreported_errors.extend(mem::take(&mut decision.errors));
-        Poll::Ready(match decision.finish(rule, run.node_ids.len()) {
+        run.state.unreported_errors.extend(mem::take(&mut decision.errors));
+        Poll::Ready(match decision.finish(rule, run.state.node_ids.len()) {
             Ok(output) => Ok((output, Stragglers(run))),
             Err(RuleFailure { needed_successes, reason }) => Err(run.fail(needed_successes).because(reason)),
         })

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::backlog::Detach;
 use crate::backlog::budget::{Event, Tolerance};
 use crate::backlog::functions::FunctionId;
-use crate::call::each::run::Options;
+use crate::call::each::state::Options;
 use crate::call::stage::Rank;
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;

@@ -1,0 +1,258 @@
+//! The stages, retries, expiry and errors of a running `each` call. None of them needs the type of the results, so they are compiled once.
+
+mod stragglers;
+
+use std::collections::VecDeque;
+use std::mem;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::call::detach::RoomWait;
+use crate::call::each::Peers;
+use crate::call::each::admission::{Admission, NestedMethodRecorder};
+use crate::call::each::peer::{Peer, StragglerPermit};
+use crate::call::expiry::Expiry;
+use crate::call::scheduler::{Scheduler, Steps};
+use crate::call::stage::{Stage, WouldDecide};
+use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
+use crate::id::NodeId;
+use crate::link::calls::options::Retry;
+use crate::link::channel::Channel;
+use crate::outlined::Outlined;
+use crate::quorum::tally::Quorum;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Options {
+    pub(super) timeout: Option<Duration>,
+    pub(super) retry: Option<Retry>,
+    pub(super) stage: Option<Stage>,
+    pub(super) max_stragglers: usize,
+    pub(super) short_pauses: bool,
+}
+
+/// All of a [`Run`](super::Run) but its function and its futures. Nodes are identified by their index.
+pub(super) struct RunState {
+    pub(super) options: Options,
+    pub(super) node_ids: SmallVec<[NodeId; 5]>,
+    nodes: Vec<NodeRun>,
+    /// Set if the call has stages or retries.
+    pub(super) scheduler: Outlined<Box<Scheduler>>,
+    pub(super) started: Instant,
+    pub(super) expiry: Expiry,
+    /// Set once the successful call has had to wait for room for its stragglers.
+    room_wait: Option<RoomWait>,
+    /// Node errors that the caller has not seen yet. They are yielded before any other result.
+    pub(super) unreported_errors: VecDeque<NodeError>,
+    successes: usize,
+    failures: usize,
+    /// Why the call fails, if it ends without a result.
+    failure_kind: QuorumErrorKind,
+    pub(super) has_succeeded: bool,
+    admission: Option<Admission>,
+    /// Set if the call was refused as overloaded: when it reports that.
+    refused_until: Option<Instant>,
+}
+
+/// The state of the function for one node.
+struct NodeRun {
+    peer: Peer,
+    state: State,
+    straggler_permit: Option<StragglerPermit>,
+    #[cfg(feature = "testing")]
+    requests: crate::call::blame::FunctionRequests,
+}
+
+enum State {
+    /// The node waits for its first attempt, or for a retry.
+    Waiting,
+    /// An attempt has been running since this time.
+    Running(Instant),
+    Succeeded,
+    Failed,
+}
+
+impl NodeRun {
+    fn error(&self, fault: Fault) -> NodeError {
+        let error = self.peer.node_error(fault);
+        #[cfg(feature = "testing")]
+        let error = self.requests.attach_to(error);
+        error
+    }
+}
+
+impl RunState {
+    pub(super) fn new(peers: Peers, options: Options, admission: Option<Admission>) -> Self {
+        let target = |peer| NodeRun {
+            peer,
+            state: State::Waiting,
+            straggler_permit: None,
+            #[cfg(feature = "testing")]
+            requests: crate::call::blame::FunctionRequests::default(),
+        };
+        Self {
+            options,
+            node_ids: peers.iter().map(Peer::id).collect(),
+            nodes: peers.into_iter().map(target).collect(),
+            scheduler: Outlined::NONE,
+            started: Instant::now(),
+            expiry: Expiry::default(),
+            room_wait: None,
+            unreported_errors: VecDeque::new(),
+            successes: 0,
+            failures: 0,
+            failure_kind: QuorumErrorKind::Incomplete,
+            has_succeeded: false,
+            admission,
+            refused_until: None,
+        }
+    }
+
+    /// Starts the call. Returns whether all nodes are due at once, because it is neither refused nor staged.
+    pub(super) fn start(&mut self, quorum: Option<Quorum>, rule: WouldDecide<'_>) -> bool {
+        self.started = Instant::now();
+        self.expiry =
+            Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
+        let (now, deadline) = (self.started, self.expiry.deadline);
+        let admission = self.admission.as_mut();
+        if let Some(pause) =
+            admission.and_then(|admission| admission.admit_or_refusal_delay(quorum, now, deadline))
+        {
+            self.refused_until = Some(now + pause);
+        } else if let Some(stage) = self.options.stage {
+            let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
+            let (selection, hedge) =
+                stage.select_first_stage(&self.node_ids, &ranks, &|_| true, (quorum, rule), now);
+            self.scheduler =
+                Outlined::new(Some(Box::new(Scheduler::staged(selection, hedge, now, deadline))));
+        } else {
+            let seed = || self.first_channel()?.pool().options().jitter_seed;
+            self.scheduler =
+                Outlined::new(self.options.retry.map(|retry| Box::new(Scheduler::retried(retry, seed()))));
+        }
+        self.refused_until.is_none() && self.options.stage.is_none()
+    }
+
+    /// `None` if the call is not on a configuration.
+    pub(super) fn first_channel(&self) -> Option<&Channel> {
+        let Peer::Node(node) = &self.nodes.first()?.peer else { return None };
+        Some(node.channel())
+    }
+
+    /// Marks a node as running. Returns the recorder and the deadline for its attempt.
+    pub(super) fn begin_attempt(
+        &mut self,
+        target: usize,
+        now: Instant,
+    ) -> (Option<NestedMethodRecorder>, Option<Instant>) {
+        self.nodes[target].state = State::Running(now);
+        let deadline = self.scheduler.as_ref().and_then(|scheduler| scheduler.attempt_deadline(now));
+        let recorder = self.admission.as_ref().and_then(|admission| admission.nested_method_recorder.clone());
+        (recorder, deadline)
+    }
+
+    #[cfg(feature = "testing")]
+    pub(super) fn requests(&self, target: usize) -> &crate::call::blame::FunctionRequests {
+        &self.nodes[target].requests
+    }
+
+    /// Takes the retries and stages that are due, with the time. No other step is ever due, because attempts watch their own timeouts.
+    pub(super) fn take_due_steps(&mut self, cx: &mut Context<'_>) -> Option<(Steps, Instant)> {
+        let (scheduler, now) = (self.scheduler.as_mut()?, Instant::now());
+        if self.expiry.deadline.is_some_and(|deadline| now >= deadline) {
+            return None;
+        }
+        let steps = scheduler.poll_steps((self.successes, self.failures), cx);
+        (!steps.is_empty()).then_some((steps, now))
+    }
+
+    pub(super) fn has_unfinished_nodes(&self) -> bool {
+        self.successes + self.failures < self.nodes.len()
+    }
+
+    /// Ready when the call has to end, with the kind of error for its unfinished nodes.
+    pub(super) fn poll_expiry(&mut self, cx: &mut Context<'_>) -> Poll<NodeErrorKind> {
+        if self.refused_until.is_some() {
+            return self.expiry.alarm.poll_at(self.refused_until, cx).map(|()| NodeErrorKind::Overloaded);
+        }
+        self.failure_kind = ready!(self.expiry.poll(None, cx));
+        Poll::Ready(self.failure_kind.given(&[]).1)
+    }
+
+    /// Records that an attempt has succeeded, or failed with `fault`. Returns the node's error, unless a retry was scheduled.
+    pub(super) fn end_attempt(&mut self, target: usize, fault: Option<Fault>) -> Option<NodeError> {
+        let node = &mut self.nodes[target];
+        if let State::Running(since) = node.state {
+            node.peer.record_client_result(fault.as_ref(), since);
+        }
+        let error = fault.map(|fault| node.error(fault));
+        node.straggler_permit.take().into_iter().for_each(|permit| permit.finish(error.is_none()));
+        let has_token =
+            || self.admission.as_ref().is_none_or(|admission| admission.try_take_retry_token(target));
+        if let (Some(error), Some(scheduler)) = (&error, &mut *self.scheduler)
+            && scheduler.try_retry(target, error, has_token).is_some()
+        {
+            node.state = State::Waiting;
+            return None;
+        }
+        if error.is_none() {
+            (node.state, self.successes) = (State::Succeeded, self.successes + 1);
+        } else {
+            (node.state, self.failures) = (State::Failed, self.failures + 1);
+        }
+        error
+    }
+
+    /// Fails each node without a result with an error of this kind. Drop the running functions first.
+    pub(super) fn fail_unfinished_nodes(&mut self, kind: &NodeErrorKind) {
+        self.expiry.unlink_from_handler();
+        let scheduler = mem::take(&mut self.scheduler);
+        for (target, node) in self.nodes.iter_mut().enumerate() {
+            node.straggler_permit = None;
+            let fault = match node.state {
+                State::Succeeded | State::Failed => continue,
+                State::Waiting if self.refused_until.is_some() => {
+                    Fault::unsent(NodeErrorKind::Overloaded, None)
+                }
+                State::Waiting => {
+                    let last_fault = scheduler.as_ref().and_then(|scheduler| scheduler.last_fault(target));
+                    last_fault.cloned().unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None))
+                }
+                State::Running(since) => {
+                    if self.options.stage.is_some() {
+                        // Raise the node's latency estimate, or later calls would keep choosing a hung node for their
+                        // first stage.
+                        node.peer.counters().record_latency_lower_bound(since.elapsed());
+                    }
+                    Fault::sent(kind.clone(), None)
+                }
+            };
+            self.unreported_errors.push_back(node.error(fault));
+            (node.state, self.failures) = (State::Failed, self.failures + 1);
+        }
+    }
+
+    /// Tells admission control that the call has failed.
+    pub(super) fn record_failure(&mut self) {
+        self.admission.iter_mut().for_each(|admission| admission.record_call_end(false));
+    }
+
+    /// Fails the unfinished nodes, and returns the error of a call that lacks the `needed_successes` successes.
+    pub(super) fn take_error(&mut self, needed_successes: usize) -> QuorumError {
+        self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
+        let errors = mem::take(&mut self.unreported_errors).into();
+        let counts = (needed_successes, self.successes, self.node_ids.len());
+        let error = QuorumError::new(self.failure_kind, "each", counts, errors);
+        #[cfg(feature = "testing")]
+        crate::call::blame::report_quorum_error(&error);
+        error
+    }
+
+    pub(super) fn record_success(&mut self) {
+        self.has_succeeded = true;
+        self.admission.iter_mut().for_each(|admission| admission.record_call_end(true));
+        self.expiry.unlink_from_handler();
+    }
+}
