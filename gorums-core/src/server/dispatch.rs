@@ -176,7 +176,6 @@ impl Dispatcher {
     /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.
     #[cold]
     fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
-        tracing::debug!(reason = status.message(), "refused a request");
         if self.session.is_congested() {
             request.content = Content::Refused(Box::new(status));
             self.start_or_queue(request, cx);

@@ -30,14 +30,19 @@ impl Metering {
         size: usize,
         now: Instant,
     ) -> Result<(), Status> {
-        let Some(refused) = &session.peer.refused else { return self.permit.admit_request(size, now) };
-        let admitted = if refused.take_earlier(id) {
+        let refused = session.peer.refused.as_ref();
+        let admitted = if refused.is_some_and(|refused| refused.take_earlier(id)) {
             Err(Status::resource_exhausted(
                 "before a reconnect, this request was over the server's `peer_limits` or `max_peer_memory`; slow down, or raise them",
             ))
         } else {
             self.permit.admit_request(size, now)
         };
-        admitted.inspect_err(|_| refused.record(id))
+        admitted.inspect_err(|status| {
+            if let Some(refused) = refused {
+                refused.record(id);
+            }
+            tracing::debug!(reason = status.message(), "refused a request");
+        })
     }
 }
