@@ -1,118 +1,25 @@
 //! Members that come and go.
 
-use std::collections::BTreeMap;
+mod world;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use futures_util::StreamExt;
 use gorums_core::membership::{Change, File, Member, Members, Memory, Storage, View};
 use gorums_core::quorum::{QuorumRule, Verdict, gather};
-use gorums_core::testing::{Faults, Network, Traffic};
+use gorums_core::testing::{Network, Traffic};
 use gorums_core::{
     CallOptions, CallType, Configuration, Method, Next, NodeError, NodeId, Quorum, QuorumErrorKind, Retry,
-    Server, ServerCall, Service, System,
+    Server, ServerCall, System,
 };
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, MS, OnConfiguration, OnNode, SAFE, SECOND, Test, Text, answering, spawn, text};
-
-const COORDINATE: Method<Text, Text> = Method::prost("test.Coordinator.Coordinate", CallType::QuorumCall);
-
-fn address(id: u32) -> String {
-    format!("node{id}:1")
-}
+use self::world::{COORDINATE, World, address, founders};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SAFE, SECOND, Test, Text, spawn, text};
 
 fn ids(view: &View) -> Vec<u32> {
     view.members().map(|(id, _)| id.get()).collect()
-}
-
-struct Host {
-    test: Test,
-    disk: Memory,
-    link: Faults,
-    running: AbortHandle,
-}
-
-/// Calls the members, 300 ms after it was called.
-fn coordinator(members: Members) -> impl Service {
-    answering(&COORDINATE, members, |members, ctx, request| async move {
-        ctx.release();
-        sleep(300 * MS).await;
-        Ok(members.call(|nodes| nodes.quorum_call(&ECHO, request.clone())).majority().await?)
-    })
-}
-
-/// Nodes on a network in memory. Nodes 1 to 3 are the first members.
-struct World {
-    network: Network,
-    first: View,
-    hosts: BTreeMap<u32, Host>,
-}
-
-impl World {
-    fn start() -> Self {
-        Self::start_with(|member| member)
-    }
-
-    fn start_with(options: impl Fn(Member) -> Member) -> Self {
-        Self::found(founders(), options)
-    }
-
-    fn found(first: View, options: impl Fn(Member) -> Member) -> Self {
-        let mut world = Self { network: Network::new(), first, hosts: BTreeMap::new() };
-        (1..=3).for_each(|id| world.run_with(id, &address(id), &options));
-        world
-    }
-
-    /// Starts a node, for the first time or again with its disk.
-    fn run(&mut self, id: u32, address: &str) {
-        self.run_with(id, address, &|member| member);
-    }
-
-    fn run_with(&mut self, id: u32, address: &str, options: &dyn Fn(Member) -> Member) {
-        let disk = self.hosts.get(&id).map(|host| host.disk.clone()).unwrap_or_default();
-        let first = if id <= 3 { self.first.clone() } else { View::default() };
-        let members = self.members();
-        let member = options(Member::open(id, members.clone(), disk.clone(), first).unwrap());
-        let test = Test::new(id.into());
-        let services = Server::builder().add_service(test.clone()).add_service(coordinator(members));
-        let server = services.add_service(member);
-        let incoming = self.network.listen(address);
-        let link = incoming.faults();
-        let running = spawn(server.serve_with_incoming(incoming)).abort_handle();
-        self.hosts.insert(id, Host { test, disk, link, running });
-    }
-
-    fn join(&mut self, id: u32) -> Change {
-        self.run(id, &address(id));
-        Change::join(id, address(id))
-    }
-
-    fn crash(&self, id: u32) {
-        self.hosts[&id].running.abort();
-    }
-
-    /// A caller that knows the first members by their addresses alone.
-    fn members(&self) -> Members {
-        self.members_from([3, 1, 2])
-    }
-
-    fn members_from<const N: usize>(&self, seeds: [u32; N]) -> Members {
-        let seeds = Configuration::builder().nodes(seeds.map(address)).jitter_seed(1);
-        Members::new(seeds.connector(self.network.clone()).connect_lazy().unwrap())
-    }
-
-    /// How often each node has handled a request with this text.
-    fn handled(&self, text: &str) -> Vec<usize> {
-        let times =
-            |host: &Host| host.test.seen.texts.lock().unwrap().iter().filter(|seen| *seen == text).count();
-        self.hosts.values().map(times).collect()
-    }
-}
-
-fn founders() -> View {
-    View::first([1, 2, 3].map(|id| (id, address(id))))
 }
 
 #[tokio::test(start_paused = true)]
