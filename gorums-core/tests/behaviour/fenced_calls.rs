@@ -7,10 +7,11 @@ use futures_util::{StreamExt, stream};
 use gorums_core::membership::{Change, Member, Members, Memory, View};
 use gorums_core::quorum::gather;
 use gorums_core::testing::Network;
-use gorums_core::{Configuration, Quorum, QuorumError, Requests, Server, ServerHandle, Status};
+use gorums_core::{Quorum, QuorumError, Requests, Server, ServerHandle, Status};
 use tokio::time::sleep;
 
 use crate::common::{SECOND, spawn, spawn_at};
+use crate::membership::world::{address, caller, founders};
 
 #[gorums_macros::service(package = "test", crate = "::gorums_core")]
 trait Register {
@@ -54,10 +55,6 @@ async fn transfer(members: Members) -> Result<(), QuorumError> {
     members.call(|nodes| nodes.write(value)).majority().await
 }
 
-fn address(place: u32) -> String {
-    format!("node{place}:1")
-}
-
 #[derive(Default)]
 struct World {
     network: Network,
@@ -74,7 +71,7 @@ impl World {
     }
 
     fn run(&mut self, id: u32, place: u32) {
-        let first = if id <= 3 { View::first((1..=3).map(|id| (id, address(id)))) } else { View::default() };
+        let first = if id <= 3 { founders() } else { View::default() };
         let member = Member::open(id, self.members(), Memory::default(), first).unwrap().transfer(transfer);
         let value = Arc::<AtomicU64>::default();
         let server =
@@ -84,8 +81,7 @@ impl World {
     }
 
     fn members(&self) -> Members {
-        let seeds = Configuration::builder().nodes((1..=3).map(address)).connector(self.network.clone());
-        Members::new(seeds.jitter_seed(1).connect_lazy().unwrap())
+        caller(&self.network, [1, 2, 3])
     }
 
     /// Replaces nodes 1 and 2 by nodes 4 and 5.

@@ -69,8 +69,7 @@ impl World {
     }
 
     pub(super) fn members_from<const N: usize>(&self, seeds: [u32; N]) -> Members {
-        let seeds = Configuration::builder().nodes(seeds.map(address)).jitter_seed(1);
-        Members::new(seeds.connector(self.network.clone()).connect_lazy().unwrap())
+        caller(&self.network, seeds)
     }
 
     /// How often each node has handled a request with this text.
@@ -88,12 +87,18 @@ pub(super) struct Host {
     running: AbortHandle,
 }
 
-pub(super) fn address(id: u32) -> String {
+pub(crate) fn address(id: u32) -> String {
     format!("node{id}:1")
 }
 
-pub(super) fn founders() -> View {
+pub(crate) fn founders() -> View {
     View::first([1, 2, 3].map(|id| (id, address(id))))
+}
+
+/// A caller that knows only the addresses of these nodes.
+pub(crate) fn caller<const N: usize>(network: &Network, seeds: [u32; N]) -> Members {
+    let seeds = Configuration::builder().nodes(seeds.map(address)).jitter_seed(1);
+    Members::new(seeds.connector(network.clone()).connect_lazy().unwrap())
 }
 
 /// Calls the members, 300 ms after it was called.
