@@ -138,13 +138,13 @@ impl Service for Soak {
     }
 }
 
-/// Servers behind faulty links over TCP, and their services, which outlive a restart.
 /// Waits until the caller has certainly gone: at its deadline the handler may hear of that before the caller.
 async fn gone(ctx: &ServerContext) {
     ctx.cancelled().await;
     tokio::time::sleep(SECOND).await;
 }
 
+/// Servers behind faulty links over TCP, and their services, which outlive a restart.
 pub async fn over_tcp(size: u32) -> (Cluster, Vec<Soak>) {
     over_tcp_with(size, Server::builder).await
 }
