@@ -27,6 +27,9 @@ async fn a_go_node_whose_host_is_gone_is_noticed() {
         Role::Outside => {
             let _alone = alone().await;
             match tokio::task::spawn_blocking(namespaces::missing).await.unwrap() {
+                Some(why) if std::env::var_os("GORUMS_NETNS").is_some() => {
+                    panic!("no network namespaces: {why}")
+                }
                 Some(why) => report("a dead host", &format!("not tried without a namespace ({why})")),
                 None => tokio::task::spawn_blocking(|| namespaces::run_client(TEST, FIGURES)).await.unwrap(),
             }
