@@ -71,6 +71,7 @@ fn three_processes_with_tls_survive_the_loss_of_one() {
     }
     let version = Command::new("openssl").arg("version").output();
     if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")) {
+        assert!(env::var_os("CI").is_none(), "OpenSSL 3 is missing");
         return println!("skipped: this test needs OpenSSL 3");
     }
     let folder = tempfile::tempdir().unwrap();
