@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::{
-    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, UNKNOWN, eventually, number, spawn, text, within,
+    COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, Transport, UNKNOWN, eventually, faulty, number,
+    spawn, text, within,
 };
 use futures_util::StreamExt;
 use gorums_core::{
@@ -66,9 +67,10 @@ async fn an_impossible_quorum_fails_at_once_and_names_the_nodes() {
     assert_eq!(configuration.pending(), 0);
 }
 
-#[tokio::test]
+/// In memory and on a paused clock, so that the other nodes always reply before the deadline.
+#[tokio::test(start_paused = true)]
 async fn a_deadline_ends_the_call_and_names_who_is_missing() {
-    let cluster = Cluster::start(3).await;
+    let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     let call = configuration.quorum_call(&ECHO, text("hang:3")).timeout(Duration::from_millis(200)).all();
     let error = within("deadline", call).await.unwrap_err();
@@ -79,7 +81,7 @@ async fn a_deadline_ends_the_call_and_names_who_is_missing() {
     assert!(error.nodes()[0].is_ambiguous());
     assert_eq!(configuration.pending(), 0);
     // The remaining time had travelled with the request.
-    let remaining = cluster.nodes[2].seen.last_remaining.lock().unwrap().unwrap();
+    let remaining = nodes[2].seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining <= Duration::from_millis(200) && remaining > Duration::ZERO, "{remaining:?}");
 }
 
