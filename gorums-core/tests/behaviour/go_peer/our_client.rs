@@ -1,13 +1,16 @@
 //! Our client towards Go servers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use gorums_core::testing::Network;
 use gorums_core::wire::Envelope;
 use gorums_core::{Code, Configuration, Initiator, MessageId, MetadataMap, NodeErrorKind};
 use prost::Message;
 
 use crate::common::{OnConfiguration, OnNode, eventually, within};
+use crate::go_peer::enforcement::MIN_TIME;
 use crate::go_peer::server::{GoServer, GoStream};
 use crate::go_peer::storage::{
     NO_SUCH_METHOD, NO_SUCH_NOTE, READ_CORRECTABLE, READ_QC, READ_RPC, WRITE_MULTICAST, WRITE_RPC,
@@ -271,13 +274,15 @@ async fn long_replies_come_in_frames() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn streaming_replies_of_a_go_node_have_no_end() {
-    let server = GoServer::bind().await;
-    let configuration = server.configuration();
+    let network = Network::new();
+    let mut listener = network.listen("go:1");
+    let configuration = Configuration::builder().nodes(["go:1"]).connector(network).connect_lazy().unwrap();
     let call = configuration.streaming_call(&READ_CORRECTABLE, read("k")).timeout(Duration::from_millis(300));
     let replies = call.send();
-    let mut peer = server.accept().await;
+    let connection = within("a connection", listener.next()).await.unwrap().unwrap();
+    let mut peer = GoStream::accept(connection.into_io(), MIN_TIME, Arc::default()).await;
     let id = expect(&mut peer, &conversation(&[8], "node1", true)[0]).await;
     for update in conversation(&[8], "node1", false) {
         peer.send(&with_id(&update.bytes, id)).await;
