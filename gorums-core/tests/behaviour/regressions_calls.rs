@@ -11,13 +11,12 @@ async fn a_local_handler_hears_that_its_caller_has_gone() {
     let test = Test::new(1);
     let configuration = Configuration::builder().local_node(1_u32, test.clone()).connect_lazy().unwrap();
     let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(3600)).send();
-    soon("seen", 5000 * MS, || test.seen.texts.lock().unwrap().len() == 1).await;
+    eventually("seen", || test.seen.texts.lock().unwrap().len() == 1).await;
     drop(call);
-    soon("the handler is told", Duration::from_secs(3), || test.seen.cancelled.load(Ordering::SeqCst) == 1)
-        .await;
+    eventually("the handler is told", || test.seen.cancelled.load(Ordering::SeqCst) == 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dropping_a_local_node_ends_its_handlers() {
     let test = Test::new(1);
     let seen = Arc::downgrade(&test.seen);
@@ -30,7 +29,8 @@ async fn dropping_a_local_node_ends_its_handlers() {
     assert_eq!(test.seen.texts.lock().unwrap().len(), 1);
     drop(test);
     drop(configuration);
-    soon("everything is gone", Duration::from_secs(3), || seen.strong_count() == 0).await;
+    tokio::time::sleep(3 * SECOND).await;
+    assert_eq!(seen.strong_count(), 0, "the service is still in use");
 }
 
 #[tokio::test]
@@ -73,8 +73,8 @@ async fn a_call_without_a_deadline_waits_for_its_node_for_as_long_as_it_takes() 
 async fn a_correctable_out_of_reach_is_done() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
-    let mut c = configuration.quorum_call(&ECHO, text("hang:3")).correctable(4);
-    tokio::time::timeout(1000 * MS, c.done()).await.expect("4 of 3 nodes can never reply").unwrap_err();
+    let mut c = configuration.quorum_call(&ECHO, text("hang:3")).no_timeout().correctable(4);
+    within("a call that needs 4 of 3 nodes", c.done()).await.unwrap_err();
 }
 
 #[tokio::test]

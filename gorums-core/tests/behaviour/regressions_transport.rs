@@ -90,11 +90,7 @@ async fn an_idle_stream_takes_no_room_from_another_one() {
         };
         sink.send_data(frame(&e), false).unwrap();
         let mut body = response.await.unwrap().into_body();
-        let data = tokio::time::timeout(Duration::from_secs(2), body.data())
-            .await
-            .unwrap_or_else(|_| panic!("no reply on stream {stream}"))
-            .unwrap()
-            .unwrap();
+        let data = within(&format!("the reply on stream {stream}"), body.data()).await.unwrap().unwrap();
         assert!(data.len() > 5);
         body.flow_control().release_capacity(data.len()).unwrap();
         keep.push((sink, body));

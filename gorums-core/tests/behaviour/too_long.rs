@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{
-    COUNT, ECHO, KIB, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, number, service_fn, soon,
-    text,
+    COUNT, ECHO, KIB, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, number, service_fn, text,
 };
 use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{Code, MetadataMap, NodeErrorKind, Server, Service};
@@ -142,7 +141,8 @@ async fn an_update_that_is_too_long_ends_its_handler() {
         let error = updates.next().await.unwrap().result.unwrap_err();
         assert_eq!(error.status().unwrap().code(), Code::Internal, "{error}");
         assert!(updates.next().await.is_none());
-        soon(how, Duration::from_secs(1), || cluster.server(1).unwrap().stats().handlers == 0).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(cluster.server(1).unwrap().stats().handlers, 0, "{how}");
     }
     drop(configuration);
     cluster.finish().await;
