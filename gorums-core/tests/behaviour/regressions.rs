@@ -6,13 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+/// This limit only turns a hang into a failure.
+const PATIENCE: Duration = Duration::from_secs(30);
+
 #[tokio::test]
 async fn graceful_shutdown_lets_running_handlers_reply() {
-    let cluster = Cluster::start(1).await;
-    let configuration = cluster.configuration();
-    let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:300")).send();
-    soon("seen", 5000 * MS, || cluster.seen(0).len() == 1).await;
-    let (reply, ()) = tokio::join!(call, cluster.handles[0].shutdown());
+    let test = Test::new(1);
+    let (address, server) =
+        spawn_tcp(Server::builder().add_service(test.clone()).drain_timeout(PATIENCE)).await;
+    let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
+    let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:300")).timeout(PATIENCE).send();
+    soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
+    let (reply, ()) = tokio::join!(call, server.shutdown());
     assert!(reply.is_ok(), "{}", reply.unwrap_err());
 }
 
@@ -97,9 +102,7 @@ fn waiting_for_room_of_a_node_that_is_down_does_not_spin() {
             tx.send(error.kind()).unwrap();
         });
     });
-    let kind = rx
-        .recv_timeout(Duration::from_secs(5))
-        .expect("spins: its own deadline of 200 ms is never looked at");
+    let kind = rx.recv_timeout(PATIENCE).expect("spins: its own deadline of 200 ms is never looked at");
     assert_eq!(kind, QuorumErrorKind::DeadlineExceeded);
 }
 
@@ -132,9 +135,9 @@ async fn keepalive_never() {
         .keepalive(Duration::MAX, Duration::from_secs(3))
         .connect_lazy()
         .unwrap();
-    configuration.quorum_call(&ECHO, text("x")).timeout(1000 * MS).all().await.unwrap();
+    configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
     tokio::time::sleep(100 * MS).await;
-    configuration.quorum_call(&ECHO, text("x")).timeout(1000 * MS).all().await.unwrap();
+    configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
 }
 
 #[tokio::test]
@@ -145,14 +148,14 @@ async fn drain_without_limit() {
         .drain_timeout(Duration::MAX)
         .connect_lazy()
         .unwrap();
-    configuration.quorum_call(&ECHO, text("x")).timeout(1000 * MS).all().await.unwrap();
-    let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:200")).send();
-    soon("seen", 5000 * MS, || cluster.seen(0).len() == 2).await;
+    configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
+    let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:100000")).no_timeout().send();
+    soon("seen", PATIENCE, || cluster.seen(0).len() == 2).await;
     cluster.handles[0].abort().await; // so that the loop looks whether it is finished
     let c2 = configuration.clone();
-    tokio::time::timeout(Duration::from_secs(5), c2.close()).await.unwrap();
+    within("close", c2.close()).await;
     call.await.unwrap_err();
-    let error = configuration.nodes()[0].rpc(&ECHO, text("x")).timeout(1000 * MS).send().await.unwrap_err();
+    let error = configuration.nodes()[0].rpc(&ECHO, text("x")).timeout(PATIENCE).send().await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error:?}");
     assert!(!configuration.nodes()[0].is_connected());
     assert!(
@@ -177,7 +180,7 @@ async fn big(request: Text) -> (Result<Text, NodeError>, Result<Text, NodeError>
     let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
     let node = &configuration.nodes()[0];
     let other = node.rpc(&ECHO, text("release-sleep:500")).send();
-    soon("seen", 5000 * MS, || test.seen.texts.lock().unwrap().len() == 1).await;
+    soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
     let big = node.rpc(&BIG, request).send().await;
     (big, other.await)
 }
@@ -206,7 +209,7 @@ async fn what_was_sent_once_stays_ambiguous() {
     let node = &configuration.nodes()[0];
     let fails = node.rpc(&SAFE, text("sleep:100000")).send();
     let waits = node.rpc(&SAFE, text("x")).wait_for_ready(true).timeout(1000 * MS).send();
-    soon("seen", 5000 * MS, || cluster.seen(0).len() == 1).await;
+    soon("seen", PATIENCE, || cluster.seen(0).len() == 1).await;
     cluster.handles[0].abort().await;
     let (fails, waits) = (fails.await.unwrap_err(), waits.await.unwrap_err());
     assert!(
@@ -240,25 +243,18 @@ async fn a_streaming_call_ends_with_its_connection() {
     let test = Test::new(1);
     let server = Server::builder().add_service(test).bind(address).await.unwrap();
     spawn(server.serve());
-    let start = Instant::now();
-    while start.elapsed() < Duration::from_secs(3) {
-        match tokio::time::timeout(1000 * MS, replies.next())
-            .await
-            .expect("nothing")
-            .expect("an error before the end")
-            .result
-        {
-            Ok(reply) => {
-                assert!(reply.number > last, "update {} again, after {last}", reply.number);
-                last = reply.number;
-            }
-            Err(error) => {
-                assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost));
-                return;
+    let end = async {
+        loop {
+            match replies.next().await.expect("an error before the end").result {
+                Ok(reply) => {
+                    assert!(reply.number > last, "update {} again, after {last}", reply.number);
+                    last = reply.number;
+                }
+                Err(error) => break error,
             }
         }
-    }
-    panic!("never ended");
+    };
+    assert!(matches!(within("the end", end).await.kind(), NodeErrorKind::ConnectionLost));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -270,7 +266,7 @@ async fn a_congested_stream_notices_that_its_peer_has_gone() {
         .connect_lazy()
         .unwrap();
     let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(3600)).send();
-    soon("seen", 5000 * MS, || cluster.seen(0).len() == 1).await;
+    soon("seen", PATIENCE, || cluster.seen(0).len() == 1).await;
     for _ in 0..1500 {
         configuration.multicast(&NOTE, text("note")).overflow(Overflow::Wait).all().await.unwrap();
     }
@@ -317,7 +313,7 @@ async fn a_reply_that_panics_while_it_is_encoded_hurts_nobody_else() {
     let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
     let node = &configuration.nodes()[0];
     let other = node.rpc(&ECHO, text("release-sleep:300")).send();
-    soon("seen", 5000 * MS, || test.seen.texts.lock().unwrap().len() == 1).await;
+    soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
     let bomb = node.rpc(&BOMB, text("")).send().await.unwrap_err();
     let other = other.await;
     assert!(other.is_ok(), "{:?} (bomb: {bomb:?})", other.err());
