@@ -113,18 +113,17 @@ async fn an_overrun_call_is_given_up_at_the_nodes() {
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
     let mut replies =
         configuration.streaming_call(&COUNT, number(0)).no_timeout().mailbox(4, MailboxOverflow::Fail).send();
-    tokio::time::sleep(200 * MS).await;
     let mut overrun = false;
-    while let Some(r) = replies.next().await {
-        overrun |= matches!(r.result, Err(e) if matches!(e.kind(), NodeErrorKind::Overrun));
-    }
+    let read_slowly = async {
+        while let Some(r) = replies.next().await {
+            overrun |= matches!(r.result, Err(e) if matches!(e.kind(), NodeErrorKind::Overrun));
+            tokio::time::sleep(50 * MS).await;
+        }
+    };
+    within("the overrun", read_slowly).await;
     assert!(overrun);
     drop(replies);
-    tokio::time::sleep(500 * MS).await;
-    let before = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
-    tokio::time::sleep(500 * MS).await;
-    let after = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
-    assert_eq!(before, after, "the handler still sends to a caller that has gone");
+    soon("the handler ends", PATIENCE, || cluster.handles[0].stats().handlers == 0).await;
 }
 
 #[tokio::test]
@@ -346,10 +345,7 @@ async fn streams_dropped_at_any_moment_end_at_the_server() {
             tokio::time::sleep(20 * MS).await;
         }
     }
-    tokio::time::sleep(2000 * MS).await;
-    configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
-    let before = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
-    tokio::time::sleep(500 * MS).await;
-    let after = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
-    assert_eq!(before, after, "handlers of callers that have gone still send");
+    // Its reply shows that all earlier requests have had their turns.
+    configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
+    soon("all handlers end", PATIENCE, || cluster.handles[0].stats().handlers == 0).await;
 }
