@@ -196,20 +196,17 @@ async fn a_long_status_fails_alone() {
     assert!(other.is_ok(), "another call was hurt: {:?}; the big one: {:?}", other.err(), big.err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_sent_once_stays_ambiguous() {
-    let cluster = Cluster::start(1).await;
+    let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
     let often = Backoff { initial: 5 * MS, max: 5 * MS };
-    let configuration = Configuration::builder()
-        .nodes(cluster.addresses.iter().map(ToString::to_string))
-        .backoff(often)
-        .connect_lazy()
-        .unwrap();
+    let configuration = cluster.configure(|builder| builder.backoff(often)).unwrap();
     let node = &configuration.nodes()[0];
     let fails = node.rpc(&SAFE, text("sleep:100000")).send();
     let waits = node.rpc(&SAFE, text("x")).wait_for_ready(true).timeout(1000 * MS).send();
-    soon("seen", PATIENCE, || cluster.seen(0).len() == 1).await;
-    cluster.handles[0].abort().await;
+    tokio::time::sleep(100 * MS).await;
+    assert_eq!(nodes[0].seen.texts.lock().unwrap().len(), 1);
+    cluster.kill(1).await;
     let (fails, waits) = (fails.await.unwrap_err(), waits.await.unwrap_err());
     assert!(
         fails.is_ambiguous() && waits.is_ambiguous(),
