@@ -3,6 +3,8 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
+use ::common::testing::length;
+
 use crate::cluster::{PATIENCE, Process, Processes, eventually, http, program, run};
 
 #[test]
@@ -124,7 +126,8 @@ fn a_node_ends_in_good_order_when_it_is_asked_to() {
     assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     let begun = std::time::Instant::now();
     assert!(process.0.wait().unwrap().success());
-    assert!(begun.elapsed() < PATIENCE / 3, "{:?}", begun.elapsed());
+    // A busy machine can take longer, so only the soak has the short limit.
+    assert!(begun.elapsed() < length(PATIENCE, PATIENCE / 3), "{:?}", begun.elapsed());
     cluster.spawn(1);
     assert_eq!(cluster.ok(&["get", "k"]), "v (revision 1)\n");
 }

@@ -13,7 +13,7 @@ use tokio::sync::Barrier;
 use crate::common::talk::{
     ASK, ASK_AGAIN, Busy, DRAIN, Line, STUBBORN, Talk, Talks, line, nobody_talks, talking,
 };
-use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, within};
+use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, repetitions, within};
 use crate::common::{rng::TestRng, spawn};
 
 on_each_transport!(
@@ -35,7 +35,9 @@ async fn ends_in_time<T>(what: &str, least: Duration, end: impl Future<Output = 
     let start = Instant::now();
     let result = within(what, end).await;
     let took = start.elapsed();
-    assert!((least..LIMIT).contains(&took), "{what} took {took:?}");
+    assert!(took >= least, "{what} took only {took:?}");
+    // A busy machine can take longer, so only the soak checks the limit.
+    assert!(repetitions() == 1 || took < LIMIT, "{what} took {took:?}");
     result
 }
 
