@@ -1,10 +1,13 @@
 //! What a peer can make the server keep while its stream is open: no more than its window, some times over.
 
-use bytes::{Bytes, BytesMut};
-use gorums_core::Server;
-use gorums_core::wire::{CANCEL, Entry, Envelope, RpcStatus};
+use std::sync::Arc;
 
-use crate::common::{Test, soon};
+use bytes::{Bytes, BytesMut};
+use gorums_core::wire::{CANCEL, Entry, Envelope, RpcStatus};
+use gorums_core::{CallType, Method, Server};
+use tokio::sync::Barrier;
+
+use crate::common::{Test, Text, answering, soon, within};
 use crate::peer::{ECHO, HIGH_BIT, Peer, Stream, message, open, request};
 use crate::scene::{Scene, total_allocated_bytes};
 use crate::stopwatch::alone;
@@ -143,7 +146,15 @@ async fn of_replies_that_nobody_reads() {
 /// waits, and when it has gone it is no longer among the clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_streams_that_wait_for_an_older_one() {
-    let scene = Scene::start().await;
+    const HOLD: Method<Text, Text> = Method::prost("test.Test.Hold", CallType::Rpc);
+    // The handler meets the test twice: when it has started, and when it may end.
+    let barrier = Arc::new(Barrier::new(2));
+    let holding = answering(&HOLD, barrier.clone(), |barrier, _, request| async move {
+        barrier.wait().await;
+        barrier.wait().await;
+        Ok(request)
+    });
+    let scene = Scene::with(|server| server.add_service(holding)).await;
     let streams = async |scene: &Scene, first: usize, count: usize| {
         for dial in first..first + count {
             let name = format!("mallory-{dial}");
@@ -155,14 +166,14 @@ async fn of_streams_that_wait_for_an_older_one() {
     };
     let name = [("gorums-client", "mallory-0")];
     let (peer, mut hung) = open(scene.address, &name).await;
-    hung.send(message(&request(1, ECHO, "sleep:3000"))).await;
-    let seen = || scene.service.seen.texts.lock().unwrap().iter().any(|text| text == "sleep:3000");
-    soon("the first request", 10 * SECOND, seen).await;
+    hung.send(message(&request(1, HOLD.name(), ""))).await;
+    within("the first request", barrier.wait()).await;
     streams(&scene, 1, 200).await;
     // Those of the healthy clients, the first one, and the newest one.
-    soon("streams pile up", SECOND, || scene.server.stats().streams <= 4).await;
+    soon("streams pile up", 10 * SECOND, || scene.server.stats().streams <= 4).await;
     assert_eq!(scene.server.stats().handlers, 1, "the first one has ended");
-    soon("they are no clients", SECOND, || scene.server.clients().len() == 1).await;
+    soon("they are no clients", 10 * SECOND, || scene.server.clients().len() == 1).await;
+    within("the first handler", barrier.wait()).await;
     peer.close().await;
     scene.has_borne("streams that wait for an older one").await;
 }
