@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use gorums::testing::Network;
 use gorums::{ClientTls, Configuration, Server, ServerContext, ServerTls, Status};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tso::proto::{LeaderHint, StatusRequest, Timestamps, TimestampsRequest, Tso, TsoServer, TsoStatus};
@@ -61,12 +62,19 @@ impl Tso for Fake {
     }
 }
 
-async fn serve(fake: &Fake, tls: Option<ServerTls>) -> String {
+/// Runs a node at an address of a network in memory.
+fn serve_at(network: &Network, address: &str, fake: &Fake, tls: Option<ServerTls>) {
     let mut server = Server::builder().add_service(TsoServer::new(fake.clone()));
     if let Some(tls) = tls {
         server = server.tls(tls);
     }
-    let bound = server.bind("127.0.0.1:0").await.unwrap();
+    tokio::spawn(server.with_incoming(network.listen(address)).serve());
+}
+
+/// Runs a node on a free port, and returns its address.
+async fn serve(fake: &Fake) -> String {
+    let bound =
+        Server::builder().add_service(TsoServer::new(fake.clone())).bind("127.0.0.1:0").await.unwrap();
     let address = bound.local_addr().to_string();
     tokio::spawn(bound.serve());
     address
@@ -76,14 +84,18 @@ fn hint(node: u32, address: &str, epoch: u64) -> Says {
     Says::Leads(LeaderHint { node, address: address.to_owned(), epoch })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hints_lead_to_nodes_that_were_not_known_and_never_back_to_an_earlier_term() {
     let (first, second, third) = (Fake::default(), Fake::default(), Fake::default());
-    let (at, at_second, at_third) =
-        (serve(&first, None).await, serve(&second, None).await, serve(&third, None).await);
-    first.says(hint(2, &at_second, 5));
+    let network = Network::new();
+    for (address, fake) in [("node1:1", &first), ("node2:1", &second), ("node3:1", &third)] {
+        serve_at(&network, address, fake, None);
+    }
+    first.says(hint(2, "node2:1", 5));
     second.says(Says::Grants(5));
-    let client = Client::builder().nodes([(1, at)]).timeout(SECOND).build().unwrap();
+    let connections = Configuration::builder().connector(network.clone());
+    let client = Client::builder().nodes([(1, "node1:1")]).timeout(SECOND).connections(connections);
+    let client = client.build().unwrap();
     assert_eq!(client.get_batch(3).await.unwrap().epoch(), 5);
     assert_eq!((first.calls.load(Relaxed), second.calls.load(Relaxed)), (1, 1));
     client.get().await.unwrap();
@@ -91,7 +103,7 @@ async fn hints_lead_to_nodes_that_were_not_known_and_never_back_to_an_earlier_te
 
     // The leader has gone, and somebody tells of an earlier one, who still grants.
     second.says(Says::Nothing);
-    first.says(hint(3, &at_third, 4));
+    first.says(hint(3, "node3:1", 4));
     third.says(Says::Grants(4));
     assert!(client.get().await.is_err());
     assert_eq!(third.calls.load(Relaxed), 0, "the hint is old");
@@ -112,7 +124,7 @@ async fn a_hint_leads_to_a_new_node_at_the_address_of_an_old_one() {
     tokio::spawn(bound.serve());
     follower.says(hint(4, &reused, 5));
     new.says(Says::Grants(5));
-    let nodes = [(1, reused), (2, serve(&follower, None).await), (3, serve(&follower, None).await)];
+    let nodes = [(1, reused), (2, serve(&follower).await), (3, serve(&follower).await)];
     assert_eq!(Client::builder().nodes(nodes).build().unwrap().get_batch(1).await.unwrap().epoch(), 5);
 }
 
@@ -120,7 +132,7 @@ async fn a_hint_leads_to_a_new_node_at_the_address_of_an_old_one() {
 async fn callers_at_once_share_calls_and_get_different_timestamps() {
     let fake = Fake::default();
     fake.says(Says::Grants(1));
-    let client = Client::builder().nodes([(1, serve(&fake, None).await)]).build().unwrap();
+    let client = Client::builder().nodes([(1, serve(&fake).await)]).build().unwrap();
     let mut callers = tokio::task::JoinSet::new();
     for _ in 0..200 {
         let client = client.clone();
@@ -133,7 +145,7 @@ async fn callers_at_once_share_calls_and_get_different_timestamps() {
     assert!(fake.calls.load(Relaxed) < 100, "{} calls for 200 callers", fake.calls.load(Relaxed));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hint_does_not_lead_from_tls_to_plain() {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -141,16 +153,19 @@ async fn a_hint_does_not_lead_from_tls_to_plain() {
     let ca = params.self_signed(&ca_key).unwrap().pem();
     let issuer = Issuer::new(params, ca_key);
     let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+    let certificate = CertificateParams::new(vec!["node1".to_owned()]).unwrap();
     let certificate = certificate.signed_by(&key, &issuer).unwrap().pem();
 
     let (secured, plain) = (Fake::default(), Fake::default());
     let tls = ServerTls::from_pem(certificate, key.serialize_pem()).unwrap();
-    let at = serve(&secured, Some(tls)).await;
-    secured.says(hint(2, &serve(&plain, None).await, 5));
+    let network = Network::new();
+    serve_at(&network, "node1:1", &secured, Some(tls));
+    serve_at(&network, "node2:1", &plain, None);
+    secured.says(hint(2, "node2:1", 5));
     plain.says(Says::Grants(5));
-    let connections = Configuration::builder().tls(ClientTls::from_ca_pem(ca).unwrap());
-    let client = Client::builder().nodes([(1, at)]).timeout(SECOND).connections(connections);
+    let connections =
+        Configuration::builder().connector(network.clone()).tls(ClientTls::from_ca_pem(ca).unwrap());
+    let client = Client::builder().nodes([(1, "node1:1")]).timeout(SECOND).connections(connections);
     let client = client.build().unwrap();
     assert!(client.get().await.is_err());
     assert!(secured.calls.load(Relaxed) > 0);
