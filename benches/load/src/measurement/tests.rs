@@ -1,50 +1,29 @@
+use super::caller::Caller;
 use super::*;
 use crate::call_type::CallType;
 use crate::conditions::Conditions;
 use crate::host::Host;
-use crate::setup::FullQueue;
+use crate::recorder::{Phase, Recorder};
+use crate::sample::Latency;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 use tokio::net::TcpListener;
-use tokio::time::sleep_until;
-
-/// A server that answers after a millisecond, but stalls at one time for a while.
-struct Stalling {
-    from: Instant,
-    until: Instant,
-}
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{sleep, sleep_until, timeout};
 
 const WARM_UP: Duration = Duration::from_millis(50);
 const STALL: Duration = Duration::from_millis(250);
 const CALLERS: usize = 4;
+/// The calls before the stall of [`StallingByCount`].
+const FIRST_CALLS: usize = 100;
 
-impl Contender for Stalling {
-    async fn serve(_: TcpListener, _: Arc<Host>) -> Result<()> {
-        Ok(())
-    }
-
-    async fn connect(connect: &Connect) -> Result<Self> {
-        let from = Instant::now() + 2 * WARM_UP;
-        // No bound on the queue stands for a stall that does not end.
-        let until = from + if connect.raw_tcp_queue == FullQueue::Grow { 1_000 * STALL } else { STALL };
-        Ok(Self { from, until })
-    }
-
-    async fn call(&self, _: &Job) -> Result<()> {
-        sleep_until((Instant::now() + Duration::from_millis(1)).into()).await;
-        if (self.from..self.until).contains(&Instant::now()) {
-            sleep_until(self.until.into()).await;
-        }
-        Ok(())
-    }
-}
-
-/// The same server, whose stall is timed from the first call after the trial call, however long the setup takes.
+/// A server that answers after a millisecond, but stalls once. The stall is timed from the first call after the trial
+/// call, however long the setup takes.
 #[derive(Default)]
 struct StallingAfterSetup {
     was_tried: AtomicBool,
-    server: OnceLock<Stalling>,
+    stalls_from: OnceLock<Instant>,
 }
 
 impl Contender for StallingAfterSetup {
@@ -56,12 +35,43 @@ impl Contender for StallingAfterSetup {
         Ok(Self::default())
     }
 
-    async fn call(&self, job: &Job) -> Result<()> {
+    async fn call(&self, _: &Job) -> Result<()> {
         if !self.was_tried.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        let from = Instant::now() + 2 * WARM_UP;
-        self.server.get_or_init(|| Stalling { from, until: from + STALL }).call(job).await
+        let from = *self.stalls_from.get_or_init(|| Instant::now() + 2 * WARM_UP);
+        let until = from + STALL;
+        sleep(Duration::from_millis(1)).await;
+        if (from..until).contains(&Instant::now()) {
+            sleep_until(until.into()).await;
+        }
+        Ok(())
+    }
+}
+
+/// A server that answers at once, but holds up one call of each caller after [`FIRST_CALLS`]. So the number of calls
+/// before its stall does not depend on the speed of the machine.
+struct StallingByCount {
+    calls: AtomicUsize,
+    stall: Duration,
+}
+
+impl Contender for StallingByCount {
+    async fn serve(_: TcpListener, _: Arc<Host>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Its stall outlasts the measurement.
+    async fn connect(_: &Connect) -> Result<Self> {
+        Ok(Self { calls: AtomicUsize::new(0), stall: 1_000 * STALL })
+    }
+
+    async fn call(&self, _: &Job) -> Result<()> {
+        if (FIRST_CALLS..FIRST_CALLS + CALLERS).contains(&self.calls.fetch_add(1, Ordering::Relaxed)) {
+            sleep(self.stall).await;
+        }
+        yield_now().await;
+        Ok(())
     }
 }
 
@@ -99,18 +109,34 @@ fn a_stall_shows_in_the_latencies_of_calls_at_a_rate() {
 }
 
 /// The same stall hits only one call of each caller: this is what hides it.
-#[test]
-fn a_stall_is_hidden_where_callers_wait_for_it() {
-    let sample = measurement(None).run_as::<Stalling>().unwrap();
-    assert!(sample.latency.p90 < SHOWS, "{:?}", sample.latency);
-    assert!(sample.latency.max >= SHOWS, "{:?}", sample.latency);
+#[tokio::test]
+async fn a_stall_is_hidden_where_callers_wait_for_it() {
+    // To delay a tenth of so many calls by 100 ms, a busy machine would have to stand still for 10 s.
+    const CALLS: u64 = 4_000;
+    let client = Arc::new(StallingByCount { calls: AtomicUsize::new(0), stall: STALL });
+    let (job, recorder) = (Arc::new(measurement(None).job()), Arc::new(Recorder::new()));
+    recorder.enter(Phase::Measure);
+    let mut callers = JoinSet::new();
+    for index in 0..CALLERS {
+        let caller = Caller { client: client.clone(), job: job.clone(), recorder: recorder.clone(), index };
+        callers.spawn(caller.call_all_the_time());
+    }
+    let measured = async {
+        while recorder.done() < CALLS {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), measured).await.unwrap();
+    recorder.enter(Phase::Stop);
+    callers.join_all().await;
+    let latency = Latency::of(&recorder.latencies());
+    assert!(latency.p90 < SHOWS, "{latency:?}");
+    assert!(latency.max >= SHOWS, "{latency:?}");
 }
 
 #[test]
 fn calls_that_could_not_even_start_are_not_forgotten() {
-    let mut measurement = measurement(Some(1_000));
-    measurement.environment.raw_tcp_queue = FullQueue::Grow;
-    let sample = measurement.run_as::<Stalling>().unwrap();
+    let sample = measurement(Some(1_000)).run_as::<StallingByCount>().unwrap();
     // The stall begins a tenth into the time, and lasts.
     assert!(sample.missed >= 300, "{}", sample.missed);
     assert!(sample.latency.p50 >= SHOWS, "{:?}", sample.latency);
@@ -121,7 +147,7 @@ fn calls_that_could_not_even_start_are_not_forgotten() {
 fn recovery_from_a_spike_lasts_until_the_last_slow_call() {
     let mut measurement = measurement(Some(100));
     measurement.setup.in_flight = 100;
-    assert!(measurement.run_as::<Stalling>().unwrap().recovery_s <= 0.0, "there was no spike");
+    assert!(measurement.run_as::<StallingAfterSetup>().unwrap().recovery_s <= 0.0, "there was no spike");
     measurement.setup.conditions.spike = Some(10_000);
     let sample = measurement.run_as::<StallingAfterSetup>().unwrap();
     // The stall ends 300 ms after the spike, so the calls of the first 200 ms are slow.
