@@ -5,7 +5,9 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 /// Figures of so short a time mean nothing, but they are there.
-const SHORT: [&str; 6] = ["--duration", "60ms", "--warm-up", "20ms", "--rounds", "1"];
+const SHORT: &str = "60ms";
+/// The durations of further attempts, on a machine that is too busy for the short one.
+const LONGER: [&str; 2] = ["1s", "10s"];
 
 pub(crate) fn command() -> Command {
     Command::new(env!("CARGO_BIN_EXE_gorums-bench"))
@@ -17,7 +19,12 @@ pub(crate) fn output(args: &[&str]) -> Output {
 
 /// What it prints, measuring for a short time.
 pub(crate) fn measure(args: &[&str]) -> String {
-    let output = output(&[args, &SHORT].concat());
+    measure_for(SHORT, args)
+}
+
+fn measure_for(duration: &str, args: &[&str]) -> String {
+    let timing = ["--duration", duration, "--warm-up", "20ms", "--rounds", "1"];
+    let output = output(&[args, &timing].concat());
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{args:?}: {errors}");
     assert_eq!(errors, "", "{args:?}");
@@ -25,8 +32,26 @@ pub(crate) fn measure(args: &[&str]) -> String {
 }
 
 /// The rows that it prints as JSON.
+///
+/// The program prolongs a measurement until a call has ended, but it does not wait for a one-way message to arrive. If
+/// none has arrived, this measures again for longer.
 pub(crate) fn rows(args: &[&str]) -> Vec<Value> {
-    let text = measure(&[args, &["--json"]].concat());
+    let mut rows = rows_for(SHORT, args);
+    for duration in LONGER {
+        if rows.iter().any(is_one_way_without_arrivals) {
+            rows = rows_for(duration, args);
+        }
+    }
+    rows
+}
+
+fn is_one_way_without_arrivals(row: &Value) -> bool {
+    let call = row["setup"]["call"].as_str().expect("a call type");
+    (call.starts_with("unicast") || call.starts_with("multicast")) && row["sample"]["calls"] == 0
+}
+
+fn rows_for(duration: &str, args: &[&str]) -> Vec<Value> {
+    let text = measure_for(duration, &[args, &["--json"]].concat());
     let document: Value = serde_json::from_str(&text).expect("JSON");
     assert!(document["machine"]["cores"].as_u64().is_some_and(|cores| cores > 0));
     document["rows"].as_array().expect("rows").clone()
