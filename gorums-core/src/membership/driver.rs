@@ -216,8 +216,14 @@ impl Member {
     async fn agree(&self, current: &Current, own: View) -> Result<Option<View>, Status> {
         let (epoch, id) = (current.view.epoch, self.id);
         let begin = move |acceptor: &mut Acceptor| acceptor.ballot(epoch, id).is_some();
-        let (Acceptor { promised: ballot, .. }, true) = self.update(Box::new(begin)).await? else {
-            return Ok(None);
+        let ballot = match self.update(Box::new(begin)).await? {
+            (acceptor, true) => acceptor.promised,
+            (acceptor, false) if acceptor.view.epoch != epoch => return Ok(None),
+            _ => {
+                return Err(Status::out_of_range(
+                    "a faulty peer has used the highest possible ballot, so this node can propose no change; ask another member, or start a new system",
+                ));
+            }
         };
         let vote = |view| {
             let call = QuorumTarget::quorum_call(&current.nodes, &VOTE, Vote { epoch, ballot, view });
