@@ -11,7 +11,6 @@ use crate::outlined::Outlined;
 pub(crate) struct Alarm(Outlined<Pin<Box<Sleep>>>);
 
 impl Alarm {
-    #[inline]
     pub(crate) fn is_set(&self) -> bool {
         self.0.is_some()
     }

@@ -111,14 +111,12 @@ pub(crate) struct Backlog<W: Work> {
 
 impl<W: Work> Backlog<W> {
     /// Names the node for the log, and updates its round-trip time.
-    #[inline]
     pub(crate) fn set_node(&mut self, node: NodeId, round_trip: Duration) {
         self.node = Some(node);
         self.budget.set_round_trip(round_trip);
     }
 
     /// Lets work outlive its call if it fits, and no other call is blocked. Unless the work is dropped, `event` is recorded.
-    #[inline]
     pub(crate) fn detach(
         &mut self,
         key: W::Key,
@@ -194,12 +192,10 @@ impl<W: Work> Backlog<W> {
     }
 
     /// Records an event in the budget, together with the load that results from it.
-    #[inline]
     pub(crate) fn update(&mut self, event: Event, now: Instant) {
         self.update_with_load(event, self.load(), now);
     }
 
-    #[inline]
     fn update_with_load(&mut self, event: Event, load: Load, now: Instant) {
         if let Some(patience) = &mut self.patience {
             patience.update(load, now, &self.budget);
@@ -214,7 +210,6 @@ impl<W: Work> Backlog<W> {
     }
 
     /// Lets in the blocked calls that now fit, in order. Returns the tasks to [wake](wake_all) once the lock is released.
-    #[inline]
     pub(crate) fn settle(&mut self, now: impl FnOnce() -> Instant) -> Vec<Waker> {
         if !self.needs_settling {
             return Vec::new();
@@ -234,7 +229,6 @@ impl<W: Work> Backlog<W> {
         mem::take(&mut self.woken)
     }
 
-    #[inline]
     pub(crate) fn load(&self) -> Load {
         let load = self.work.load();
         Load { has_blocked_calls: load.has_blocked_calls || self.optional_waits > 0, ..load }
@@ -245,13 +239,11 @@ impl<W: Work> Backlog<W> {
         !self.blocked_calls.is_empty() && self.optional_waits == 0
     }
 
-    #[inline]
     fn has_patience(&self) -> bool {
         self.patience.as_ref().is_some_and(|patience| !patience.time_left().is_zero())
     }
 
     /// Whether only running uploads wait for the node, and have patience left.
-    #[inline]
     fn is_paid_by_patience(&self, load: Load) -> bool {
         load.has_blocked_calls && self.optional_waits == 0 && self.has_patience()
     }
@@ -276,7 +268,6 @@ impl<W: Work + Default> Default for Backlog<W> {
 }
 
 /// Wakes the tasks that [`Backlog::settle`] has returned. Call it with no lock held.
-#[inline]
 pub(crate) fn wake_all(tasks: &[Waker]) {
     tasks.iter().for_each(Waker::wake_by_ref);
 }

@@ -16,7 +16,6 @@ pub(crate) struct Cooperation {
 
 impl Cooperation {
     /// Records that the future has returned `Pending`, so that other tasks have had their turn.
-    #[inline]
     pub(crate) fn record_wait(&mut self) {
         self.is_done = true;
     }

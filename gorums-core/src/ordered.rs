@@ -23,7 +23,6 @@ macro_rules! sort_key {
         impl $crate::ordered::SortKey for $type {
             const BITS: u32 = $bits;
 
-            #[inline]
             fn to_bits(self) -> u128 {
                 let $value = self;
                 u128::from($number)

@@ -13,13 +13,11 @@ pub(crate) struct Outlined<T>(ManuallyDrop<Option<T>>);
 impl<T> Outlined<T> {
     pub(crate) const NONE: Self = Self::new(None);
 
-    #[inline]
     pub(crate) const fn new(value: Option<T>) -> Self {
         Self(ManuallyDrop::new(value))
     }
 
     /// Drops the value, if there is one.
-    #[inline]
     pub(crate) fn clear(&mut self) {
         if self.0.is_some() {
             self.drop_value();
@@ -53,7 +51,6 @@ impl<T> DerefMut for Outlined<T> {
 }
 
 impl<T> Drop for Outlined<T> {
-    #[inline]
     fn drop(&mut self) {
         self.clear();
     }

@@ -109,7 +109,6 @@ impl<const N: usize> Parts<N> {
 
 impl Shared {
     /// Ends the polling, with these parts still due.
-    #[inline]
     fn stop_polling(&self, still_due: usize) {
         self.due.fetch_or(still_due, SeqCst);
         self.due.fetch_and(!POLLING, SeqCst);

@@ -19,7 +19,6 @@ pub(crate) use tokio::sync::watch;
 
 /// Narrows a guard to a part of its value.
 #[cfg(not(gorums_model))]
-#[inline]
 pub(crate) fn map_guard<T, U>(
     guard: MutexGuard<'_, T>,
     part: impl FnOnce(&mut T) -> &mut U,
@@ -29,7 +28,6 @@ pub(crate) fn map_guard<T, U>(
 
 /// Gives a guard the type of a narrowed one.
 #[cfg(not(gorums_model))]
-#[inline]
 pub(crate) fn map_to_whole<T>(guard: MutexGuard<'_, T>) -> MappedMutexGuard<'_, T> {
     map_guard(guard, |whole| whole)
 }

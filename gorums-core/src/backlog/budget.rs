@@ -61,7 +61,6 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    #[inline]
     pub(crate) fn is_backlog_long(self) -> bool {
         self.has_blocked_calls || self.backlog > self.backlog_limit / LONG_BACKLOG_DIVISOR
     }
@@ -123,19 +122,16 @@ impl WaitBudget {
         *self = Self { tolerance: self.tolerance, ..Self::default() };
     }
 
-    #[inline]
     pub(crate) fn is_lagging(&self) -> bool {
         self.lag.is_some()
     }
 
     /// The tolerance that applies now.
-    #[inline]
     fn tolerance(&self) -> Tolerance {
         if self.probation_until.is_some() { self.tolerance.on_probation() } else { self.tolerance }
     }
 
     /// The number of requests beyond which a long queue costs the node its budget as if it were full.
-    #[inline]
     pub(crate) fn max_requests(&self) -> usize {
         self.tolerance().max_requests
     }
@@ -145,7 +141,6 @@ impl WaitBudget {
     }
 
     /// Records an event, and the load that results from it.
-    #[inline]
     pub(crate) fn update(&mut self, event: Event, load: Load, now: Instant) {
         let is_idle = !load.is_backlog_long() && !self.load.is_backlog_long() && self.spent.is_zero();
         if !is_idle || matches!(event, Event::Added { .. }) {

@@ -57,7 +57,6 @@ pub(crate) trait Owner: Send + Sync + 'static {
 impl<W: Work> Backlog<W> {
     /// Starts the timers that the backlog needs: one on the current runtime, and one on its owner's `home`. Blocked calls need the
     /// first, because the home runtime may not be running. A lag needs the second, because it may outlast the caller's runtime.
-    #[inline]
     pub(crate) fn start_timer(&mut self, owner: &Arc<impl Owner>, home: Option<&Handle>, now: Instant) {
         if self.needs_settling || self.work.load().is_backlog_long() {
             for runtime in Handle::try_current().iter().chain(home) {

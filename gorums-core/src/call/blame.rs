@@ -21,7 +21,6 @@ tokio::task_local! {
 }
 
 /// Reports an item of a stream of replies, if it is an error.
-#[inline]
 pub(crate) fn report_reply<T>(reply: &NodeReply<T>) {
     if let Err(error) = &reply.result {
         report_node_error(error);

@@ -16,21 +16,18 @@ pub trait Choice<Q> {
 }
 
 impl<Q> Choice<Q> for Q {
-    #[inline]
     fn for_call(self) -> Q {
         self
     }
 }
 
 impl From<Undecided> for Option<Quorum> {
-    #[inline]
     fn from(_: Undecided) -> Self {
         None
     }
 }
 
 impl From<Decided> for Option<Quorum> {
-    #[inline]
     fn from(Decided(quorum): Decided) -> Self {
         Some(quorum)
     }

@@ -20,7 +20,6 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
 }
 
 impl<Req, Resp> Description<Req, Resp> {
-    #[inline]
     pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req) -> Self {
         let request = Typed { message: request, codec: &method.request };
         Self { setup: Setup::new(targets, &method.facts), method, request, interceptors: None }
@@ -37,7 +36,6 @@ impl<Req, Resp> Description<Req, Resp> {
 
     /// Marks the call as sent eagerly by `send()`. It may never be awaited, so a full queue fails its request instead
     /// of making it wait.
-    #[inline]
     pub(crate) fn with_eager_send(&mut self) -> &mut Self {
         self.setup.is_sent_eagerly = true;
         self
@@ -53,7 +51,6 @@ impl<Req, Resp> Description<Req, Resp> {
     /// interceptors of replies along.
     ///
     /// Must be called before the call is registered, because interceptors are code of the user.
-    #[inline]
     pub(super) fn prepare(&mut self) -> (&mut Setup, Requests<'_>, Decoder<Resp>) {
         self.setup.prepare();
         let (requests, interceptors) = match self.interceptors.take() {

@@ -98,7 +98,6 @@ pub(super) struct PendingDetach {
 
 impl PendingDetach {
     /// Detaches `work` at once if the node has room. Otherwise adds it to `pending_detach`, which the call then has to poll.
-    #[inline]
     pub(super) fn detach_or_block(
         pending_detach: &mut Option<Box<Self>>,
         node: &Node,

@@ -51,7 +51,6 @@ impl Expiry {
     }
 
     /// Whether a handler made the call and still waits for it. False after `unlink_from_handler`.
-    #[inline]
     pub(super) fn is_linked_to_handler(&self) -> bool {
         self.calling_handler.is_some()
     }
@@ -69,7 +68,6 @@ impl Expiry {
     }
 
     /// Notes that the handler no longer waits for the call.
-    #[inline]
     pub(super) fn unlink_from_handler(&mut self) {
         self.calling_handler.clear();
     }

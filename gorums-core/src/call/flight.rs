@@ -110,7 +110,6 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    #[inline]
     pub(super) fn awaits(self) -> Awaits {
         match self {
             Self::Unary | Self::Upload => Awaits::Reply,
@@ -120,7 +119,6 @@ impl Kind {
     }
 
     /// Whether a successful call still has to reach its other nodes. Otherwise, it is cancelled there.
-    #[inline]
     fn reaches_stragglers_after_success(self) -> bool {
         match self {
             Self::Unary | Self::Upload | Self::OneWay => true,
@@ -140,7 +138,6 @@ pub(super) struct Counts {
 
 impl Flight {
     /// A call that has no entry yet. If it never gets one, there is nothing to end.
-    #[inline]
     pub(super) fn new(
         kind: Kind,
         targets: Targets,
@@ -168,7 +165,6 @@ impl Flight {
     }
 
     /// The message id of the call; `None` if it is not in the table of calls.
-    #[inline]
     pub(super) fn id(&self) -> Option<MessageId> {
         match self.phase {
             Phase::Running(id) | Phase::Succeeded(id) => Some(id),
@@ -176,12 +172,10 @@ impl Flight {
         }
     }
 
-    #[inline]
     pub(crate) fn node_count(&self) -> usize {
         self.targets.len()
     }
 
-    #[inline]
     pub(super) fn node(&self, target: Target) -> &Node {
         self.targets.get(target.index())
     }
@@ -200,7 +194,6 @@ impl Flight {
     }
 
     /// Whether a node may reply more than once.
-    #[inline]
     pub(crate) fn is_streaming(&self) -> bool {
         self.kind == Kind::Streaming
     }
@@ -216,7 +209,6 @@ impl Flight {
     }
 
     /// Counts a reply or error that the caller gets.
-    #[inline]
     pub(super) fn count_result(&mut self, target: Target, is_success: bool) {
         if self.is_streaming() {
             if self.result_counts.counted_targets.contains(&target) {
@@ -359,7 +351,6 @@ impl Flight {
     }
 
     /// Records how the call has ended, for its span and metrics. Only the first outcome counts.
-    #[inline]
     pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
         if let Some(telemetry) = &mut *self.telemetry {
             telemetry.outcome = outcome;

@@ -58,7 +58,6 @@ pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
 
 impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     /// `errors` are those that the caller has already read, if the call was sent before.
-    #[inline]
     pub(super) fn new(
         call: Lazy<Description<Req, Resp>, Replies<Resp>>,
         rule: R,
@@ -228,7 +227,6 @@ pub(super) enum Lazy<D, F> {
 
 impl<D, F> Lazy<D, F> {
     /// The started call. If it has not been started yet, `start` starts it.
-    #[inline]
     pub(super) fn get_or_start(&mut self, start: impl FnOnce(&mut D) -> F) -> &mut F {
         if let Self::Described(description) = self {
             *self = Self::Started(start(description));

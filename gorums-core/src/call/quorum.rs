@@ -61,7 +61,6 @@ pub struct QuorumCall<Req: 'static, Resp: 'static, Q = Undecided> {
 }
 
 impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
-    #[inline]
     pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req, quorum: Q) -> Self {
         Self { description: Description::new(targets, method, request), quorum }
     }
@@ -104,7 +103,6 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// ```
     ///
     /// [`write_back`]: QuorumFuture::write_back
-    #[inline]
     pub fn newest(self) -> QuorumFuture<Req, Resp, NewestReply<Resp>>
     where
         Resp: Versioned,
@@ -114,7 +112,6 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
         self.decide(NewestReply::new(quorum))
     }
 
-    #[inline]
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<Req, Resp> {
         self.decide(FirstReply::new(quorum, Vec::new()))
     }
@@ -130,7 +127,6 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// }
     /// # Ok(()) }
     /// ```
-    #[inline]
     pub fn decide<R: QuorumRule<Resp>>(self, rule: R) -> QuorumFuture<Req, Resp, R> {
         QuorumFuture::new(Lazy::Described(self.description), rule, Vec::new())
     }
@@ -199,7 +195,6 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// second.majority().await?;
     /// # Ok(()) }
     /// ```
-    #[inline]
     pub fn send(mut self) -> Replies<Resp> {
         self.description.with_eager_send().start(Start::Unary)
     }
@@ -231,7 +226,6 @@ impl<Req, Resp> IntoFuture for QuorumCall<Req, Resp, Decided> {
     type IntoFuture = QuorumFuture<Req, Resp>;
 
     /// Waits for the quorum that was chosen on the configuration, and returns the first reply.
-    #[inline]
     fn into_future(self) -> Self::IntoFuture {
         let Decided(quorum) = self.quorum;
         self.wait_for_quorum(quorum)

@@ -88,7 +88,6 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    #[inline]
     pub(super) fn new(flight: Flight, is_intercepted: bool) -> Self {
         Self {
             flight,
@@ -187,7 +186,6 @@ impl Reader {
         Poll::Ready(next)
     }
 
-    #[inline]
     pub(super) fn take_buffered(&mut self, decoder: &mut dyn AnyDecoder) -> Option<NodeResult<()>> {
         let (node, result) = self.buffered_results.pop_front()?;
         Some((node, result.map(|number| decoder.take_back(number))))
@@ -251,7 +249,6 @@ impl Reader {
 
     /// Whether each result costs a unit of the task's budget, because a reader may take any number of them: the replies of a
     /// streaming call, or the end of any call. Otherwise, the whole call costs one.
-    #[inline]
     fn has_unbounded_results(&self) -> bool {
         self.has_call_ended || self.flight.is_streaming()
     }

@@ -160,7 +160,6 @@ impl<Resp> Replies<Resp> {
 
     /// Waits for successful replies from more than half of the nodes, and returns the newest of them. See
     /// [`QuorumCall::newest`](crate::QuorumCall::newest).
-    #[inline]
     pub fn newest(self) -> QuorumFuture<(), Resp, NewestReply<Resp>>
     where
         Resp: Versioned,
@@ -170,7 +169,6 @@ impl<Resp> Replies<Resp> {
 
     /// Waits until a quorum rule has decided: one of the module [`quorum`](crate::quorum), or your own. The
     /// rule sees only replies that you have not read.
-    #[inline]
     pub fn decide<R: QuorumRule<Resp>>(mut self, rule: R) -> QuorumFuture<(), Resp, R> {
         let failures = mem::take(&mut self.reader.failures);
         QuorumFuture::new(Lazy::Started(self), rule, failures)
@@ -183,7 +181,6 @@ impl<Resp> Replies<Resp> {
 
     /// Waits for `quorum`. Replies that the caller has already read count towards it, but the returned value has to
     /// come from an unread reply.
-    #[inline]
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
         let read = self.reader.nodes_read();
         self.decide(FirstReply::new(quorum, read))

@@ -38,7 +38,6 @@ impl Override {
 }
 
 impl<'a> Requests<'a> {
-    #[inline]
     pub(super) fn same_for_all(shared: &'a dyn AnyMessage) -> Self {
         Self { shared, overrides: Vec::new(), are_replies_intercepted: false }
     }
@@ -49,7 +48,6 @@ impl<'a> Requests<'a> {
     }
 
     /// The message and metadata for a node: those of the call, unless interceptors have changed them.
-    #[inline]
     pub(super) fn for_node<'b>(
         &'b self,
         node_override: Option<&'b Override>,

@@ -161,6 +161,7 @@ pub struct RpcFuture<Resp> {
 }
 
 impl<Resp> RpcFuture<Resp> {
+    #[inline]
     fn new<Req>(description: &mut Description<Req, Resp>) -> Self {
         Self::from_replies(description.start(Start::Unary))
     }

@@ -163,7 +163,6 @@ impl Setup {
     }
 
     /// The lagging nodes, if at least `needed` other nodes are responsive. Otherwise none, so that all nodes are asked.
-    #[inline]
     fn lagging_nodes_to_skip(
         &self,
         needed: usize,
@@ -188,12 +187,10 @@ impl Setup {
     }
 
     /// The deadline that the call's own options give, before a calling handler shortens it.
-    #[inline]
     pub(super) fn deadline_from_options(&self, now: Instant) -> Option<Instant> {
         now.checked_add(self.timeout()?)
     }
 
-    #[inline]
     fn timeout(&self) -> Option<Duration> {
         match self.options.timeout {
             None => Some(self.targets.pool().map_or(Duration::ZERO, |pool| pool.options().timeout)),
@@ -224,7 +221,6 @@ impl Setup {
 
     /// Collects the settings that all requests of the call share. A call that is sent eagerly might never be awaited, so
     /// a full queue fails it instead of making it wait.
-    #[inline]
     fn request_template(&self) -> Template {
         let Self { method, options, .. } = self;
         let overflow = match options.overflow.filter(|_| method.call_type.is_one_way()) {

@@ -26,7 +26,6 @@ macro_rules! terminals {
         /// let fastest = nodes.read(()).first().await?;
         /// # Ok(()) }
         /// ```
-        #[inline]
         pub fn first(self) -> QuorumFuture<$req, Resp> {
             self.wait_for_quorum(Quorum::First)
         }
@@ -42,7 +41,6 @@ macro_rules! terminals {
         /// nodes.write(7).majority().await?; // two of three nodes have stored it
         /// # Ok(()) }
         /// ```
-        #[inline]
         pub fn majority(self) -> QuorumFuture<$req, Resp> {
             self.wait_for_quorum(Quorum::Majority)
         }
@@ -55,7 +53,6 @@ macro_rules! terminals {
         /// nodes.write(7).all().await?; // fails if any node is down
         /// # Ok(()) }
         /// ```
-        #[inline]
         pub fn all(self) -> QuorumFuture<$req, Resp> {
             self.wait_for_quorum(Quorum::All)
         }
@@ -68,7 +65,6 @@ macro_rules! terminals {
         /// nodes.write(7).threshold(2).await?; // goes to every node, and waits for two
         /// # Ok(()) }
         /// ```
-        #[inline]
         pub fn threshold(self, replies: usize) -> QuorumFuture<$req, Resp> {
             self.wait_for_quorum(Quorum::Threshold(replies))
         }

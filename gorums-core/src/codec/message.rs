@@ -41,7 +41,6 @@ pub(crate) enum Writable<'a> {
 }
 
 impl Writable<'_> {
-    #[inline]
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Measured { len, .. } => *len,
@@ -50,7 +49,6 @@ impl Writable<'_> {
     }
 
     /// Appends the message.
-    #[inline]
     pub(crate) fn write(&self, buf: &mut BytesMut) {
         match self {
             Self::Measured { message, .. } => message.write_measured(buf),

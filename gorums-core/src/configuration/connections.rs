@@ -82,14 +82,12 @@ impl ConfigurationExt {
     ///
     /// You can stop waiting for the next item and start again later. No item is lost.
     // Inlined, so that only programs which use it compile it.
-    #[inline]
     pub fn new_connections(&self) -> impl Stream<Item = NodeId> + Send + Unpin + use<> {
         let remote = self.members.nodes().iter().filter(|node| !node.channel().is_local());
         stream::select_all(remote.map(new_connections_to))
     }
 }
 
-#[inline]
 fn new_connections_to(node: &Node) -> impl Stream<Item = NodeId> + Send + Unpin + use<> {
     let (id, endpoint) = (node.id(), node.channel().endpoint());
     let start = (Arc::downgrade(endpoint), endpoint.connectivity(), 0);

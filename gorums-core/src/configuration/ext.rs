@@ -29,7 +29,6 @@ impl ConfigurationExt {
         }
     }
 
-    #[inline]
     pub(crate) fn to_configuration(&self) -> Configuration {
         Configuration { ext: Self { members: self.members.clone() } }
     }
@@ -38,14 +37,12 @@ impl ConfigurationExt {
 impl Deref for Configuration {
     type Target = ConfigurationExt;
 
-    #[inline]
     fn deref(&self) -> &ConfigurationExt {
         &self.ext
     }
 }
 
 impl Clone for Configuration {
-    #[inline]
     fn clone(&self) -> Self {
         self.to_configuration()
     }

@@ -31,13 +31,11 @@ pub struct Chosen {
 
 impl QuorumConfiguration {
     /// The nodes.
-    #[inline]
     pub fn configuration(&self) -> &Configuration {
         &self.0.configuration
     }
 
     /// The quorum of calls without a terminal.
-    #[inline]
     pub fn quorum(&self) -> Quorum {
         self.0.quorum
     }
@@ -47,30 +45,25 @@ impl_debug! { QuorumConfiguration, |nodes| configuration = nodes.configuration()
 
 impl ConfigurationExt {
     /// The same nodes, for calls that wait for every node: `configuration.all().write(value).await`.
-    #[inline]
     pub fn all(&self) -> QuorumConfiguration {
         self.with_quorum(Quorum::All)
     }
 
     /// The same nodes, for calls that wait for more than half of them.
-    #[inline]
     pub fn majority(&self) -> QuorumConfiguration {
         self.with_quorum(Quorum::Majority)
     }
 
     /// The same nodes, for calls that wait for one of them.
-    #[inline]
     pub fn first(&self) -> QuorumConfiguration {
         self.with_quorum(Quorum::First)
     }
 
     /// The same nodes, for calls that wait for this number of them; 0 counts as 1.
-    #[inline]
     pub fn threshold(&self, nodes: usize) -> QuorumConfiguration {
         self.with_quorum(Quorum::Threshold(nodes))
     }
 
-    #[inline]
     fn with_quorum(&self, quorum: Quorum) -> QuorumConfiguration {
         QuorumConfiguration(Chosen { configuration: self.to_configuration(), quorum })
     }

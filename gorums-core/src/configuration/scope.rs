@@ -27,7 +27,6 @@ pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
     fn nodes_and_quorum(target: &Self) -> (&Configuration, Self::Quorum);
 
     #[doc(hidden)]
-    #[inline]
     fn quorum_call<Req, Resp, C>(
         target: &Self,
         method: &'static Method<Req, Resp>,
@@ -72,7 +71,6 @@ pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
 impl QuorumTarget for Configuration {
     type Quorum = Undecided;
 
-    #[inline]
     fn nodes_and_quorum(target: &Self) -> (&Configuration, Undecided) {
         (target, Undecided)
     }
@@ -81,7 +79,6 @@ impl QuorumTarget for Configuration {
 impl QuorumTarget<Decided> for QuorumConfiguration {
     type Quorum = Decided;
 
-    #[inline]
     fn nodes_and_quorum(target: &Self) -> (&Configuration, Decided) {
         (target.configuration(), Decided(target.quorum()))
     }

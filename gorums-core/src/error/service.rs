@@ -144,7 +144,6 @@ pub trait HandlerResult<T> {
 
 #[diagnostic::do_not_recommend]
 impl<T> HandlerResult<T> for Result<T, Status> {
-    #[inline]
     fn into_sent(self) -> Self {
         self
     }
@@ -156,7 +155,6 @@ impl<T> HandlerResult<T> for Result<T, Status> {
 
 #[diagnostic::do_not_recommend]
 impl<T, E: ServiceError> HandlerResult<T> for Result<T, E> {
-    #[inline]
     fn into_sent(self) -> Result<T, Status> {
         self.map_err(|error| error.to_status())
     }

@@ -123,7 +123,6 @@ impl Node {
         Some(Self { handle: handle.upgrade()? })
     }
 
-    #[inline]
     pub(crate) fn channel(&self) -> &Arc<Channel> {
         &self.handle.channel
     }
@@ -166,7 +165,6 @@ impl Node {
     }
 
     /// The options of calls on this handle that do not set their own.
-    #[inline]
     pub(crate) fn default_options(&self) -> Option<&CallOptions> {
         self.handle.call_options.as_deref().or(self.channel().pool().options().call_options.as_deref())
     }

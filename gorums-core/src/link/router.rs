@@ -342,7 +342,6 @@ impl MessageRouter {
     }
 
     /// How many of the `waiting` bytes the peer has sent without credit.
-    #[inline]
     pub(super) fn bytes_beyond_credit(&self, waiting: usize) -> usize {
         let newest = || self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.newest_waiting_bytes());
         self.request_window.bytes_beyond_credit(waiting, newest)

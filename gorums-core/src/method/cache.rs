@@ -15,7 +15,6 @@ impl<T> Default for MethodCache<T> {
 }
 
 impl<T> MethodCache<T> {
-    #[inline]
     pub(crate) fn get_or_insert_with(&self, method: &'static str, make: impl Fn() -> T) -> &T {
         let mut rest = self;
         loop {

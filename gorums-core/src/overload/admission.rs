@@ -111,7 +111,6 @@ impl GateCache {
         self.get_or_insert(gates, function_type_name, ordinals).lock().overloaded_nested_method
     }
 
-    #[inline]
     fn get_or_insert(&self, gates: &Gates, method: &'static str, ordinals: impl Fn() -> Vec<u32>) -> &Gate {
         self.0.get_or_insert_with(method, || gates.get_or_create(method, ordinals()))
     }

@@ -190,7 +190,6 @@ impl Permit {
         self.access.limits.is_some_and(Limits::needs_metering)
     }
 
-    #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
         self.revocation.is_revoked() || self.key_revocation.as_ref().is_some_and(Revocation::is_revoked)
     }

@@ -29,6 +29,7 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
         self.count.verdict(self.first.is_some())
     }
 
+    #[inline]
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
         if self.count.add(node, reply.is_ok())
             && self.first.is_none()
@@ -39,6 +40,7 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
         self.count.verdict(self.first.is_some())
     }
 
+    #[inline]
     fn output(self) -> Option<Resp> {
         if self.count.tally.outcome() == Outcome::Reached { self.first } else { None }
     }

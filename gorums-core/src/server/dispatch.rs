@@ -158,7 +158,6 @@ impl Dispatcher {
     }
 
     /// Whether a request that arrives now need not wait.
-    #[inline]
     fn is_free(&self) -> bool {
         self.waiting.is_empty() && self.succession.awaited.is_empty() && self.has_turn()
     }
@@ -186,7 +185,6 @@ impl Dispatcher {
     }
 
     /// Charges the waiting requests to the peer, if its memory is limited.
-    #[inline]
     fn count_waiting(&mut self) {
         if let Some(charge) = self.metering.as_mut().and_then(|metering| metering.waiting.as_mut()) {
             charge.set_bytes(self.waiting.bytes() + REQUEST_OVERHEAD * self.waiting.len());

@@ -181,7 +181,6 @@ impl Session {
     }
 
     /// Whether the peer was shut out, so that none of its requests may start.
-    #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
         self.peer.permit.as_deref().is_some_and(Permit::is_revoked)
     }
@@ -254,7 +253,6 @@ impl Session {
     }
 
     /// Whether one more handler may run. Those that wait for calls of their own do not count, up to a limit.
-    #[inline]
     pub(crate) fn has_room_for_handler(&self) -> bool {
         let (running, limit) = (self.running(), self.handler_limit);
         running < limit
@@ -299,7 +297,6 @@ impl Session {
         Guard(self)
     }
 
-    #[inline]
     pub(crate) fn has_long_wait_for_limit(&self) -> bool {
         self.long_waits_for_limit.load(Acquire) > 0
     }
@@ -334,13 +331,11 @@ impl Session {
         self.wake();
     }
 
-    #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(SeqCst)
     }
 
     /// Whether the outbox lets another request start.
-    #[inline]
     pub(crate) fn has_room_in_outbox(&self) -> bool {
         self.outbox.len() < self.outbox_limit
     }

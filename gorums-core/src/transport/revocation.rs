@@ -15,7 +15,6 @@ impl Revocation {
         let _ = self.0.set(reason);
     }
 
-    #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
         self.0.initialized()
     }

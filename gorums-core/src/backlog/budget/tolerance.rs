@@ -54,7 +54,6 @@ impl Tolerance {
     };
 
     /// The tolerance for a node that has just lagged. It makes it cheap to try a node that is always slow.
-    #[inline]
     pub(super) fn on_probation(self) -> Self {
         Self {
             min_wait: MIN_CHECK_DELAY,

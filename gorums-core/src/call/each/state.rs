@@ -142,6 +142,7 @@ impl RunState {
     }
 
     /// Marks a node as running. Returns the recorder and the deadline for its attempt.
+    #[inline]
     pub(super) fn begin_attempt(
         &mut self,
         target: usize,
@@ -159,6 +160,7 @@ impl RunState {
     }
 
     /// Takes the retries and stages that are due, with the time. No other step is ever due, because attempts watch their own timeouts.
+    #[inline]
     pub(super) fn take_due_steps(&mut self, cx: &mut Context<'_>) -> Option<(Steps, Instant)> {
         let (scheduler, now) = (self.scheduler.as_mut()?, Instant::now());
         if self.expiry.deadline.is_some_and(|deadline| now >= deadline) {

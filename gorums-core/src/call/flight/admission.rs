@@ -50,7 +50,6 @@ impl Flight {
         }
     }
 
-    #[inline]
     fn is_subject_to_admission(&self, pool: &Pool) -> bool {
         match self.kind {
             Kind::Unary => pool.options().admission_control,

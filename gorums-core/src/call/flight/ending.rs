@@ -77,7 +77,6 @@ impl Flight {
         }
     }
 
-    #[inline]
     fn poll_room_for_unsent_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(detaching) = &mut *self.pending_detach else { return Poll::Ready(()) };
         ready!(detaching.poll(cx));
@@ -87,7 +86,6 @@ impl Flight {
 
     /// Removes the call from the table of calls, if it is still there. Replies that have arrived but were not read are
     /// discarded.
-    #[inline]
     pub(crate) fn end(&mut self) {
         if let Some(id) = self.id() {
             self.remove_entry(id, None);
@@ -202,7 +200,6 @@ impl Flight {
 
     /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the call has
     /// ended.
-    #[inline]
     fn move_stragglers_to_ledgers(&self, id: MessageId, records: &[Record], is_closing: bool) {
         for (node, record) in self.targets.iter().zip(records) {
             let sent_on = match record.progress {
@@ -222,7 +219,6 @@ impl Flight {
     }
 
     /// Counts a request of a successful call as missed, unless the node has replied to it or was skipped.
-    #[inline]
     fn count_if_missed(&self, target: Target, progress: Progress) {
         if !matches!(progress, Progress::Replied | Progress::Skipped) {
             self.node(target)
@@ -242,7 +238,6 @@ impl Flight {
         self.detach(target, UnsentWork::Request(unsent));
     }
 
-    #[inline]
     fn detach_upload(&mut self, id: MessageId, target: Target) {
         if self.kind == Kind::Upload {
             self.detach(target, UnsentWork::Upload(id));
@@ -312,7 +307,6 @@ impl Drop for Flight {
     }
 }
 
-#[inline]
 fn progress_by_target(records: &[Record]) -> impl Iterator<Item = (Target, Progress)> {
     Target::all(records.len()).zip(records.iter().map(|record| record.progress))
 }

@@ -202,23 +202,19 @@ impl Entry {
         (self.roster.take(), replies, self.caller_waker.take())
     }
 
-    #[inline]
     fn target_channels(&self) -> &[TargetChannel] {
         self.roster.as_ref().map_or(&[], |roster| roster.target_channels())
     }
 
     /// The target that uses the channel with this ordinal.
-    #[inline]
     pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
         self.roster.as_ref()?.target_of(ordinal)
     }
 
-    #[inline]
     pub(crate) fn records(&self) -> &[Record] {
         &self.records
     }
 
-    #[inline]
     pub(crate) fn progress(&self, target: Target) -> Progress {
         self.records()[target.index()].progress
     }

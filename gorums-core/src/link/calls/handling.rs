@@ -108,13 +108,11 @@ impl Drop for CurrentRequestGuard<'_> {
     }
 }
 
-#[inline]
 fn with_current_request<T>(read: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option<T>) -> Option<T> {
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(read)).ok().flatten()
 }
 
 /// Whether a handler runs on this thread.
-#[inline]
 pub(crate) fn is_in_handler() -> bool {
     with_current_request(|_| Some(())).is_some()
 }

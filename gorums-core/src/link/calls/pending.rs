@@ -322,14 +322,12 @@ impl PendingTable {
     }
 
     /// The slot of a call, if it is still in flight.
-    #[inline]
     fn lock_call_slot(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
         let slot = self.lock_slot_of(id)?;
         (slot.generation == Self::generation(id) && slot.is_occupied).then_some(slot)
     }
 
     /// The slot to which a message id points, even if its call has ended; `None` if this table has no such slot.
-    #[inline]
     fn lock_slot_of(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
         if id.initiator() == self.initiator { self.lock_slot(Self::slot_index(id)) } else { None }
     }
@@ -351,7 +349,6 @@ impl PendingTable {
         self.lock_slot(index).filter(|slot| slot.is_occupied)
     }
 
-    #[inline]
     fn lock_or_allocate_slot(&self, index: u32) -> MappedMutexGuard<'_, Slot> {
         if index >= PERMANENT_SLOTS {
             return self.pages.lock_or_allocate(index);
@@ -387,7 +384,6 @@ fn new_segment() -> Segment {
 }
 
 /// The segment of a slot, and its offset there.
-#[inline]
 fn segment_and_offset(index: u32) -> (usize, usize) {
     ((index / SEGMENT_SLOTS) as usize, (index % SEGMENT_SLOTS) as usize)
 }

@@ -22,7 +22,6 @@ impl Channel {
     }
 
     /// Runs `change`, and then wakes the calls and the timer that it affects.
-    #[inline]
     pub(super) fn change_queue<T>(self: &Arc<Self>, now: Instant, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let (output, woken) = (change(&mut queue), queue.backlog.settle(|| now));

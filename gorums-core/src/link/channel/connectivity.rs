@@ -62,26 +62,22 @@ impl Channel {
         }
     }
 
-    #[inline]
     pub(crate) fn is_up(&self) -> bool {
         let state = self.liveness.state.load(Relaxed);
         state == NodeState::Connected as u8 || state == NodeState::Lagging as u8
     }
 
     /// Whether the node is connected and does not lag.
-    #[inline]
     pub(super) fn keeps_up(&self) -> bool {
         self.liveness.state.load(Relaxed) == NodeState::Connected as u8
     }
 
     /// Whether the node lags on this channel, so that calls which have their quorum do not wait for it.
-    #[inline]
     pub(crate) fn is_lagging(&self) -> bool {
         self.liveness.state.load(Relaxed) == NodeState::Lagging as u8
     }
 
     /// Whether the node is connected, does not lag, and is local or has recently sent data.
-    #[inline]
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
         let last_received = Duration::from_millis(self.liveness.last_received_millis.load(Relaxed));
         let until = self.created + (last_received + MAX_SILENCE_WHILE_RESPONSIVE);

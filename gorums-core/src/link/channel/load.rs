@@ -44,7 +44,6 @@ impl Channel {
     }
 
     /// Whether the node's latest load report says that requests of any method queue there before they are handled.
-    #[inline]
     pub(crate) fn reports_queue_delay(&self) -> bool {
         self.reported_load.has_queue_delay.load(Relaxed)
     }

@@ -54,7 +54,6 @@ impl Endpoint {
         })
     }
 
-    #[inline]
     pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
         self.straggler_ledger.lock()
     }

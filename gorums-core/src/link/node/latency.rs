@@ -39,7 +39,6 @@ impl Latency {
     }
 
     /// Records the latency of a successful reply.
-    #[inline]
     pub(crate) fn record_success(&self, latency: Duration) {
         if self.is_on_trial.load(Relaxed) {
             self.end_trial(latency);
@@ -56,7 +55,6 @@ impl Latency {
     }
 
     /// Updates the average. Of two concurrent updates, one may be lost, which does no harm to an average.
-    #[inline]
     pub(crate) fn record(&self, latency: Duration) {
         let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
         let average = match self.average.load(Relaxed) {

@@ -47,7 +47,6 @@ impl Ledger {
         self.missed_count
     }
 
-    #[inline]
     pub(crate) fn insert(&mut self, id: MessageId, straggler: Straggler, now: impl FnOnce() -> Instant) {
         if self.stragglers.len() > SMALL_LEDGER_LEN + 2 * self.len_after_expiry_scan {
             self.expire(now());
@@ -71,7 +70,6 @@ impl Ledger {
 
     /// Stops tracking a request without counting a miss, for example after a successful reply or once a one-way
     /// message is sent.
-    #[inline]
     pub(crate) fn remove_completed(&mut self, id: MessageId) {
         self.stragglers.remove(&id);
         if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL_LEDGER_LEN {

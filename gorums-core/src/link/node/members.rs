@@ -54,12 +54,10 @@ impl Members {
         &self.pool
     }
 
-    #[inline]
     pub(crate) fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    #[inline]
     pub(crate) fn ids(&self) -> &[NodeId] {
         &self.ids
     }
@@ -98,7 +96,6 @@ pub(crate) enum Targets {
 }
 
 impl Targets {
-    #[inline]
     pub(crate) fn nodes(&self) -> &[Node] {
         match self {
             Self::Nobody => &[],
@@ -127,7 +124,6 @@ impl Targets {
     }
 
     /// The options of the configuration, for calls on these nodes that do not set their own.
-    #[inline]
     pub(crate) fn call_options(&self) -> Option<&CallOptions> {
         match self {
             Self::Nobody => None,
@@ -137,7 +133,6 @@ impl Targets {
     }
 
     /// The pool that all of the nodes belong to; `None` if there is no node.
-    #[inline]
     pub(crate) fn pool(&self) -> Option<&Arc<Pool>> {
         self.nodes().first().map(|node| node.channel().pool())
     }
@@ -147,23 +142,19 @@ impl Targets {
         self.iter().any(|node| node.channel().is_local())
     }
 
-    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.nodes().len()
     }
 
-    #[inline]
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, Node> {
         self.nodes().iter()
     }
 
-    #[inline]
     pub(crate) fn get(&self, index: usize) -> &Node {
         &self.nodes()[index]
     }
 
     /// Returns the channels of these nodes, in the form that a call's entry stores.
-    #[inline]
     pub(crate) fn roster(&self) -> Option<Arc<Roster>> {
         match self {
             Self::Nobody => None,

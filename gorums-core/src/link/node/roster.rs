@@ -53,7 +53,6 @@ impl Roster {
         self.by_ordinal.iter().map(|(ordinal, _)| ordinal.0).collect()
     }
 
-    #[inline]
     pub(crate) fn target_channels(&self) -> &[TargetChannel] {
         &self.targets
     }

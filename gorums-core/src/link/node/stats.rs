@@ -144,7 +144,6 @@ impl Counters {
     }
 
     /// Returns the latency of a request, and adds it to the histogram if it is sampled.
-    #[inline]
     #[cfg_attr(not(feature = "_metrics"), expect(clippy::unused_self, reason = "there are no histograms"))]
     fn measure(&self, request: RequestStart, now: Instant) -> Duration {
         let latency = now - request.at;
@@ -196,7 +195,6 @@ impl Counters {
     }
 
     /// Whether a call or a connection has failed at the node in the last seconds.
-    #[inline]
     pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
         if !self.may_have_recent_error.load(Relaxed) {
             return false;

@@ -120,7 +120,6 @@ impl Outbox {
         }
     }
 
-    #[inline]
     pub(super) fn is_overdue(&self) -> bool {
         self.is_overdue.load(Relaxed)
     }
@@ -137,7 +136,6 @@ impl Outbox {
         self.has_sendable_upload.store(has_uploads, Relaxed);
     }
 
-    #[inline]
     pub(crate) fn has_uploads(&self) -> bool {
         self.has_sendable_upload.load(Relaxed)
     }
@@ -186,7 +184,6 @@ impl Outbox {
     }
 
     /// Bytes that wait to be written.
-    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.queued_bytes.load(Relaxed)
     }

@@ -84,7 +84,6 @@ impl ResendBuffer {
     }
 
     /// Removes the answered requests, if enough requests or bytes have been added since the last time.
-    #[inline]
     pub(super) fn prune_if_due(&mut self, channel: &Channel) {
         if self.requests.len() > 2 * self.survivors_of_last_prune + PRUNE_SLACK_REQUESTS
             || self.bytes_since_prune > self.prune_above_bytes

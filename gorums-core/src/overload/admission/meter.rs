@@ -139,7 +139,6 @@ struct Overload {
 }
 
 impl Meter {
-    #[inline]
     pub(crate) fn is_overloaded(&self) -> bool {
         self.overload.is_some()
     }
@@ -158,7 +157,6 @@ impl Meter {
     }
 
     /// Whether a request was alone, and was answered just after another quick answer. It then tells nothing new.
-    #[inline]
     fn is_redundant(&self, sample: &Sample, unanswered: usize) -> bool {
         sample.outcome == Outcome::InTime
             && (sample.requests_ahead, unanswered) == (Some(0), 0)

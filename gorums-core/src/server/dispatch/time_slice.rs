@@ -34,7 +34,6 @@ impl TimeSlice {
     }
 
     /// Whether the last reading of the clock is past this deadline.
-    #[inline]
     pub(crate) fn is_past(&self, deadline: Instant) -> bool {
         self.read.is_some_and(|read| read >= deadline)
     }
@@ -45,7 +44,6 @@ impl TimeSlice {
     }
 
     /// A handler has run, which started at `after` or later.
-    #[inline]
     pub(crate) fn ran(&mut self, after: Instant) {
         self.handlers += 1;
         if self.handlers >= self.stride {

@@ -94,14 +94,12 @@ impl Workers {
     }
 
     /// The waker with which the next handler has to be polled; `None` if it would get a new worker, which polls it at once.
-    #[inline]
     pub(super) fn next_waker(&self) -> Option<&Waker> {
         self.ready.last().map(|idle| &idle.worker.waker)
     }
 
     /// Takes back the workers that have become idle, if no other is ready. Must not be called between
     /// [`next_waker`](Self::next_waker) and [`run`](Self::run).
-    #[inline]
     pub(super) fn collect_idle(&mut self) {
         if let Some(returned) = &self.returned
             && self.ready.is_empty()

@@ -117,7 +117,6 @@ impl Active {
     }
 
     /// The length of the longest reply that is within the limit for messages.
-    #[inline]
     pub(super) fn max_reply_len(&self) -> usize {
         self.session.max_message_size.saturating_sub(wire::overhead(self.facts.method))
     }

@@ -55,7 +55,6 @@ impl HandlerMemory {
         if polled.is_ready() { None } else { self.0.take() }
     }
 
-    #[inline]
     fn as_any(&mut self) -> Option<&mut dyn Any> {
         Some(&mut **self.0.as_mut()?.0.get_mut())
     }

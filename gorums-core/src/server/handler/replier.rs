@@ -44,17 +44,14 @@ impl Replier {
         self.request.scratch.lock().outcome.get_or_insert(outcome);
     }
 
-    #[inline]
     fn session(&self) -> &Session {
         &self.request.session
     }
 
-    #[inline]
     fn id(&self) -> MessageId {
         self.request.facts.id
     }
 
-    #[inline]
     fn method(&self) -> &'static str {
         self.request.facts.method
     }
@@ -171,13 +168,11 @@ impl Replier {
         }
     }
 
-    #[inline]
     fn send(&self, len: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
         self.fits(len) && self.session().reply(self.id(), self.method(), len, encode)
     }
 
     /// Whether a reply is short enough. If not, the caller gets an error instead.
-    #[inline]
     fn fits(&self, len: usize) -> bool {
         let fits = len <= self.request.max_reply_len();
         if !fits {

@@ -66,7 +66,6 @@ impl Handler {
         self.facts.concurrent
     }
 
-    #[inline]
     pub(crate) fn reached_limit(&self) -> Option<Delay> {
         self.limit.as_ref().filter(|limit| limit.permits.available_permits() == 0).map(|limit| limit.delay)
     }

@@ -44,7 +44,6 @@ struct State {
 }
 
 impl Overloads {
-    #[inline]
     pub(crate) fn is_any(&self) -> bool {
         self.is_any.load(Relaxed)
     }

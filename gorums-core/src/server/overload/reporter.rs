@@ -64,7 +64,6 @@ impl Reporter {
     }
 
     /// Whether [`poll`](Self::poll) has work although no request waits.
-    #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.overloads.is_any()
             || self.schedule.is_some()

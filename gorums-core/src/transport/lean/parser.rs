@@ -66,7 +66,6 @@ impl<const MAX: usize> Parser<MAX> {
 
     /// Where to append input. It has room for the rest of the current frame. The preface is read alone, so that the
     /// keepalive, which starts after it, sees the first frame arrive.
-    #[inline]
     pub(super) fn buffer(&mut self) -> &mut BytesMut {
         let missing = Head::parse(&self.input).map(|head| (HEAD + head.len).saturating_sub(self.input.len()));
         let wanted = missing.map_or(self.last, |missing| missing.min(MAX)) + 2 * HEAD;
@@ -78,7 +77,6 @@ impl<const MAX: usize> Parser<MAX> {
 
     /// Goes back to the start of the buffer, if no frame in it is in use any more. A connection with one call at a time then
     /// always reads into the same memory, and allocates none.
-    #[inline]
     pub(super) fn rewind(&mut self) {
         if self.input.is_empty() {
             // Asking for more than the room that is left reclaims the part in front of it.

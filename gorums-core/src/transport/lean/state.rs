@@ -182,7 +182,6 @@ impl State {
         Ok(())
     }
 
-    #[inline]
     fn pass_to_stream(
         &mut self,
         id: u32,

@@ -23,7 +23,6 @@ pub(super) struct Streams(SmallVec<[Stream; 1]>);
 
 impl Streams {
     /// The index of a stream, or else where it belongs.
-    #[inline]
     fn find(&self, id: u32) -> Result<usize, usize> {
         self.0.binary_search_by_key(&id, |stream| stream.id)
     }
@@ -32,7 +31,6 @@ impl Streams {
         self.0.get(self.find(id).ok()?)
     }
 
-    #[inline]
     pub(super) fn get_mut(&mut self, id: u32) -> Option<&mut Stream> {
         let index = self.find(id).ok()?;
         self.0.get_mut(index)
@@ -102,14 +100,12 @@ impl Stream {
     }
 
     /// Returns whom to wake.
-    #[inline]
     pub(super) fn add_credit(&mut self, bytes: u32) -> Option<Waker> {
         self.credit = self.credit.saturating_add(bytes as usize);
         self.writer.take()
     }
 
     /// Whether the released bytes are half of what the peer may still send, or a third of a first window.
-    #[inline]
     pub(super) fn owes_credit(&self) -> bool {
         self.released > (self.window / 2).min(WINDOW / 3)
     }

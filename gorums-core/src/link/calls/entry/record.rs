@@ -30,13 +30,11 @@ pub(crate) enum Progress {
 
 impl Progress {
     /// Whether the request is still held back, queued, or waiting for its reply.
-    #[inline]
     pub(crate) fn is_unfinished(self) -> bool {
         self == Self::Held || self.is_in_flight()
     }
 
     /// Whether the request is queued or sent, and has no final answer yet.
-    #[inline]
     pub(crate) fn is_in_flight(self) -> bool {
         matches!(self, Self::Queued | Self::Sent(_))
     }

@@ -22,7 +22,6 @@ pub(crate) struct StartTimes {
 }
 
 impl StartTimes {
-    #[inline]
     pub(super) fn at(at: Instant) -> Self {
         Self {
             call_started_at: at,
@@ -34,7 +33,6 @@ impl StartTimes {
     }
 
     /// When the node with this ordinal was asked.
-    #[inline]
     pub(crate) fn of_request(&self, ordinal: Ordinal) -> RequestStart {
         let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
         RequestStart { at: later.map_or(self.call_started_at, |&(_, at)| at), is_sampled: self.is_sampled }
@@ -93,7 +91,6 @@ impl Entry {
     }
 
     /// Takes the start times of a call that ends, for the latency of late replies. `None` if the call is not timed.
-    #[inline]
     pub(crate) fn take_start_times(&mut self) -> Option<StartTimes> {
         let started = StartTimes {
             later_request_times: std::mem::take(&mut self.start_times.later_request_times),

@@ -17,12 +17,10 @@ pub(crate) struct SentCalls {
 
 impl SentCalls {
     /// Adds a call whose request was marked as sent.
-    #[inline]
     pub(crate) fn add(&mut self, id: MessageId) {
         self.slots.push(PendingTable::slot_index(id));
     }
 
-    #[inline]
     pub(crate) fn needs_pruning(&self) -> bool {
         self.slots.len() > 2 * self.len_after_prune + PRUNE_SLACK
     }

@@ -130,7 +130,6 @@ impl Network {
     }
 
     /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
-    #[inline]
     fn request_credit(&self, router: &MessageRouter) -> usize {
         let peer_grants_credit = self.backpressure != Backpressure::HoldsWindow;
         if peer_grants_credit { router.request_credit.remaining_bytes() } else { usize::MAX }

@@ -29,7 +29,6 @@ impl ExpiredRequests {
 
     /// Whether this request has expired on the previous stream. It is true only once, because a retry has the same id.
     /// Call it only after all requests of the previous stream have had their turns.
-    #[inline]
     pub(crate) fn take_previous(&mut self, id: MessageId) -> bool {
         self.previous.is_some() && self.remove_previous(id)
     }
