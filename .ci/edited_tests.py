@@ -56,7 +56,7 @@ def edited_files(release: str, paths: list[str]) -> list[str]:
     refactorings = {}
     for commit in git("log", "--reverse", "--format=%h", f"--grep=^{TRAILER}$", f"{release}..HEAD").split():
         files = git("diff", "--no-renames", "--name-only", f"{commit}^", commit).splitlines()
-        if all(re.match(r"[\w-]+/tests/", path) for path in files):
+        if all(re.match(r"([\w-]+/)+tests/", path) for path in files):
             refactorings[commit] = files
     changed = git("diff", "--no-renames", "--name-only", "--diff-filter=DMT", release, "--", *paths).splitlines()
     return [
