@@ -61,6 +61,7 @@ impl Error for Reason {
 
 impl Limits<'_> {
     /// On the way in: the error of the layer below cannot carry the reason, which is put aside.
+    #[cold]
     fn put<E: Error>(&self, reason: Reason) -> E {
         let error = E::custom(&reason);
         self.reason.replace(Some(reason.0));
@@ -68,12 +69,12 @@ impl Limits<'_> {
     }
 
     /// On the way out: the reason that was put aside, or else that of the layer below.
+    #[cold]
     fn take<E: Error>(&self, error: &E) -> Reason {
         Reason(self.reason.take().unwrap_or_else(|| error.to_string()))
     }
 
     /// Applies [`put`](Self::put) to an error. With `map_err`, a closure would be compiled for each method of each visitor.
-    #[inline]
     fn put_err<T, E: Error>(&self, result: Result<T, Reason>) -> Result<T, E> {
         match result {
             Ok(value) => Ok(value),
@@ -82,7 +83,6 @@ impl Limits<'_> {
     }
 
     /// Applies [`take`](Self::take) to an error, likewise without a closure.
-    #[inline]
     fn take_err<T, E: Error>(&self, result: Result<T, E>) -> Result<T, Reason> {
         match result {
             Ok(value) => Ok(value),
@@ -90,6 +90,7 @@ impl Limits<'_> {
         }
     }
 
+    #[cold]
     fn too_deep<E: Error>(&self) -> E {
         self.put(Reason(format!("it is nested more than {DEPTH} levels deep")))
     }
