@@ -220,8 +220,9 @@ impl Member {
             (acceptor, true) => acceptor.promised,
             (acceptor, false) if acceptor.view.epoch != epoch => return Ok(None),
             _ => {
-                return Err(Status::out_of_range(
-                    "a faulty peer has used the highest possible ballot, so this node can propose no change; ask another member, or start a new system",
+                // With this code, the caller goes on to the other members.
+                return Err(Status::failed_precondition(
+                    "a faulty peer has used the highest possible ballot, so this node can propose no change; if most members say so, start a new system",
                 ));
             }
         };
