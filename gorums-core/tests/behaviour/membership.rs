@@ -385,8 +385,8 @@ async fn a_change_that_was_taken_back_does_not_begin_again() {
     assert_eq!(ids(&operators[0].view()), [1, 2, 3]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_change_says_that_no_ballot_is_left() {
+/// Makes these members promise the highest ballot, as only a faulty peer would.
+async fn use_last_ballot(members: &Configuration, epoch: u64) {
     #[derive(Clone, PartialEq, prost::Message)]
     struct Ballot {
         #[prost(uint64, tag = "1")]
@@ -400,12 +400,27 @@ async fn a_change_says_that_no_ballot_is_left() {
         ballot: Ballot,
     }
     const VOTE: Method<Vote, ()> = Method::prost("gorums.Membership.Vote", CallType::QuorumCall);
+    members.quorum_call(&VOTE, Vote { epoch, ballot: Ballot { round: u64::MAX } }).all().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_member_without_a_ballot_blocks_no_change() {
+    for stuck in 1..=3 {
+        let world = World::start();
+        let operator = world.members();
+        let epoch = operator.refresh().await.unwrap().epoch();
+        use_last_ballot(&operator.configuration().only([stuck]), epoch).await;
+        let view = operator.change(Change::leave(stuck), 10 * SECOND).await.unwrap();
+        assert!(ids(&view).len() == 2 && !ids(&view).contains(&stuck), "{view:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_says_that_no_ballot_is_left() {
     let world = World::start();
     let operator = world.members();
     let epoch = operator.refresh().await.unwrap().epoch();
-    // Only a faulty peer asks for this promise.
-    let last = Vote { epoch, ballot: Ballot { round: u64::MAX } };
-    operator.configuration().quorum_call(&VOTE, last).all().await.unwrap();
+    use_last_ballot(&operator.configuration(), epoch).await;
     let error = operator.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
     assert!(error.to_string().contains("the highest possible ballot") && !error.is_transient(), "{error}");
 }

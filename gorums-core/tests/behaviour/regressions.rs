@@ -9,6 +9,26 @@ use std::time::{Duration, Instant};
 /// This limit only turns a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// Waits until the server counts no handlers. The service's own count of updates then has to confirm that.
+async fn assert_updates_end(cluster: &Cluster) {
+    soon("all handlers end", PATIENCE, || cluster.handles[0].stats().handlers == 0).await;
+    let before = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
+    tokio::time::sleep(500 * MS).await;
+    let after = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
+    assert_eq!(before, after, "handlers of callers that have gone still send");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_with_the_defaults_lets_running_handlers_reply() {
+    let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
+    let configuration = cluster.configuration();
+    let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:300")).send();
+    tokio::time::sleep(10 * MS).await;
+    assert_eq!(nodes[0].seen.texts.lock().unwrap().len(), 1);
+    let (reply, ()) = tokio::join!(call, cluster.stop(1));
+    assert!(reply.is_ok(), "{}", reply.unwrap_err());
+}
+
 #[tokio::test]
 async fn graceful_shutdown_lets_running_handlers_reply() {
     let test = Test::new(1);
@@ -123,7 +143,7 @@ async fn an_overrun_call_is_given_up_at_the_nodes() {
     within("the overrun", read_slowly).await;
     assert!(overrun);
     drop(replies);
-    soon("the handler ends", PATIENCE, || cluster.handles[0].stats().handlers == 0).await;
+    assert_updates_end(&cluster).await;
 }
 
 #[tokio::test]
@@ -344,5 +364,5 @@ async fn streams_dropped_at_any_moment_end_at_the_server() {
     }
     // Its reply shows that all earlier requests have had their turns.
     configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
-    soon("all handlers end", PATIENCE, || cluster.handles[0].stats().handlers == 0).await;
+    assert_updates_end(&cluster).await;
 }
