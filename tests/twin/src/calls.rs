@@ -1,0 +1,110 @@
+//! The kinds of calls.
+
+use futures_util::stream;
+use gorums::{Configuration, Node, NodeError, QuorumError, Retry, Stage};
+
+use crate::nodes::{FAULTY, FOLLOWER, StoreClient, StoreNodeClient};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Call {
+    Majority,
+    /// A majority, of a method whose handlers run in order.
+    Ordered,
+    /// A majority, over a stream of its own.
+    OrderKey,
+    All,
+    /// All, with retries.
+    Retried,
+    Staged,
+    Each,
+    StagedEach,
+    /// To a faulty node.
+    Rpc,
+    /// To a faulty node.
+    WaitForReady,
+    /// A write that starts at the follower.
+    Failover,
+    /// A read that starts at the follower.
+    IdempotentFailover,
+    /// A read that starts at a faulty node.
+    FailoverFromFaulty,
+    /// A staged read, and then a [`Failover`](Self::Failover). Both choose their nodes by latency.
+    StagedAndFailover,
+    /// To a faulty node.
+    Unicast,
+    Multicast,
+    /// A stream of replies, read as a correctable.
+    Stream,
+    Upload,
+}
+
+pub(crate) struct Failure {
+    pub(crate) is_ambiguous: bool,
+}
+
+impl Call {
+    pub(crate) const ALL: [Self; 18] = [
+        Self::Majority,
+        Self::Ordered,
+        Self::OrderKey,
+        Self::All,
+        Self::Retried,
+        Self::Staged,
+        Self::Each,
+        Self::StagedEach,
+        Self::Rpc,
+        Self::WaitForReady,
+        Self::Failover,
+        Self::IdempotentFailover,
+        Self::FailoverFromFaulty,
+        Self::StagedAndFailover,
+        Self::Unicast,
+        Self::Multicast,
+        Self::Stream,
+        Self::Upload,
+    ];
+
+    pub(crate) async fn make(self, nodes: &Configuration) -> Result<(), Failure> {
+        let [follower, faulty] = [FOLLOWER, FAULTY[0]].map(|id| &nodes.nodes()[id as usize - 1]);
+        let staged_read = || nodes.read(false).staged(Stage::adaptive()).majority();
+        let each = || nodes.each(|node: Node| StoreNodeClient::write(&node, false));
+        match self {
+            Self::Majority => _ = nodes.write(false).majority().await?,
+            Self::Ordered => _ = nodes.append().majority().await?,
+            Self::OrderKey => _ = nodes.write(false).order_key(1).majority().await?,
+            Self::All => _ = nodes.write(false).all().await?,
+            Self::Retried => _ = nodes.read(false).retry(Retry::up_to(3)).all().await?,
+            Self::Staged => _ = staged_read().await?,
+            Self::Each => _ = each().majority().await?,
+            Self::StagedEach => _ = each().staged(Stage::adaptive()).majority().await?,
+            Self::Rpc => _ = faulty.write(false).await?,
+            Self::WaitForReady => _ = faulty.write(false).wait_for_ready(true).await?,
+            Self::Failover => _ = follower.write(true).failover(nodes).await?,
+            Self::IdempotentFailover => _ = follower.read(true).failover(nodes).await?,
+            Self::FailoverFromFaulty => _ = faulty.read(false).failover(nodes).await?,
+            Self::StagedAndFailover => {
+                staged_read().await?;
+                follower.write(true).failover(nodes).await?;
+            }
+            Self::Unicast => faulty.note().await?,
+            Self::Multicast => nodes.note().majority().await?,
+            Self::Stream => {
+                _ = StoreClient::scan(nodes).send().correctable(nodes.len() / 2 + 1).done().await?;
+            }
+            Self::Upload => _ = nodes.load(stream::iter(0..4)).majority().await?,
+        }
+        Ok(())
+    }
+}
+
+impl From<QuorumError> for Failure {
+    fn from(error: QuorumError) -> Self {
+        Self { is_ambiguous: error.is_ambiguous() }
+    }
+}
+
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Self {
+        Self { is_ambiguous: error.is_ambiguous() }
+    }
+}
