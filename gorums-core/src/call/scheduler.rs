@@ -59,6 +59,12 @@ pub(super) enum Hedge {
     Never,
 }
 
+impl Hedge {
+    pub(super) fn is_failover(self) -> bool {
+        matches!(self, Self::OneByOne | Self::Never)
+    }
+}
+
 struct Retries {
     policy: Retry,
     /// The nodes that have failed, or whose attempts are watched.
@@ -158,7 +164,7 @@ impl Scheduler {
 
     /// Whether the call asks one node after the other.
     pub(super) fn is_failover(&self) -> bool {
-        matches!(self.plan, Plan::Stages(Stages { hedge: Hedge::OneByOne | Hedge::Never, .. }))
+        matches!(&self.plan, Plan::Stages(stages) if stages.hedge.is_failover())
     }
 
     /// When an attempt that starts `now` is given up.

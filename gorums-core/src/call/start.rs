@@ -17,7 +17,7 @@ use crate::call::scheduler::Scheduler;
 use crate::call::stage::{NO_RULE, Rank, Stage, WouldDecide};
 use crate::error::Fault;
 use crate::id::MessageId;
-use crate::link::calls::entry::{Entry, Mode};
+use crate::link::calls::entry::{Entry, Mode, Staging};
 use crate::link::calls::options::{CallOptions, Timeout};
 use crate::link::ids::Target;
 use crate::link::node::Node;
@@ -120,7 +120,10 @@ impl Setup {
             drop(ranks);
             let mut call = self.unregistered_call(Kind::Unary, requests, now);
             let later = selection.first_and_later_stages().1.iter().copied().map(Target::at);
-            self.register(&mut call.flight, Mode::Each, &|entry| entry.hold_for_later_stage(later.clone()));
+            let staging = if hedge.is_failover() { Staging::Failover } else { Staging::Quorum };
+            self.register(&mut call.flight, Mode::Each, &|entry| {
+                entry.hold_for_later_stage(staging, later.clone())
+            });
             let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
             let mut attempts = Attempts::new(scheduler, prepared, &call.flight);
             attempts.offer_first_stage(&mut call.flight);

@@ -16,8 +16,9 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// ```
     ///
     /// The other nodes are tried in the order that a [`Stage`](crate::Stage) describes, the fastest first. The
-    /// deadline is that of the whole call. A node that was slow gets a [trial](crate::Stage#trials) now and then: one call
-    /// asks it before the fastest node, unless its ping shows that it is too far away to be faster.
+    /// deadline is that of the whole call. A failover makes no [trials](crate::Stage#trials), so a node that was slow stays behind
+    /// until other calls have measured it again. If the node has left a failover unanswered, a trial does not count: once it has had
+    /// one, it stays behind until it replies to a failover.
     ///
     /// A reply counts as an answer. So does a status of the class [`Permanent`](crate::ErrorClass::Permanent), such as
     /// `NOT_FOUND`, because other nodes would return it, too. After every other failure, the call asks the next node at

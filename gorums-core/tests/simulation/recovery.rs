@@ -127,9 +127,20 @@ async fn script(sim: Sim) {
     }
     phase.set(Phase::Recovery);
     sleep(SOON).await;
+    nodes.iter().for_each(keep_awake);
     phase.set(Phase::Comparison);
     sim.join_clients().await;
     verdict.take().deliver(&sim);
+}
+
+/// The simulator lets a host that has been idle notice a message some milliseconds late. A node that calls avoid is idle, so its trial
+/// would measure that delay, and G12 would allow it to wait for the next trial.
+fn keep_awake(node: &Host) {
+    node.spawn(async {
+        loop {
+            sleep(10 * MS).await;
+        }
+    });
 }
 
 fn nemesis(cluster: &Arc<Cluster>, nodes: &[Host]) -> Nemesis {
@@ -199,7 +210,7 @@ async fn compare(call: Call, old: &Configuration, fresh: &Configuration, verdict
     // The twins share their servers. If those had not recovered, both would fail alike.
     if !old.failures.is_empty() || !fresh.failures.is_empty() || old.missed > fresh.missed {
         verdict.add(SAME_RESULTS, format_args!("{call:?}: old {old:?}, fresh {fresh:?}"));
-    } else if old.latency > fresh.latency + fresh.latency / 4 + 2 * MS {
+    } else if call.regains_its_latency() && old.latency > fresh.latency + fresh.latency / 4 + 2 * MS {
         verdict.add(SAME_LATENCY, format_args!("{call:?}: old {old:?}, fresh {fresh:?}"));
     }
 }

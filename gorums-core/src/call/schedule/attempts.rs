@@ -51,6 +51,9 @@ impl Attempts {
     pub(super) fn retry_if_failed(&mut self, flight: &Flight, reply: &RawReply) -> bool {
         let (target, fault) = (reply.target, reply.result.as_ref().err());
         self.scheduler.end_attempt(target.index());
+        if fault.is_none() && self.scheduler.is_failover() {
+            flight.node(target).counters().latency.set_has_ignored_failover(false);
+        }
         self.may_have_run[target.index()] = fault.is_none_or(Fault::is_ambiguous);
         fault.is_some_and(|fault| {
             self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))

@@ -1,4 +1,4 @@
-//! The order in which staged calls and failovers prefer their nodes, and the [trials](crate::link::node::latency) that renew it.
+//! The order in which staged calls and failovers prefer their nodes, and the [trials](crate::link::node::latency) by which staged calls renew it.
 
 use std::time::Duration;
 
@@ -50,27 +50,15 @@ impl<'a> Rank<'a> {
 
 /// The indices of the nodes other than `first`, in the order in which a failover asks them.
 ///
-/// A failover asks one node at a time, so a trial delays it. Only a node that is near enough to be the fastest gets one.
+/// A failover makes no trials. It asks one node at a time, so a trial of a node that still hangs would cost the whole call (G2).
 pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
-    let (mut order, now) = (indices_by_rank(nodes), Instant::now());
-    order.retain(|index| nodes[*index] != *first);
-    let Some(fastest) = order.first().and_then(|index| nodes[*index].latency()) else { return order };
-    let mut tried = None;
-    for position in 1..order.len() {
-        let node = &nodes[order[position]];
-        let rank = Rank::of(node);
-        if node.counters().round_trip() < fastest && rank.record_passed_over(now) && tried.is_none() {
-            rank.begin_trial(now);
-            tried = Some(position);
-        }
-    }
-    order[..=tried.unwrap_or(0)].rotate_right(1);
-    order
-}
-
-fn indices_by_rank(nodes: &[Node]) -> Order {
     let mut order: Order = (0..nodes.len()).collect();
-    sort_by_key(&mut order, |index| Rank::of(&nodes[*index]).key());
+    order.retain(|index| nodes[*index] != *first);
+    sort_by_key(&mut order, |index| {
+        let mut rank = Rank::of(&nodes[*index]);
+        rank.has_failed_without_reply |= rank.counters.latency.misleads_failovers();
+        rank.key()
+    });
     order
 }
 
@@ -82,6 +70,10 @@ mod tests {
     use crate::link::node::state::Connectivity;
 
     const MS: Duration = Duration::from_millis(1);
+
+    fn indices_by_rank(nodes: &[Node]) -> Order {
+        failover_order(nodes, &Node::detached(1).nodes()[0])
+    }
 
     #[test]
     fn the_unmeasured_are_asked_first_and_the_unreachable_last() {

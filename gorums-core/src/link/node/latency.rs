@@ -1,6 +1,6 @@
 //! The average latency of a node, by which staged calls and failovers choose their nodes.
 //!
-//! Only requests renew the average, and a node that seems slow gets none. So these calls also give such a node a *trial* now and then (G12).
+//! Only requests renew the average, and a node that seems slow gets none. So staged calls also give such a node a *trial* now and then (G12).
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,12 +24,22 @@ pub(crate) struct Latency {
     last_trial_millis: AtomicU64,
     /// How many calls have passed the node over since then, as far as that matters.
     times_passed_over: AtomicU8,
+    /// Whether a failover has waited for the node in vain, and the node has replied to none since.
+    has_ignored_failover: AtomicBool,
 }
 
 impl Default for Latency {
     fn default() -> Self {
-        let (average, is_on_trial, last_trial_millis, times_passed_over) = Default::default();
-        Self { average, is_on_trial, created: Instant::now(), last_trial_millis, times_passed_over }
+        let (average, is_on_trial, last_trial_millis, times_passed_over, has_ignored_failover) =
+            Default::default();
+        Self {
+            average,
+            is_on_trial,
+            created: Instant::now(),
+            last_trial_millis,
+            times_passed_over,
+            has_ignored_failover,
+        }
     }
 }
 
@@ -76,6 +86,16 @@ impl Latency {
         self.last_trial_millis.store((now - self.created).as_millis() as u64, Relaxed);
         self.times_passed_over.store(0, Relaxed);
         self.is_on_trial.store(true, Relaxed);
+    }
+
+    pub(crate) fn set_has_ignored_failover(&self, has_ignored: bool) {
+        self.has_ignored_failover.store(has_ignored, Relaxed);
+    }
+
+    /// Whether failovers cannot trust the average, because trials erase what they have learned. A node whose disk hangs passes
+    /// each trial with a read, and would then cost a write each time.
+    pub(crate) fn misleads_failovers(&self) -> bool {
+        self.has_ignored_failover.load(Relaxed) && self.last_trial_millis.load(Relaxed) > 0
     }
 }
 

@@ -57,6 +57,11 @@ impl Call {
         }
     }
 
+    /// Whether G12 promises this call the latency of a fresh configuration. A failover does not go back to a node that was slow.
+    pub fn regains_its_latency(self) -> bool {
+        !matches!(self.kind, Kind::Failover)
+    }
+
     pub async fn make(self, nodes: &Configuration) -> Result<(), Box<dyn Error>> {
         let (Self { stage, millis, .. }, data) = (self, padding(self.bytes));
         let work = || nodes.work(millis, 0, data.clone());

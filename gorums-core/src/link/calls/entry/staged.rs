@@ -14,11 +14,21 @@ pub(crate) struct StartTimes {
     pub(super) call_started_at: Instant,
     /// The channels that were asked after the start, each with the time of its last attempt.
     later_request_times: Vec<(Ordinal, Instant)>,
-    is_staged: bool,
+    /// `None` unless the call is staged.
+    staging: Option<Staging>,
     /// Whether the replies to this call update the latency averages of their nodes.
     pub(super) measures_latency: bool,
     /// Whether they also go into the histograms of their nodes.
     is_sampled: bool,
+}
+
+/// How a staged call asks its nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Staging {
+    /// A quorum first, and then the others.
+    Quorum,
+    /// One after the other.
+    Failover,
 }
 
 impl StartTimes {
@@ -26,7 +36,7 @@ impl StartTimes {
         Self {
             call_started_at: at,
             later_request_times: Vec::new(),
-            is_staged: false,
+            staging: None,
             measures_latency: true,
             is_sampled: false,
         }
@@ -41,8 +51,12 @@ impl StartTimes {
 
 impl Entry {
     /// Makes the call a staged one. These targets are held back until they are [released](Self::release_held_request).
-    pub(crate) fn hold_for_later_stage(&mut self, targets: impl IntoIterator<Item = Target>) {
-        self.start_times.is_staged = true;
+    pub(crate) fn hold_for_later_stage(
+        &mut self,
+        staging: Staging,
+        targets: impl IntoIterator<Item = Target>,
+    ) {
+        self.start_times.staging = Some(staging);
         for target in targets {
             self.records[target.index()].progress = Progress::Held;
         }
@@ -102,7 +116,7 @@ impl Entry {
     /// Excludes this call from the nodes' latency averages. Staged calls are always timed, because they choose their
     /// nodes by latency.
     pub(crate) fn skip_latency_unless_staged(&mut self) {
-        self.start_times.measures_latency &= self.start_times.is_staged;
+        self.start_times.measures_latency &= self.start_times.staging.is_some();
     }
 
     /// Includes this call in the histograms of its nodes.
@@ -111,7 +125,7 @@ impl Entry {
     }
 
     pub(crate) fn is_staged(&self) -> bool {
-        self.start_times.is_staged
+        self.start_times.staging.is_some()
     }
 
     /// Updates latencies at the end of a call. If a staged call had to ask more nodes, the nodes that have
@@ -124,7 +138,11 @@ impl Entry {
         for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress.is_in_flight() {
                 let waited = now - self.start_times.of_request(node.ordinal).at;
-                node.endpoint.counters.record_latency_lower_bound(waited);
+                let counters = &node.endpoint.counters;
+                if self.start_times.staging == Some(Staging::Failover) && counters.latency() < Some(waited) {
+                    counters.latency.set_has_ignored_failover(true);
+                }
+                counters.record_latency_lower_bound(waited);
             }
         }
     }
@@ -148,7 +166,7 @@ mod tests {
     fn staged(start: Instant) -> Entry {
         let mut entry = Entry::vacant();
         entry.begin(Targets::Many(Node::detached(3).members().clone()).roster(), Mode::Each, start);
-        entry.hold_for_later_stage([1, 2].map(Target::at));
+        entry.hold_for_later_stage(Staging::Quorum, [1, 2].map(Target::at));
         entry
     }
 

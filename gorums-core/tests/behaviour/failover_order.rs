@@ -1,0 +1,95 @@
+//! G2: a failover does not go back to a node that has left a write unanswered, while another node answers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+
+use gorums_core::testing::Cluster;
+use gorums_core::{Configuration, NodeError, Server, ServerContext, Stage, Status};
+use tokio::time::{sleep, timeout};
+
+use crate::common::{MS, SECOND};
+
+const FOLLOWER: u32 = 1;
+/// The node that calls prefer while it is healthy.
+const NEAR: u32 = 2;
+const FAR: u32 = 3;
+
+#[gorums_macros::service(crate = "::gorums_core")]
+trait Log {
+    #[quorumcall(concurrent)]
+    async fn read(&self) -> Result<(), Status>;
+    /// Returns the id of the node.
+    #[rpc(concurrent)]
+    async fn append(&self, ctx: &ServerContext) -> Result<u32, Status>;
+}
+
+struct Replica {
+    id: u32,
+    /// The node whose disk hangs, or 0. It still answers pings and reads.
+    hung: Arc<AtomicU32>,
+}
+
+impl Log for Replica {
+    async fn read(&self) -> Result<(), Status> {
+        Ok(())
+    }
+
+    async fn append(&self, ctx: &ServerContext) -> Result<u32, Status> {
+        if self.hung.load(SeqCst) == self.id {
+            ctx.cancelled().await;
+            return Err(Status::cancelled("the caller has given up"));
+        }
+        if self.id == FOLLOWER { Err(Status::failed_precondition("not the leader")) } else { Ok(self.id) }
+    }
+}
+
+async fn start() -> (Cluster, Configuration, Arc<AtomicU32>) {
+    let hung = Arc::<AtomicU32>::default();
+    let shared = hung.clone();
+    let replica = move |id: gorums_core::NodeId| Replica { id: id.get(), hung: shared.clone() };
+    let mut cluster =
+        Cluster::in_memory(3, move |id| Server::builder().add_service(LogServer::new(replica(id)))).await;
+    for (id, round_trip) in [(FOLLOWER, 2 * MS), (NEAR, 2 * MS), (FAR, 20 * MS)] {
+        cluster.faults(id).set_link(round_trip, 1_000_000_000);
+    }
+    let nodes = cluster.configuration();
+    nodes.read().all().await.unwrap();
+    (cluster, nodes, hung)
+}
+
+async fn append_from(first: u32, nodes: &Configuration) -> Result<u32, NodeError> {
+    nodes.node(first).unwrap().append().failover(nodes).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_disk_costs_one_write() {
+    // The caller's own limit ends the call before or after its deadline.
+    for (has_staged_reads, limit) in [(false, 60 * SECOND), (true, 60 * SECOND), (true, SECOND)] {
+        let (_cluster, nodes, hung) = start().await;
+        hung.store(NEAR, SeqCst);
+        let mut lost = 0;
+        for _ in 0..120 {
+            if has_staged_reads {
+                nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
+            }
+            lost += u32::from(!matches!(timeout(limit, append_from(FOLLOWER, &nodes)).await, Ok(Ok(FAR))));
+            sleep(SECOND).await;
+        }
+        assert_eq!(lost, 1, "{has_staged_reads}, {limit:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_gets_its_place_back_when_it_replies_to_a_failover() {
+    let (_cluster, nodes, hung) = start().await;
+    hung.store(NEAR, SeqCst);
+    append_from(FOLLOWER, &nodes).await.unwrap_err();
+    hung.store(0, SeqCst);
+    for _ in 0..30 {
+        nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
+        sleep(SECOND).await;
+    }
+    assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), FAR);
+    assert_eq!(append_from(NEAR, &nodes).await.unwrap(), NEAR);
+    assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), NEAR);
+}
