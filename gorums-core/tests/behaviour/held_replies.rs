@@ -18,6 +18,8 @@ const CALLS: usize = 48;
 const MANY_CALLS: usize = 400;
 /// How many finished replies may be on their way when a further handler computes.
 const REPLIES_ON_THEIR_WAY: usize = 8;
+/// If each of these slept for 50 ms, one after the other, they would outlast [`PATIENCE`].
+const RELAYS: usize = 600;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[gorums_macros::service(crate = "::gorums_core")]
@@ -34,6 +36,12 @@ trait Ledger {
     async fn long_poll(&self) -> Result<(), Status>;
     #[rpc(stream, concurrent)]
     async fn watch(&self, updates: Updates<u64>) -> Result<(), Status>;
+    /// Waits for a lock that all these handlers share.
+    #[rpc(concurrent)]
+    async fn relay(&self) -> Result<(), Status>;
+    /// Blocks the task of its stream until all relays have finished.
+    #[rpc(concurrent)]
+    async fn block(&self) -> Result<(), Status>;
 }
 
 #[derive(Default)]
@@ -41,6 +49,9 @@ struct Node {
     committed: watch::Sender<bool>,
     may_commit: Notify,
     actor: OnceLock<mpsc::UnboundedSender<oneshot::Sender<()>>>,
+    baton: Arc<tokio::sync::Mutex<()>>,
+    /// Keeps the relays waiting until the task of their stream is blocked.
+    held_baton: Mutex<Option<tokio::sync::OwnedMutexGuard<()>>>,
     started: AtomicUsize,
     computed: AtomicUsize,
     /// The replies that the client has got.
@@ -104,6 +115,26 @@ impl Ledger for Node {
 
     async fn watch(&self, _: Updates<u64>) -> Result<(), Status> {
         self.long_poll().await
+    }
+
+    async fn relay(&self) -> Result<(), Status> {
+        self.started.fetch_add(1, SeqCst);
+        let _baton = self.baton.lock().await;
+        self.record_answer(1);
+        Ok(())
+    }
+
+    async fn block(&self) -> Result<(), Status> {
+        let (finished, changed) = &self.answered;
+        let is_late = tokio::task::block_in_place(|| {
+            self.held_baton.lock().unwrap().take();
+            changed
+                .wait_timeout_while(finished.lock().unwrap(), PATIENCE, |count| *count < RELAYS)
+                .unwrap()
+                .1
+                .timed_out()
+        });
+        if is_late { Err(Status::aborted("the other handlers have slept")) } else { Ok(()) }
     }
 }
 
@@ -202,5 +233,18 @@ async fn open_watches_and_long_polls_keep_no_reply_behind_the_handlers_of_other_
         for result in join_all(busy).await {
             result.unwrap();
         }
+    }
+}
+
+#[tokio::test]
+async fn handlers_do_not_sleep_for_a_writer_that_a_handler_blocks() {
+    let setup = Setup::new(2).await;
+    let client = setup.connect().await;
+    *setup.node.held_baton.lock().unwrap() = setup.node.baton.clone().try_lock_owned().ok();
+    let relays: Vec<_> = (0..RELAYS).map(|_| client.relay().send()).collect();
+    setup.settled(RELAYS).await;
+    client.block().await.unwrap();
+    for result in join_all(relays).await {
+        result.unwrap();
     }
 }

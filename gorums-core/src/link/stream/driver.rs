@@ -231,6 +231,7 @@ impl<T: Transport> Driver<T> {
                 Ok(NextPass::Now | NextPass::WhenWoken(_)) => {}
             }
         }
+        self.router.outbox().record_yield();
         Part::Yields
     }
 

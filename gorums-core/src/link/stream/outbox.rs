@@ -9,13 +9,13 @@ use std::task::Waker;
 
 use bytes::BytesMut;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use crate::id::MessageId;
 use crate::link::flow::handlers::Flows;
 use crate::link::ids::Epoch;
 use crate::link::queue::Buffer;
-use crate::link::stream::overdue::{BatchAge, GiveWay, GivenWay, MAX_SLEEP};
+use crate::link::stream::overdue::{BatchAge, GiveWay, GivenWay};
 use crate::sync::Mutex;
 use crate::wire;
 use crate::wire::signal::Signal;
@@ -31,7 +31,7 @@ pub(crate) struct Outbox {
     state: Mutex<State>,
     /// The bytes of messages in `state`. This copy can be read without the lock before each request starts.
     queued_bytes: AtomicUsize,
-    /// Notified when messages were taken out, and when the driver cannot take overdue ones.
+    /// Notified when messages were taken out, and when the driver gets its turn at overdue ones.
     room_freed: Notify,
     /// Whether the peer uses credit-based flow control for streamed replies.
     supports_credit: AtomicBool,
@@ -50,6 +50,8 @@ struct State {
     messages: Buffer,
     age: BatchAge,
     driver_waker: Option<Waker>,
+    /// Whether the driver is being polled. If it is not, and has left no waker, it waits in a run queue.
+    is_driver_running: bool,
     /// Set by a wake-up, so that a running driver checks for work again before it sleeps.
     was_woken: bool,
     has_ended: bool,
@@ -109,14 +111,24 @@ impl Outbox {
         if state.driver_waker.is_some() || state.messages.len() == 0 {
             return None;
         }
-        state.age.next_step(given, Instant::now()).inspect(|_| self.is_overdue.store(true, Relaxed))
+        let now = Instant::now();
+        if !state.age.record_overtaking(now) {
+            return None;
+        }
+        self.is_overdue.store(true, Relaxed);
+        if state.is_driver_running { None } else { state.age.next_step(given, now) }
     }
 
-    /// Waits until the driver has had its turn at the overdue replies, or for [`MAX_SLEEP`].
+    /// Waits until the driver gets its turn at the overdue replies, or handlers have given way to them for long enough.
     pub(crate) async fn wait_for_overdue_batch(&self) {
-        let taken = self.room_freed.notified();
-        if self.is_overdue() {
-            let _ = timeout(MAX_SLEEP, taken).await;
+        let driver_runs = self.room_freed.notified();
+        let deadline = {
+            let state = self.state.lock();
+            let is_driver_queued = !state.is_driver_running && state.driver_waker.is_none();
+            state.age.give_way_deadline().filter(|_| is_driver_queued && self.is_overdue())
+        };
+        if let Some(deadline) = deadline {
+            let _ = timeout_at(deadline, driver_runs).await;
         }
     }
 
@@ -220,10 +232,20 @@ impl Outbox {
         }
     }
 
-    /// Notes that the driver is running and needs no wake-up. It calls [`park`](Self::park) before it sleeps again.
+    /// Notes that the driver is running and needs no wake-up. It calls [`park`](Self::park) before it sleeps again, and
+    /// [`record_yield`](Self::record_yield) before it yields.
     pub(crate) fn unpark(&self) {
         let mut state = self.state.lock();
-        (state.driver_waker, state.was_woken) = (None, false);
+        (state.driver_waker, state.was_woken, state.is_driver_running) = (None, false, true);
+        drop(state);
+        if self.is_overdue() {
+            self.room_freed.notify_waiters();
+        }
+    }
+
+    /// Notes that the driver goes back into a run queue.
+    pub(super) fn record_yield(&self) {
+        self.state.lock().is_driver_running = false;
     }
 
     /// Registers the driver's waker, and returns true if the driver may sleep. Returns false if it was woken meanwhile,
@@ -232,12 +254,7 @@ impl Outbox {
         let mut state = self.state.lock();
         let may_wait = !mem::take(&mut state.was_woken) && state.messages.len() <= seen_len;
         if may_wait {
-            state.driver_waker = Some(waker.clone());
-            if self.is_overdue() {
-                // The replies now wait for the peer, so handlers need not give way to them.
-                drop(state);
-                self.room_freed.notify_waiters();
-            }
+            (state.driver_waker, state.is_driver_running) = (Some(waker.clone()), false);
         }
         may_wait
     }

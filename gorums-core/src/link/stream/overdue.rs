@@ -1,7 +1,8 @@
 //! Keeps finished replies from waiting behind handlers. Pure.
 //!
 //! The driver that writes them may stand behind many runnable handlers in Tokio's run queue, and no wake-up moves it forward.
-//! But the handlers can move back: once the replies are overdue, they give way until the driver has had its turn.
+//! But the handlers can move back: once the replies are overdue, they give way until the driver has its turn.
+//! They do not give way to a driver that is running, such as one that a handler blocks: that would gain nothing.
 
 use std::time::Duration;
 
@@ -9,16 +10,16 @@ use tokio::time::Instant;
 
 use crate::link::stream::delay::MAX_DELAY;
 
-/// The longest that a handler sleeps for one batch. Even on a busy machine, the driver gets its turn sooner, unless a
-/// handler blocks the driver's own task.
-pub(super) const MAX_SLEEP: Duration = Duration::from_millis(50);
+/// How long handlers give way to one batch, all of them together. Even on a busy machine, the driver gets its turn sooner, unless
+/// its thread is blocked.
+const MAX_GIVE_WAY: Duration = Duration::from_millis(50);
 
 /// How a handler lets the driver go first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GiveWay {
     /// It goes to the back of its thread's queue, which is enough if the driver is in that queue.
     Yield,
-    /// It sleeps until the driver has run. Its thread runs out of work, and takes the driver from another queue.
+    /// It sleeps until the driver runs. Its thread runs out of work, and takes the driver from another queue.
     Sleep,
 }
 
@@ -36,11 +37,19 @@ pub(super) struct BatchAge {
 pub(crate) struct GivenWay(Option<(u64, GiveWay)>);
 
 impl BatchAge {
-    /// How a handler that is about to run has to give way; `None` if it may run.
-    pub(super) fn next_step(&mut self, given: &mut GivenWay, now: Instant) -> Option<GiveWay> {
-        if now < *self.overdue_at.get_or_insert_with(|| now + MAX_DELAY) {
-            return None;
-        }
+    /// Records that a handler is about to run ahead of the batch. Returns whether the batch is overdue.
+    pub(super) fn record_overtaking(&mut self, now: Instant) -> bool {
+        now >= *self.overdue_at.get_or_insert_with(|| now + MAX_DELAY)
+    }
+
+    /// When handlers stop giving way to the batch.
+    pub(super) fn give_way_deadline(&self) -> Option<Instant> {
+        self.overdue_at.map(|overdue_at| overdue_at + MAX_GIVE_WAY)
+    }
+
+    /// How a handler has to give way to the overdue batch; `None` if it may run.
+    pub(super) fn next_step(&self, given: &mut GivenWay, now: Instant) -> Option<GiveWay> {
+        self.give_way_deadline().filter(|deadline| now < *deadline)?;
         let step = match given.0.filter(|(batch, _)| *batch == self.number) {
             None => GiveWay::Yield,
             Some((_, GiveWay::Yield)) => GiveWay::Sleep,
@@ -63,11 +72,19 @@ mod tests {
     fn a_handler_gives_way_to_each_overdue_batch_but_not_for_ever() {
         let (mut age, mut given, start) = (BatchAge::default(), GivenWay::default(), Instant::now());
         for _ in 0..2 {
-            assert_eq!(age.next_step(&mut given, start), None);
-            assert_eq!(age.next_step(&mut given, start + MAX_DELAY / 2), None);
+            let is_overdue = [0, 1, 2].map(|halves| age.record_overtaking(start + halves * MAX_DELAY / 2));
+            assert_eq!(is_overdue, [false, false, true]);
             let steps = [(); 4].map(|()| age.next_step(&mut given, start + MAX_DELAY));
             assert_eq!(steps, [Some(GiveWay::Yield), Some(GiveWay::Sleep), None, None]);
             age.begin_next_batch();
         }
+    }
+
+    #[test]
+    fn all_handlers_share_one_deadline_for_a_batch() {
+        let (mut age, start) = (BatchAge::default(), Instant::now());
+        age.record_overtaking(start);
+        let step_of_new_handler = |after| age.next_step(&mut GivenWay::default(), start + MAX_DELAY + after);
+        assert_eq!([MAX_GIVE_WAY / 2, MAX_GIVE_WAY].map(step_of_new_handler), [Some(GiveWay::Yield), None]);
     }
 }
