@@ -212,7 +212,8 @@ impl ConfigurationBuilder {
 
     /// Takes the [metadata](Self::metadata) from a channel, for a token that has to be renewed. Each new stream sends the latest
     /// value. Streams that are open go on, and their handlers still see the value with which they were opened. A node
-    /// that has refused a stream is dialled again as soon as there is a new value, and calls wait for that.
+    /// that has refused a stream is dialled again as soon as there is a different value, and calls wait for that. If it refuses that
+    /// value too, the next one is tried within a second, and calls fail until then.
     pub fn metadata_from(mut self, metadata: watch::Receiver<MetadataMap>) -> Self {
         self.options.headers = metadata;
         self

@@ -26,7 +26,7 @@ pub(crate) use self::closing::{KeepOpenGuard, NEVER};
 use self::drops::DropLog;
 use self::load::ReportedLoad;
 pub(crate) use self::load::quorum_queue_delay;
-pub(crate) use self::renewal::SentMetadata;
+pub(crate) use self::renewal::RefusedMetadata;
 use crate::id::NodeId;
 use crate::link::flow::uploads::Uploads;
 use crate::link::ids::{Epoch, Ordinal};
@@ -81,7 +81,7 @@ struct Liveness {
     /// Whether the dialler should skip its back-off and reconnect at once.
     is_redial_requested: AtomicBool,
     /// The metadata that the node has refused, if that is why there is no stream.
-    refused_metadata: Mutex<Option<SentMetadata>>,
+    refused_metadata: Mutex<Option<RefusedMetadata>>,
 }
 
 impl Channel {

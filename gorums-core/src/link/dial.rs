@@ -21,7 +21,7 @@ use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
-use crate::link::channel::{Channel, NEVER, SentMetadata};
+use crate::link::channel::{Channel, NEVER, RefusedMetadata};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
 use crate::link::node::ChannelTaskFactory;
@@ -69,8 +69,8 @@ struct Dialler {
     redial_state: RedialState,
     /// Whether calls have cut the last pause of the current outage short.
     has_dialled_on_demand: bool,
-    /// Whether the last dial was refused with metadata that was outdated by then.
-    was_refusal_outdated: bool,
+    /// Present if the node has refused this channel's last dial.
+    last_refusal: Option<RefusedMetadata>,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     jitter_rng: Option<fastrand::Rng>,
     /// The tasks that run retired streams and old connections until their remaining calls have ended.
@@ -87,7 +87,7 @@ impl Dialler {
             opener: Opener::new(channel.clone(), node),
             redial_state: RedialState::new(options.backoff.unwrap_or_default()),
             has_dialled_on_demand: false,
-            was_refusal_outdated: false,
+            last_refusal: None,
             jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
@@ -160,6 +160,7 @@ impl Dialler {
         // A node that answers pings but refuses the stream is treated like one that is down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
             self.redial_state.record_answer(Instant::now(), has_answered);
+            self.last_refusal = None;
         }
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {
@@ -220,7 +221,10 @@ impl Dialler {
             // Both reasons may hold, and one dial serves them.
             self.channel.set_refused_metadata(None);
             self.channel.take_redial_request();
-            self.redial_state.reset_backoff();
+            // A node that refuses streams was running all along, and may well refuse the next one.
+            if self.last_refusal.is_none() {
+                self.redial_state.reset_backoff();
+            }
             self.channel.with_queue(Queue::resume_accepting);
             self.publish_main_connection(MainConnection::Dialling);
         }
@@ -237,7 +241,9 @@ impl Dialler {
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
         let mut redial = self.redial_state.record_failure(now, jitter);
-        let mut refused_metadata = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
+        let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
+        self.last_refusal = sent.map(|sent| RefusedMetadata::new(sent, self.last_refusal.as_ref(), now));
+        let mut refused_metadata = self.last_refusal.clone();
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
             // and copy its decision on whether requests fail at once.
@@ -248,14 +254,10 @@ impl Dialler {
                 (redial.fail_fast, refused_metadata) = (*fail_fast, of_main.clone());
             }
         }
-        // Requests that were queued after a renewal wait for the next dial. That happens only once in a row, because the
-        // metadata may keep changing.
-        let is_outdated = refused_metadata.as_ref().is_some_and(SentMetadata::is_outdated);
-        self.was_refusal_outdated = is_outdated && !self.was_refusal_outdated;
-        redial.fail_fast &= !self.was_refusal_outdated;
-        if is_outdated && !self.was_refusal_outdated {
-            refused_metadata = Some(SentMetadata::latest(&channel.pool().options().headers).1);
-        }
+        // If the metadata was renewed during the dial, requests wait for the next one.
+        let latest = &channel.pool().options().headers;
+        redial.fail_fast &=
+            !refused_metadata.as_ref().is_some_and(|refused| refused.is_renewal_due(latest, now));
         channel.set_refused_metadata(refused_metadata.clone());
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");

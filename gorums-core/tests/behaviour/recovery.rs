@@ -46,14 +46,13 @@ async fn staged_read(nodes: &Configuration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_return_to_a_near_node_that_was_slow() {
-    for kind in ["staged", "each", "failover"] {
+async fn staged_calls_return_to_a_near_node_that_was_slow() {
+    for kind in ["staged", "each"] {
         let (cluster, _, nodes) = near_and_far().await;
         let each = || nodes.each(|node| node.rpc(&ECHO, text("x"))).staged(Stage::adaptive());
         let call = async || match kind {
             "staged" => staged_read(&nodes).await,
-            "each" => drop(each().majority().await.unwrap()),
-            _ => drop(nodes.nodes()[0].rpc(&ECHO, text("fail:1")).failover(&nodes).await.unwrap()),
+            _ => drop(each().majority().await.unwrap()),
         };
         time(10, SECOND, call).await;
         cluster.faults(2).set_both(Traffic::Delay(10 * FAR));
@@ -64,6 +63,18 @@ async fn calls_return_to_a_near_node_that_was_slow() {
         latencies.sort();
         assert!(latencies[4] < FAR / 4, "{kind}: {latencies:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failovers_return_to_a_near_node_once_other_calls_have_measured_it() {
+    let (cluster, _, nodes) = near_and_far().await;
+    let failover = async || drop(nodes.nodes()[0].rpc(&ECHO, text("fail:1")).failover(&nodes).await.unwrap());
+    cluster.faults(2).set_both(Traffic::Delay(10 * FAR));
+    time(10, SECOND, failover).await;
+    cluster.faults(2).set_link(NEAR, GIGABIT);
+    assert!(time(60, SECOND, failover).await.iter().all(|latency| *latency >= FAR));
+    time(30, SECOND, async || staged_read(&nodes).await).await;
+    assert!(time(1, SECOND, failover).await[0] < FAR / 4);
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,6 +147,50 @@ async fn a_renewed_token_ends_the_back_off_and_a_wrong_one_costs_one_dial() {
     drop(tokens);
     sleep(SECOND).await;
     assert!(nodes.iter().all(|node| node.state() == NodeState::Connected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_that_are_refused_cause_a_dial_a_second() {
+    const SECONDS: u64 = 30;
+    let rare = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
+    // Whether each token differs from the last, the back-off, and how often each node may be dialled.
+    for (is_new, backoff, most) in
+        [(true, None, SECONDS * 5 / 4), (true, Some(rare), SECONDS + 1), (false, Some(rare), 1)]
+    {
+        for order_key in [0, 1] {
+            let (mut cluster, checks) = demanding_a_token().await;
+            let tokens = watch::Sender::new(token(1));
+            let configure = |builder: gorums_core::ConfigurationBuilder| {
+                let builder = builder.metadata_from(tokens.subscribe()).jitter_seed(1).timeout(10 * MS);
+                if let Some(backoff) = backoff { builder.backoff(backoff) } else { builder }
+            };
+            let (nodes, start) = (cluster.configure(configure).unwrap(), Instant::now());
+            for number in (3..).take_while(|_| start.elapsed().as_secs() < SECONDS) {
+                echo(&nodes, order_key).await.unwrap_err();
+                tokens.send_replace(token(if is_new { number } else { 1 }));
+                sleep(10 * MS).await;
+            }
+            let dials = checks.load(SeqCst) / 3;
+            assert!(dials <= most, "{is_new}, {backoff:?}, {order_key}: {dials}");
+            tokens.send_replace(token(2));
+            sleep(SECOND).await;
+            echo(&nodes, order_key).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_do_not_wait_for_a_renewal_that_is_not_due() {
+    let (mut cluster, _) = demanding_a_token().await;
+    let tokens = watch::Sender::new(token(1));
+    let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
+    echo(&nodes, 0).await.unwrap_err();
+    let start = Instant::now();
+    for number in 3..10 {
+        tokens.send_replace(token(number));
+        echo(&nodes, 0).await.unwrap_err();
+    }
+    assert!(start.elapsed() < 100 * MS, "{:?}", start.elapsed());
 }
 
 /// Runs a call as synchronous code would: on a runtime that ends with the call.

@@ -1,52 +1,80 @@
 //! Notices that the user has renewed the metadata of connections since a node refused it, as for an expired token (G12).
 
 use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use tonic::metadata::MetadataMap;
 
 use super::Channel;
 
-/// Remembers which version of the metadata a dial has sent.
-#[derive(Clone)]
-pub(crate) struct SentMetadata(watch::Receiver<MetadataMap>);
+/// How long after a refused renewal the next one is tried. Without it, a program that logs in at each refusal would dial as often as
+/// it calls. Calls that need a node which is down cause dials at about this rate, too.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl SentMetadata {
-    /// The latest metadata, and its version.
-    pub(crate) fn latest(source: &watch::Receiver<MetadataMap>) -> (MetadataMap, Self) {
-        let mut receiver = source.clone();
-        let metadata = receiver.borrow_and_update().clone();
-        (metadata, Self(receiver))
+/// The metadata with which a node has refused a stream.
+#[derive(Clone)]
+pub(crate) struct RefusedMetadata {
+    metadata: Arc<MetadataMap>,
+    /// The earliest time at which other metadata is a reason to dial.
+    next_renewal_at: Instant,
+}
+
+impl RefusedMetadata {
+    /// Records a refusal. `previous` is that of the dial before, if the node has refused that one too.
+    pub(crate) fn new(metadata: MetadataMap, previous: Option<&Self>, now: Instant) -> Self {
+        let next_renewal_at = match previous {
+            None => now,
+            Some(previous) if previous.differs_from(&metadata) => now + RENEWAL_INTERVAL,
+            Some(previous) => previous.next_renewal_at,
+        };
+        Self { metadata: Arc::new(metadata), next_renewal_at }
     }
 
-    pub(crate) fn is_outdated(&self) -> bool {
-        // The receiver's own `has_changed` fails once the sender is gone.
-        self.0.borrow().has_changed()
+    /// Whether the `latest` metadata is different, and may be tried `now`.
+    pub(crate) fn is_renewal_due(&self, latest: &watch::Receiver<MetadataMap>, now: Instant) -> bool {
+        now >= self.next_renewal_at && self.differs_from(&latest.borrow())
+    }
+
+    fn differs_from(&self, other: &MetadataMap) -> bool {
+        (*self.metadata).as_ref() != other.as_ref()
     }
 }
 
 impl Channel {
     /// Records the metadata with which the node has refused the last dial; `None` if that dial has ended in another way.
-    pub(crate) fn set_refused_metadata(&self, sent: Option<SentMetadata>) {
-        *self.liveness.refused_metadata.lock() = sent;
+    pub(crate) fn set_refused_metadata(&self, refused: Option<RefusedMetadata>) {
+        *self.liveness.refused_metadata.lock() = refused;
     }
 
-    /// Resolves when there is newer metadata than what the node has refused.
+    /// Resolves when the metadata differs from what the node has refused, and may be tried.
     pub(crate) async fn metadata_renewed(&self) {
         let refused = self.liveness.refused_metadata.lock().clone();
-        if let Some(SentMetadata(mut receiver)) = refused
-            && receiver.changed().await.is_ok()
-        {
-            return;
+        if let Some(refused) = refused {
+            if Instant::now() < refused.next_renewal_at {
+                sleep_until(refused.next_renewal_at).await;
+            }
+            let mut latest = self.pool().options().headers.clone();
+            loop {
+                if refused.differs_from(&latest.borrow_and_update()) {
+                    return;
+                }
+                if latest.changed().await.is_err() {
+                    break;
+                }
+            }
         }
         pending::<()>().await;
     }
 
-    /// Lets requests wait for another dial if the node has not seen the latest metadata. The dialler notices that too, but a call may
-    /// be faster.
+    /// Lets requests wait for another dial if a renewal is due. The dialler notices that too, but a call may be faster.
     #[cold]
-    pub(super) fn redial_if_metadata_is_renewed(&self) {
-        let refused = self.liveness.refused_metadata.lock().take_if(|sent| sent.is_outdated());
+    pub(super) fn redial_if_metadata_is_renewed(&self, now: Instant) {
+        let latest = &self.pool().options().headers;
+        let refused =
+            self.liveness.refused_metadata.lock().take_if(|refused| refused.is_renewal_due(latest, now));
         if refused.is_some() {
             self.request_redial();
         }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::error::Source;
-use crate::link::channel::SentMetadata;
+use crate::link::channel::RefusedMetadata;
 use crate::link::dial::claims::Claim;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
@@ -25,7 +25,7 @@ pub(super) enum MainConnection {
         source: Source,
         fail_fast: bool,
         /// The metadata that the node has refused, if that is why the dial has failed.
-        refused_metadata: Option<SentMetadata>,
+        refused_metadata: Option<RefusedMetadata>,
     },
 }
 

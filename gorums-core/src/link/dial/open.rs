@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+use tonic::metadata::MetadataMap;
 
-use crate::link::channel::{Channel, SentMetadata};
+use crate::link::channel::Channel;
 use crate::link::dial::DialSettings;
 use crate::link::dial::accept::accepted;
 use crate::link::dial::claims::Listing;
@@ -45,7 +46,7 @@ pub(super) struct Opener {
     /// keeps the retired stream open.
     draining_stream_number: Option<u64>,
     /// The metadata with which the last stream was opened.
-    pub(super) sent_metadata: Option<SentMetadata>,
+    pub(super) sent_metadata: Option<MetadataMap>,
     pub(super) tcp_dialler: TcpDialler,
     pub(super) ping_policy: PingPolicy,
     pub(super) main_connection: watch::Receiver<MainConnection>,
@@ -146,7 +147,8 @@ impl Opener {
                     break (streams.clone(), shared.clone());
                 }
                 // The main channel is about to dial again.
-                MainConnection::Down { refused_metadata: Some(sent), .. } if sent.is_outdated() => {}
+                MainConnection::Down { refused_metadata: Some(refused), .. }
+                    if refused.is_renewal_due(&self.channel.pool().options().headers, Instant::now()) => {}
                 MainConnection::Down { source, .. } => {
                     return Err(TransportError::Unconnected(source.clone()));
                 }
@@ -181,8 +183,8 @@ impl Opener {
     ) -> Result<Duplex, TransportError> {
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
-        let (metadata, sent) = SentMetadata::latest(&options.headers);
-        self.sent_metadata = Some(sent);
+        let metadata = options.headers.borrow().clone();
+        self.sent_metadata = Some(metadata.clone());
         let mut headers = metadata.into_headers();
         expected_server.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
