@@ -1,8 +1,9 @@
 //! A timer that costs nothing until it is needed, and can be set again.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::outlined::Outlined;
@@ -25,8 +26,14 @@ impl Alarm {
         if timer.deadline() != due {
             timer.as_mut().reset(due);
         }
-        timer.as_mut().poll(cx)
+        poll_timer(timer, cx)
     }
+}
+
+/// Polls a timer outside of Tokio's cooperative budget. So it also fires in a task that uses up its budget in every poll, or that
+/// waits in a `block_on`, where the budget is never renewed.
+pub(crate) fn poll_timer(timer: &mut Pin<Box<Sleep>>, cx: &mut Context<'_>) -> Poll<()> {
+    pin!(unconstrained(timer)).poll(cx)
 }
 
 /// The earlier of two times or timeouts, where `None` means never.

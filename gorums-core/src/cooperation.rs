@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::mem;
 use std::task::{Context, Poll, ready};
 
-use tokio::task::coop::poll_proceed;
+use tokio::task::coop::{has_budget_remaining, poll_proceed};
 
 /// Spends one unit of Tokio's cooperative budget before a future returns, unless that future has had to wait anyway.
 ///
@@ -22,10 +22,12 @@ impl Cooperation {
 
     #[inline]
     pub(crate) fn poll_spend(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if !mem::replace(&mut self.is_done, true) {
-            ready!(poll_proceed(cx)).made_progress();
+        if mem::replace(&mut self.is_done, true) || try_spend(cx) {
+            return Poll::Ready(());
         }
-        Poll::Ready(())
+        // Tokio would put this wake-up off until the task has returned, which it never does while it waits in a `block_on`.
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Like [`poll_spend`](Self::poll_spend), for a stream: the next item costs a unit again.
@@ -35,6 +37,22 @@ impl Cooperation {
         self.is_done = false;
         Poll::Ready(())
     }
+}
+
+/// Spends one unit of the budget, unless it is the last one.
+///
+/// Without any budget, Tokio's timers and channels wait for the task to return. The last unit keeps them working inside a `block_on`.
+#[inline]
+fn try_spend(cx: &mut Context<'_>) -> bool {
+    if has_budget_remaining()
+        && let Poll::Ready(unit) = poll_proceed(cx)
+        && has_budget_remaining()
+    {
+        // Otherwise, dropping it gives the unit back.
+        unit.made_progress();
+        return true;
+    }
+    false
 }
 
 /// Spends one unit of the budget in an async function. See [`Cooperation`].

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
+use crate::alarm::poll_timer;
 use crate::call::stage::WouldDecide;
 use crate::error::NodeError;
 use crate::id::NodeId;
@@ -87,7 +88,7 @@ impl Decision {
     }
 
     fn poll_grace_period_over(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace_period))).as_mut().poll(cx)
+        poll_timer(self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace_period))), cx)
     }
 
     #[inline]

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep};
 use tonic::Code;
 
+use crate::alarm::poll_timer;
 use crate::call::detach::{PendingDetach, left_behind};
 use crate::call::expiry::Expiry;
 use crate::call::observed::CallTelemetry;
@@ -263,8 +264,7 @@ impl Flight {
     fn poll_reply_without_entry(&mut self, waker: &Waker) -> Poll<Option<RawReply>> {
         let Phase::Refused(refusal) = &mut self.phase else { return Poll::Ready(None) };
         let cx = &mut Context::from_waker(waker);
-        let is_pausing =
-            refusal.error_delay.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_pending());
+        let is_pausing = refusal.error_delay.as_mut().is_some_and(|pause| poll_timer(pause, cx).is_pending());
         if is_pausing { Poll::Pending } else { Poll::Ready(None) }
     }
 

@@ -15,6 +15,7 @@ mod vectors;
 
 mod abandoned;
 mod attempts;
+mod blocking_callers;
 mod callbacks;
 mod calls;
 mod client_interceptors;
@@ -25,6 +26,7 @@ mod each;
 mod ends;
 mod errors;
 mod extend;
+mod failover_order;
 mod faults;
 mod fence;
 mod fenced_calls;

@@ -8,8 +8,7 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::alarm::Alarm;
 use crate::call::each::admission::NestedMethodRecorder;
@@ -35,10 +34,13 @@ impl<T: 'static> Attempt<T> {
         deadline: Option<Instant>,
     ) -> Self {
         let mut future = as_essential(recorder.as_ref(), || handling::detach_from_handler(function));
-        if let Some(deadline) = deadline {
-            let timed_out = |_| Err(Fault::sent(NodeErrorKind::DeadlineExceeded, None));
-            future =
-                Box::pin(timeout_at(deadline, future).map(move |result| result.unwrap_or_else(timed_out)));
+        if deadline.is_some() {
+            let mut alarm = Alarm::default();
+            let timed_out = |()| Err(Fault::sent(NodeErrorKind::DeadlineExceeded, None));
+            future = Box::pin(poll_fn(move |cx| match future.poll_unpin(cx) {
+                Poll::Pending => alarm.poll_at(deadline, cx).map(timed_out),
+                result @ Poll::Ready(_) => result,
+            }));
         }
         Self { node_index, future, recorder, contains_panics: false }
     }
@@ -74,8 +76,7 @@ impl<T: 'static> Attempt<T> {
                 permit.peer.record_client_result(result.as_ref().err(), started);
                 result.is_ok()
             }
-            // A function that always uses up the cooperative budget of its task must not starve the timer.
-            () = unconstrained(poll_fn(|cx| alarm.poll_at(deadline, cx))) => false,
+            () = poll_fn(|cx| alarm.poll_at(deadline, cx)) => false,
         };
         if !has_succeeded {
             permit.peer.record_missed("its straggler failed");
