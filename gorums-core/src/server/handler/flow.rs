@@ -110,7 +110,9 @@ impl Upload {
         let FlowHandle { request, flow } = &self.handle;
         #[cfg(feature = "grpc")]
         if let Some(body) = &mut self.body {
-            let reading = futures_util::TryStreamExt::try_next(body.get_mut());
+            // The wrapper is opened only during a poll. A reference to the stream in it would keep this future from being `Sync`.
+            let reading =
+                std::future::poll_fn(|cx| body.get_mut().as_mut().poll_next(cx).map(Option::transpose));
             // Boxed, so that the handlers of other uploads are no larger.
             return Box::pin(self.handle.unless_broken(reading)).await;
         }
