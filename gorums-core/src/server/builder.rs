@@ -235,7 +235,8 @@ impl ServerBuilder {
     /// is only [told](crate::ServerContext::cancelled), and one that never returns keeps its turn and its place for good.
     ///
     /// Turn this on only if handlers may stop at any `await`, and [detach](crate::ServerContext::detach) work that has to finish.
-    /// The same goes for interceptors: they get the error of a dropped handler, but are dropped too if they wait any longer.
+    /// An [interceptor](crate::Interceptor) is dropped only before it has called `next.run`. The interceptors around a dropped handler or
+    /// interceptor get an error, and finish, so put a timeout on what they wait for after `next.run`.
     /// One-way handlers are never dropped, and a disconnect does not drop those of idempotent methods.
     #[must_use]
     pub fn drop_abandoned_handlers(mut self, enabled: bool) -> Self {

@@ -1,4 +1,4 @@
-//! `drop_abandoned_handlers` reaches a handler wherever it waits, and changes nothing else.
+//! `drop_abandoned_handlers` reaches a handler wherever it waits, and an interceptor until it calls `next.run`.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -7,6 +7,7 @@ use std::time::Duration;
 use gorums_core::testing::Cluster;
 use gorums_core::{Code, Next, Reply, Server, ServerBuilder, ServerCall, ServerContext, Status};
 use tokio::task;
+use tokio::time::sleep;
 
 use crate::common::within;
 
@@ -49,14 +50,12 @@ async fn busy() {
 }
 
 async fn stall(call: ServerCall, next: Next) -> Result<Reply, Status> {
-    let how = call.message::<String>().unwrap();
-    match how.as_str() {
+    match call.message::<String>().unwrap().as_str() {
         "hangs before" => pending().await,
         "is busy before" => busy().await,
         _ => {}
     }
-    let reply = next.run(call).await;
-    if how == "hangs after" { pending().await } else { reply }
+    next.run(call).await
 }
 
 async fn serve(
@@ -84,7 +83,7 @@ async fn a_handler_is_dropped_at_its_deadline_wherever_it_waits() {
     for how in ["hangs", "is busy"] {
         assert_frees_its_turn(&plain, how).await;
     }
-    for how in ["hangs", "is busy", "hangs before", "is busy before", "hangs after"] {
+    for how in ["hangs", "is busy", "hangs before", "is busy before"] {
         assert_frees_its_turn(&intercepted, how).await;
     }
 }
@@ -107,6 +106,37 @@ async fn an_interceptor_sees_the_error_of_a_dropped_handler() {
         serve(move |server| server.drop_abandoned_handlers(true).interceptor(record.clone())).await;
     assert_frees_its_turn(&node, "hangs").await;
     assert_eq!(*seen.lock().unwrap(), [Code::DeadlineExceeded]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interceptors_finish_once_they_have_passed_the_call_on() {
+    // The inner interceptor's flush outlasts the deadline even if the handler returns at once.
+    for (how, code) in
+        [("returns", Code::Ok), ("hangs", Code::DeadlineExceeded), ("hangs before", Code::DeadlineExceeded)]
+    {
+        let flushed = Arc::new(Mutex::new(Vec::new()));
+        let codes = flushed.clone();
+        let flush = move |call: ServerCall, next: Next| {
+            let codes = codes.clone();
+            async move {
+                let result = next.run(call).await;
+                sleep(2 * TIMEOUT).await;
+                codes.lock().unwrap().push(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
+                result
+            }
+        };
+        let (_cluster, node) = serve(move |server| {
+            server
+                .drop_abandoned_handlers(true)
+                .interceptor(flush.clone())
+                .interceptor(flush.clone())
+                .interceptor(stall)
+        })
+        .await;
+        flushed.lock().unwrap().clear();
+        assert_frees_its_turn(&node, how).await;
+        assert_eq!(*flushed.lock().unwrap(), [code, code, Code::Ok, Code::Ok], "{how}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -77,7 +77,8 @@ pub trait Interceptor: Send + Sync + 'static {
     ///
     /// # Cancel safety
     ///
-    /// The future is dropped only if the server ends first.
+    /// The future is dropped if the server ends first. With [`drop_abandoned_handlers`](crate::ServerBuilder::drop_abandoned_handlers),
+    /// it is also dropped if the caller gives up before it has passed the call on.
     fn intercept(&self, call: ServerCall, next: Next) -> impl Future<Output = Result<Reply, Status>> + Send;
 }
 

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::codec::Format;
 use crate::method::{CallType, Method, MethodFacts, UploadMethod};
-use crate::server::handler::abandon::dropped_when_abandoned;
+use crate::server::handler::abandon::DropPolicy;
 use crate::server::handler::any_method::AnyMethod;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::flow::{Requests, ending_flow};
@@ -137,7 +137,13 @@ impl Methods {
     /// Puts the interceptors around all methods, also around those that were added before them. Without
     /// interceptors, the methods stay as they are.
     pub(crate) fn finish(mut self) -> Arc<Self> {
-        self.make_droppable();
+        let (drops, drops_for_grpc) = (self.drops_abandoned_handlers, self.drops_abandoned_grpc_handlers);
+        let drop_policy =
+            |handler: &Handler| DropPolicy::of(handler, !drops).filter(|_| drops || drops_for_grpc);
+        wrap_all(&mut self.table, &mut |handler| match drop_policy(&handler) {
+            Some(policy) => policy.wrap_handler(handler),
+            None => handler,
+        });
         wrap_all(&mut self.table, &mut |handler| match self.limits.remove(handler.name()) {
             Some(limit) => limited(handler, limit),
             None => handler,
@@ -153,20 +159,20 @@ impl Methods {
             wrap_all(&mut self.table, &mut |handler| measure.around(handler));
             return Arc::new(self);
         }
-        if let [outermost, inner @ ..] = &*std::mem::take(&mut self.interceptors) {
-            wrap_all(&mut self.table, &mut |handler| outermost.clone().wrap(inner, handler));
-            // The interceptors themselves may be what waits.
-            self.make_droppable();
-        }
+        let interceptors = std::mem::take(&mut self.interceptors);
+        wrap_all(&mut self.table, &mut |handler| {
+            let mut chain = interceptors.clone();
+            if let Some(policy) = drop_policy(&handler) {
+                for interceptor in &mut chain {
+                    *interceptor = policy.wrap_interceptor(interceptor.clone());
+                }
+            }
+            match &*chain {
+                [outermost, inner @ ..] => outermost.clone().wrap(inner, handler),
+                [] => handler,
+            }
+        });
         Arc::new(self)
-    }
-
-    /// Lets the handlers be dropped when their requests are abandoned, if the server asks for that.
-    fn make_droppable(&mut self) {
-        if self.drops_abandoned_handlers || self.drops_abandoned_grpc_handlers {
-            let only_grpc = !self.drops_abandoned_handlers;
-            wrap_all(&mut self.table, &mut |handler| dropped_when_abandoned(handler, only_grpc));
-        }
     }
 
     /// Adds a method that sends one reply to each request.

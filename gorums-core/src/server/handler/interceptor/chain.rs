@@ -4,6 +4,7 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -40,7 +41,7 @@ impl<I: Interceptor> AnyInterceptor for I {
                 if replier.request.facts.call_type.is_one_way() {
                     replier.request.scratch.lock().has_passed = false;
                 }
-                let (outermost, next) = (self.clone(), Next { chain: chain.clone(), at: 0 });
+                let (outermost, next) = (self.clone(), Next { chain: chain.clone(), at: 0, was_run: None });
                 let running = async move {
                     let call = ServerCall { context, payload, method };
                     let result = {
@@ -66,6 +67,8 @@ struct Chain {
 pub struct Next {
     chain: Arc<Chain>,
     at: usize,
+    /// Set by [`run`](Self::run), for a server that drops abandoned interceptors until then.
+    pub(in crate::server::handler) was_run: Option<Arc<AtomicBool>>,
 }
 
 impl Next {
@@ -75,9 +78,17 @@ impl Next {
     ///
     /// The error of a later interceptor or of the handler; `INVALID_ARGUMENT` if the request cannot be decoded,
     /// and `INTERNAL` if the handler panicked.
-    pub async fn run(self, call: ServerCall) -> Result<Reply, Status> {
+    pub fn run(mut self, call: ServerCall) -> impl Future<Output = Result<Reply, Status>> + Send {
+        // Not only at the first poll, which may be in another task.
+        if let Some(was_run) = self.was_run.take() {
+            was_run.store(true, Relaxed);
+        }
+        self.run_rest(call)
+    }
+
+    async fn run_rest(self, call: ServerCall) -> Result<Reply, Status> {
         if let Some(interceptor) = self.chain.interceptors.get(self.at) {
-            let next = Self { chain: self.chain.clone(), at: self.at + 1 };
+            let next = Self { chain: self.chain.clone(), at: self.at + 1, was_run: None };
             return interceptor.intercept_boxed(call, next).await;
         }
         let ServerCall { context, payload, method } = call;
