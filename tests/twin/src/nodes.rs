@@ -135,15 +135,17 @@ impl State {
         if needs_leader && self.is_follower {
             return Err(Status::failed_precondition("not the leader"));
         }
+        if self.fault.get() == Some(&Fault::Overloaded) {
+            // It also works on requests whose callers have gone, so only admission control keeps its queue short.
+            let _worker = self.worker.lock().await;
+            sleep(SLOW_WORK).await;
+            return Ok(0);
+        }
         let work = async {
             match self.fault.get() {
                 Some(Fault::Hangs) => pending().await,
                 Some(Fault::DiskHangs) if access == Access::Write => pending().await,
                 Some(Fault::Slow) => sleep(SLOW_WORK).await,
-                Some(Fault::Overloaded) => {
-                    let _worker = self.worker.lock().await;
-                    sleep(SLOW_WORK).await;
-                }
                 _ => sleep(HEALTHY_WORK).await,
             }
         };
