@@ -25,18 +25,26 @@ pub fn read_value(file: &Path, limit_mib: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Splits what a prompt has read, which has several lines after a paste. A line goes on after a newline until it `is_complete`,
-/// as within quotes. Blank lines are left out.
+/// as within quotes. Blank lines are left out, and so are [copied prompts](without_prompt).
 pub fn pasted_lines(text: &str, is_complete: impl Fn(&str) -> bool) -> Vec<&str> {
     let (mut lines, mut start) = (Vec::new(), 0);
     for (end, _) in text.match_indices('\n') {
         if is_complete(&text[start..end]) {
-            lines.push(&text[start..end]);
+            lines.push(without_prompt(&text[start..end]));
             start = end + 1;
         }
     }
-    lines.push(&text[start..]);
+    lines.push(without_prompt(&text[start..]));
     lines.retain(|line| !line.trim().is_empty());
     lines
+}
+
+/// Removes the `> ` from a line that was copied from a README or a terminal. No command begins with `>`.
+pub fn without_prompt(mut line: &str) -> &str {
+    while let Some(command) = line.trim_start().strip_prefix('>') {
+        line = command.trim_start();
+    }
+    line
 }
 
 #[cfg(test)]
@@ -50,6 +58,7 @@ mod tests {
             ("a", &["a"]),
             ("a\n \n é\n", &["a", " é"]),
             ("a 'b\n\nc'\nd", &["a 'b\n\nc'", "d"]),
+            ("> a > b\n>\n  >c\n> > 'd\n> e'", &["a > b", "c", "'d\n> e'"]),
             ("a\n'b\nc\n", &["a", "'b\nc\n"]),
         ] {
             assert_eq!(pasted_lines(text, |line| line.matches('\'').count() % 2 == 0), expected);

@@ -109,5 +109,13 @@ impl Terminal {
         self.paste("put c 'in '\"brackets\"\n\nno-such-command\nput d 'two\n'lines\nget c\nget d\n");
         self.wait_for("in brackets");
         assert!(self.wait_for("lines").contains("two"), "a newline within quotes belongs to the value");
+
+        // The READMEs show commands behind the prompt, and indent them.
+        self.paste("> put e 'from a '\"README\"\n>\n    > put f 'a quote\n> '\"stays\"\n> get e\n> get f\n");
+        assert!(!self.wait_for("from a README").contains("error"));
+        self.wait_for("> stays");
+        self.wait_for_prompt();
+        self.press("> put g 'without '\"brackets\"\n> get g\n");
+        self.wait_for("without brackets");
     }
 }

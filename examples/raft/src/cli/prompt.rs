@@ -10,7 +10,7 @@ use crate::cli::args::ClientCommand;
 use crate::cli::failure::Failure;
 use crate::cli::local::Local;
 use crate::cli::{commands, words};
-use common::input::pasted_lines;
+use common::input::{pasted_lines, without_prompt};
 use common::output::notice;
 
 /// A line of the prompt.
@@ -75,7 +75,7 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
 
 /// Runs one line. Ctrl-C ends what it does.
 pub(crate) fn line(runtime: &Runtime, client: &Client, local: &mut Local, text: &str) -> Next {
-    let words = match words::split(text) {
+    let words = match words::split(without_prompt(text)) {
         Ok(words) => words,
         Err(reason) => {
             notice(&format!("error: {reason}"));

@@ -81,6 +81,12 @@ fn values_are_stored_as_typed_or_with_a_warning() {
 }
 
 #[test]
+fn commands_may_have_the_prompts_of_the_readme() {
+    let run = run(["local", "--size=1", "-e", "> put > '> b'", "-e", ">", "-e", "    > get >"]);
+    assert_eq!(run.out, "ok, revision 1\n> b (revision 1)\n", "{run:?}");
+}
+
+#[test]
 fn all_pasted_lines_run() {
     prompt(&directory("raft-pastes"), "data").check_pastes();
 }

@@ -76,6 +76,14 @@ fn lines_of_stdin() {
 }
 
 #[test]
+fn scripts_may_have_the_prompts_of_the_readme() {
+    let lines = "> put a '> b'\n>\n> # it's a comment\n    > put > c\n> get a; get >\n";
+    for run in [script(lines.as_bytes()), run(&["-e", lines])] {
+        assert_eq!((run.out.as_str(), run.code), ("OK\nOK\n> b\nc\n", Some(0)), "{run:?}");
+    }
+}
+
+#[test]
 fn an_answer_comes_before_the_next_line() {
     let mut process = Process::start(&[]);
     let mut stdin = process.child.stdin.take().unwrap();

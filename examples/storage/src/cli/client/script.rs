@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::io::{self, BufRead};
 
+use common::input::without_prompt;
 use tokio::runtime::Runtime;
 
 use crate::cli::client::parser::Line;
@@ -43,6 +44,7 @@ pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
 }
 
 fn run_line(runtime: &Runtime, session: &mut Session, line: &str, source: Source) -> Next {
+    let line = without_prompt(line);
     let (text, is_comment) = (line.trim(), line.trim_start().starts_with('#'));
     // A file with such line ends is one long line, or one long comment.
     if text.contains('\r') && (is_comment || Line::cut(text).has_bare_return) {
