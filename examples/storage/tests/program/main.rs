@@ -24,6 +24,7 @@ mod power;
 mod processes;
 mod prompt;
 mod quorums;
+mod recovery;
 mod releases;
 mod repairs;
 mod rescues;
