@@ -60,6 +60,7 @@ mod members;
 mod messages;
 mod naming;
 mod pace;
+mod reconnect;
 mod request;
 mod seeds;
 mod storage;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -16,20 +16,22 @@ use crate::membership::lineage::Relation;
 use crate::membership::member::{Member, Shared};
 use crate::membership::members::Current;
 use crate::membership::messages::{LEARN, Learned, VOTE, foreign};
+use crate::membership::reconnect::reconnect;
 use crate::membership::view::{Nodes, View, ids};
 use crate::quorum::tally::Quorum;
 use crate::quorum::{Gather, QuorumSystem, disjoint_quorums, gather};
 
 impl Member {
     /// Makes a change. First finishes or undoes a change that is under way. If the `caller` has gone, no change begins: others
-    /// may have undone it meanwhile.
+    /// may have undone it meanwhile. The caller's `deadline` only limits the waits for nodes that are down.
     pub(super) async fn change(
         self: Arc<Self>,
         change: Change,
         caller: CancellationToken,
+        deadline: Option<Instant>,
     ) -> Result<View, Status> {
         let mut was_proposed = false;
-        let changed = self.change_or_fail(change, &caller, &mut was_proposed).await;
+        let changed = self.change_or_fail(change, &caller, deadline, &mut was_proposed).await;
         changed.map_err(|status| of_nested_call(status.code(), status.message().to_owned(), was_proposed))
     }
 
@@ -38,13 +40,14 @@ impl Member {
         &self,
         change: Change,
         caller: &CancellationToken,
+        deadline: Option<Instant>,
         was_proposed: &mut bool,
     ) -> Result<View, Status> {
         let (mut failures, mut has_begun, mut is_made) = (0, false, false);
         // Kept until they are members, so that their connections stay.
         let mut _joining;
         loop {
-            let current = self.install().await?;
+            let current = self.install(deadline).await?;
             let view = &*current.view;
             if is_made {
                 // Others may have made further changes since.
@@ -71,7 +74,7 @@ impl Member {
                     tokio::select! {
                         biased;
                         () = self.members.wait_for_epoch_after(view.epoch) => continue,
-                        copied = self.copy_to_next() => copied?,
+                        copied = self.copy_to_next(&current, deadline) => copied?,
                     }
                     view.settled(view.next.clone())
                 }
@@ -80,7 +83,7 @@ impl Member {
             } else if has_begun {
                 return Err(Status::cancelled("the change was taken back by another one"));
             } else {
-                _joining = self.check(&current, &wanted).await?;
+                _joining = self.check(&current, &wanted, deadline).await?;
                 if caller.is_cancelled() {
                     return Err(Status::cancelled("the caller went away before the change began"));
                 }
@@ -102,12 +105,13 @@ impl Member {
 
     /// Finds the newest view, and makes a majority of its members reject requests with older epochs. From then on, no call can
     /// reach a quorum in an older view.
-    async fn install(&self) -> Result<Current, Status> {
+    async fn install(&self, deadline: Option<Instant>) -> Result<Current, Status> {
         self.members.discover().await?;
         loop {
             let current = self.members.current();
             let view = &*current.view;
             self.learn(view.clone()).await?;
+            reconnect(&current.nodes, &view.deciders(), deadline).await;
             let call = QuorumTarget::quorum_call(&current.nodes, &LEARN, view.clone());
             // Without a view, the ids of the nodes are only their places in a list.
             let (knows_ids, own) = (view.epoch > 0, current.view.clone());
@@ -135,8 +139,9 @@ impl Member {
         }
     }
 
-    async fn copy_to_next(&self) -> Result<(), Status> {
+    async fn copy_to_next(&self, current: &Current, deadline: Option<Instant>) -> Result<(), Status> {
         let Some(transfer) = &self.transfer else { return Ok(()) };
+        reconnect(&current.nodes, &current.view.quorums(Quorum::Majority), deadline).await;
         transfer(self.members.for_transfer()).await.map_err(|error| {
             Status::aborted(format!(
                 "the transfer to the next members failed, and the change is still under way: {error}"
@@ -146,7 +151,12 @@ impl Member {
 
     /// Refuses next members whose quorums do not intersect or are out of reach, and those that join and do not answer.
     /// Returns those that join.
-    async fn check(&self, current: &Current, wanted: &Nodes) -> Result<Configuration, Status> {
+    async fn check(
+        &self,
+        current: &Current,
+        wanted: &Nodes,
+        deadline: Option<Instant>,
+    ) -> Result<Configuration, Status> {
         let invalid =
             |reason: String| Status::invalid_argument(format!("these cannot be the members: {reason}"));
         let nodes = ids(wanted);
@@ -180,6 +190,7 @@ impl Member {
         let joining = nodes.only(nodes.iter().filter(is_new).map(Node::id));
         // If a node that answers joins, it makes up for the one that may leave.
         if joining.is_empty() {
+            reconnect(&nodes, &Quorum::Majority, deadline).await;
             let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
             call.decide(gather_from(Quorum::Majority)).await.map_err(|error| {
                 Status::failed_precondition(format!(
@@ -190,6 +201,7 @@ impl Member {
             })?;
             return Ok(joining);
         }
+        reconnect(&joining, &Quorum::All, deadline).await;
         // The first view teaches nothing: a node that may not join stays as it is.
         for view in [&View::default(), &current.view] {
             let call = QuorumTarget::quorum_call(&joining, &LEARN, view.clone());

@@ -374,7 +374,8 @@ impl Member {
     fn handle_change(self: Arc<Self>, ctx: ServerContext, change: Change) -> HandlerFuture<View> {
         Box::pin(async move {
             ctx.release();
-            let change: HandlerFuture<View> = Box::pin(self.change(change, ctx.request().cancellation()));
+            let change: HandlerFuture<View> =
+                Box::pin(self.change(change, ctx.request().cancellation(), ctx.deadline()));
             let changed = ctx.detach(Duration::MAX, change).await;
             changed.unwrap_or_else(|| Err(Status::unavailable("the node was shut down during the change")))
         })

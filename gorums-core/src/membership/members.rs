@@ -234,6 +234,9 @@ impl Members {
     /// [`Retry`] policy of the configuration starts over, and so does `wait_for_ready` while members are down. Concurrent
     /// changes are made one after the other.
     ///
+    /// You can request a change as soon as its nodes listen. If a member would fail because it knows them to be down, it first
+    /// dials them again. It waits for silent nodes for up to a second, and at most a quarter of the time that is left.
+    ///
     /// ```
     /// # use std::time::Duration;
     /// # async fn run(members: gorums::membership::Members) -> Result<(), Box<dyn std::error::Error>> {

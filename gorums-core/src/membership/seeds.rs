@@ -146,6 +146,6 @@ fn sort_by_node(views: &mut [(NodeId, View)]) {
     sort_by_key(views, |(node, _)| *node);
 }
 
-fn time_left(deadline: Option<Instant>, now: Instant) -> Duration {
+pub(super) fn time_left(deadline: Option<Instant>, now: Instant) -> Duration {
     deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now))
 }

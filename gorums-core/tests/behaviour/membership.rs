@@ -1,5 +1,6 @@
 //! Members that come and go.
 
+mod restarts;
 pub(crate) mod world;
 
 use std::sync::Arc;

@@ -220,3 +220,20 @@ async fn json_keeps_any_bytes() {
     assert_eq!(lines[..3], [r#"{"key":"a\"\n","value":"é"}"#, binary, binary]);
     assert_eq!(serde_json::from_str::<serde_json::Value>(lines[3]).unwrap()["nodes"][0]["keys"], 2);
 }
+
+#[test]
+fn a_join_that_came_too_early_succeeds_as_soon_as_the_node_listens() {
+    let cluster = Cluster::new("rejoined");
+    let [_first, _second, third] = start(&cluster);
+    // The others still have node 3 in --nodes, and go on dialling it.
+    cluster.ok(&["leave", "3"]);
+    drop(third);
+    let (members, address) = (cluster.addresses[..2].join(","), &cluster.addresses[2]);
+    let join = || run(&["--nodes", &members, "-t", "20s", "join", &format!("3={address}")]);
+    for _ in 0..3 {
+        refused(&join(), "Connection refused");
+    }
+    let _third = Server::start(&["--id", "3", "--listen", address, "--nodes", &members, "-q"]);
+    let joined = join();
+    assert!(joined.code == Some(0) && joined.out.contains(address), "{joined:?}");
+}

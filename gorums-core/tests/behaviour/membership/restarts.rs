@@ -1,0 +1,206 @@
+//! A change judges a node by whether it answers now, and not by a dial that failed before the node started.
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use gorums_core::membership::{Change, Member, Members, Memory, View};
+use gorums_core::testing::Network;
+use gorums_core::{Backoff, CallOptions, Configuration, Connector, Next, Server, ServerCall, Status};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+use super::ids;
+use super::world::{address, caller, founders};
+use crate::common::{ECHO, MS, OnConfiguration, SECOND, spawn, text};
+
+/// Longer than a dial may take, so that the members know of a node that does not answer.
+const OUTAGE: Duration = Duration::from_secs(60);
+
+/// Nodes 1 to 3 are the first members. They have node 4 among their seeds, so they remember that it was down. Only node 1 makes
+/// changes, so that no other can hide its failure.
+struct Cluster {
+    network: Network,
+    settings: Settings,
+    /// The addresses at which a dial gets no answer at all.
+    silent: Arc<Mutex<Vec<String>>>,
+    is_transfer_broken: Arc<AtomicBool>,
+    nodes: Vec<Running>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Settings {
+    backoff: Option<Backoff>,
+    order_key: u8,
+}
+
+struct Running {
+    id: u32,
+    disk: Memory,
+    seeds: Configuration,
+    server: AbortHandle,
+}
+
+impl Cluster {
+    fn new(settings: Settings) -> Self {
+        let (network, silent, is_transfer_broken) = Default::default();
+        let mut cluster = Self { network, settings, silent, is_transfer_broken, nodes: Vec::new() };
+        (1..=3).for_each(|id| cluster.start(id, &address(id)));
+        cluster
+    }
+
+    fn start(&mut self, id: u32, at: &str) {
+        let (network, silent) = (self.network.clone(), self.silent.clone());
+        let connector = move |to: Arc<str>| {
+            let is_silent = silent.lock().unwrap().iter().any(|silent| **silent == *to);
+            if is_silent { Box::pin(std::future::pending()) } else { network.connect(to) }
+        };
+        let mut seeds = Configuration::builder().node_map((1..=4).map(|id| (id, address(id))));
+        if let Some(backoff) = self.settings.backoff {
+            seeds = seeds.backoff(backoff);
+        }
+        let seeds = seeds.call_options(CallOptions::new().order_key(self.settings.order_key));
+        let seeds = seeds.jitter_seed(id.into()).connector(connector).connect_lazy().unwrap();
+        let before = self.nodes.iter().position(|node| node.id == id);
+        let disk = before.map(|place| self.nodes.remove(place).disk).unwrap_or_default();
+        let (members, is_broken) = (Members::new(seeds.clone()), self.is_transfer_broken.clone());
+        let first = if id <= 3 { founders() } else { View::default() };
+        let member = Member::open(id, members, disk.clone(), first).unwrap();
+        let member = member.transfer(move |members| {
+            let is_broken = is_broken.load(SeqCst);
+            async move {
+                let reached = members.refresh().await.map_err(|error| error.to_string());
+                if is_broken { Err("no space".to_owned()) } else { reached.map(drop) }
+            }
+        });
+        let server = Server::builder().interceptor(move |call: ServerCall, next: Next| async move {
+            if id != 1 && call.method() == "gorums.Membership.Change" {
+                return Err(Status::unavailable("ask node 1"));
+            }
+            next.run(call).await
+        });
+        let server = server.add_service(member).serve_with_incoming(self.network.listen(at));
+        self.nodes.push(Running { id, disk, seeds, server: spawn(server).abort_handle() });
+    }
+
+    /// Stops these nodes, and lets the others find that out. Their dials are refused, unless the nodes are `silent`.
+    async fn stop(&self, stopped: &[u32], silent: bool) {
+        // The first calls make the members agree on a cluster id, which ends their back-offs.
+        let first_caller = caller(&self.network, [1, 2, 3]);
+        while first_caller.refresh().await.unwrap().cluster_id().is_none() {
+            sleep(SECOND).await;
+        }
+        if silent {
+            self.silent.lock().unwrap().extend(stopped.iter().map(|id| address(*id)));
+        }
+        self.nodes.iter().filter(|node| stopped.contains(&node.id)).for_each(|node| node.server.abort());
+        sleep(SECOND).await;
+        for node in &self.nodes {
+            node.seeds.wait_connected().await.unwrap_err();
+        }
+        sleep(OUTAGE).await;
+    }
+
+    /// Asks for a change with a new caller. Returns the members or the error, and how long the change took.
+    async fn change(&self, change: Change, timeout: Duration) -> (Result<Vec<u32>, String>, Duration) {
+        let operator = caller(&self.network, [1, 2, 3]);
+        // It may find no majority, but learns the view.
+        let _ = operator.refresh().await;
+        let start = Instant::now();
+        let changed = operator.change(change, timeout).await;
+        (changed.map(|view| ids(&view)).map_err(|error| error.to_string()), start.elapsed())
+    }
+}
+
+fn all_settings() -> [Settings; 3] {
+    let slow = Backoff { initial: 10 * SECOND, max: 600 * SECOND };
+    let default = Settings::default();
+    [default, Settings { backoff: Some(slow), ..default }, Settings { order_key: 7, ..default }]
+}
+
+fn join() -> Change {
+    Change::join(4, address(4))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_just_started_joins_at_once() {
+    for settings in all_settings() {
+        for (change, members) in
+            [(join(), vec![1, 2, 3, 4]), (Change::replace(2, 4, address(4)), vec![1, 3, 4])]
+        {
+            let mut cluster = Cluster::new(settings);
+            cluster.stop(&[4], false).await;
+            cluster.start(4, &address(4));
+            assert_eq!(cluster.change(change, SECOND).await, (Ok(members), Duration::ZERO), "{settings:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_have_just_started_count_for_the_old_and_the_next_majority() {
+    for (settings, stopped) in all_settings().into_iter().flat_map(|all| [(all, &[3][..]), (all, &[2, 3])]) {
+        let mut cluster = Cluster::new(settings);
+        cluster.stop(stopped, false).await;
+        cluster.start(3, &address(3));
+        let changed = cluster.change(Change::leave(2), SECOND).await;
+        assert_eq!(changed, (Ok(vec![1, 3]), Duration::ZERO), "{settings:?} {stopped:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_just_started_counts_for_the_transfer_of_an_interrupted_change() {
+    // Here, the earlier steps of the change make node 1 dial by itself. The calls of another order key learn of that connection a
+    // moment later than the change does, so the transfer may just miss it.
+    for settings in all_settings().into_iter().filter(|settings| settings.order_key == 0) {
+        let mut cluster = Cluster::new(settings);
+        cluster.start(4, &address(4));
+        cluster.is_transfer_broken.store(true, SeqCst);
+        assert!(cluster.change(join(), SECOND).await.0.unwrap_err().contains("no space"));
+        cluster.is_transfer_broken.store(false, SeqCst);
+        cluster.stop(&[3, 4], false).await;
+        cluster.start(4, &address(4));
+        assert_eq!(
+            cluster.change(join(), SECOND).await,
+            (Ok(vec![1, 2, 3, 4]), Duration::ZERO),
+            "{settings:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_names_another_node_that_has_just_started_at_the_address() {
+    let mut cluster = Cluster::new(Settings::default());
+    cluster.stop(&[4], false).await;
+    cluster.start(5, &address(4));
+    let error = cluster.change(join(), SECOND).await.0.unwrap_err();
+    assert!(error.contains("expected node 4") && error.contains("leads to node 5"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_member_delays_no_change_that_can_do_without_it() {
+    let changes = [(join(), vec![1, 2, 3, 4]), (Change::leave(3), vec![1, 2])];
+    for (is_silent, (change, members)) in
+        [false, true].into_iter().flat_map(|is| changes.clone().map(|c| (is, c)))
+    {
+        let mut cluster = Cluster::new(Settings::default());
+        cluster.start(4, &address(4));
+        cluster.stop(&[3], is_silent).await;
+        assert_eq!(cluster.change(change, SECOND).await, (Ok(members), Duration::ZERO));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_never_starts_is_refused_in_time_and_holds_up_no_other_call() {
+    for (is_silent, timeout, limit) in
+        [(false, OUTAGE, Duration::ZERO), (true, OUTAGE, SECOND), (true, 400 * MS, 100 * MS)]
+    {
+        let cluster = Cluster::new(Settings::default());
+        cluster.stop(&[4], is_silent).await;
+        let (changed, took) = cluster.change(join(), timeout).await;
+        let error = changed.unwrap_err();
+        assert!(error.contains("node 4 (node4:1): no connection") && took <= limit, "{took:?}: {error}");
+        let start = Instant::now();
+        cluster.nodes[0].seeds.only([4]).quorum_call(&ECHO, text("fails fast")).all().await.unwrap_err();
+        assert_eq!(start.elapsed(), Duration::ZERO);
+    }
+}
