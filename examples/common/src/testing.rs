@@ -1,6 +1,7 @@
 //! Helpers for tests: certificates, disks, processes that end with their test, and partitions between them.
 #![allow(clippy::unwrap_used)]
 
+pub mod disaster;
 mod disk;
 mod faults;
 pub mod fixtures;

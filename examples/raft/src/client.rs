@@ -3,6 +3,7 @@
 mod attempts;
 mod binding;
 mod directory;
+mod members;
 mod survey;
 mod watch;
 
@@ -17,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use self::attempts::{Attempts, Kind};
 pub use self::binding::ClusterBinding;
 use self::directory::Directory;
+pub use self::members::{Replacement, UnfinishedChange};
 pub use self::watch::{Watch, WatchedChange};
 use crate::error::Error;
 use crate::node::FORCE;
@@ -252,16 +254,6 @@ impl Client {
             leader.remove_node(RemoveRequest { node }).metadata(self.change_metadata()).timeout(time).send()
         })
         .await
-    }
-
-    /// Puts a new node in the place of another one: it learns first, and votes when the old one is taken out. If the second
-    /// step fails, the error is [`Error::Incomplete`]. Then call this again: it repeats both steps.
-    pub async fn replace(&self, old: u32, new: u32, address: impl Into<String>) -> Result<(), Error> {
-        self.add_learner(new, address).await?;
-        self.change_voter(new, Some(old)).await.map_err(|error| {
-            let done = format!("node {new} was added, but may not have replaced node {old}");
-            Error::Incomplete { done, error: Box::new(error) }
-        })
     }
 
     /// Lets a learner vote too.

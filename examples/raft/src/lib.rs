@@ -30,7 +30,9 @@ mod storage;
 pub mod testing;
 mod types;
 
-pub use client::{Client, ClientBuilder, ClusterBinding, Watch, WatchedChange};
+pub use client::{
+    Client, ClientBuilder, ClusterBinding, Replacement, UnfinishedChange, Watch, WatchedChange,
+};
 #[doc(hidden)]
 #[allow(deprecated, reason = "only its users are to be warned")]
 pub use compat::program;
@@ -42,5 +44,5 @@ pub use node::{
 pub use options::{Defect, Options};
 pub use pages::{Extras, pages};
 pub use proto::Consistency;
-pub use storage::{Application, ApplicationState, NoApplication, Recovered, Storage};
+pub use storage::{Application, ApplicationState, Inspection, NoApplication, Recovered, Storage};
 pub use types::Id;

@@ -9,6 +9,7 @@ mod cluster;
 mod disk;
 mod forward;
 mod handover;
+mod joint;
 mod leadership;
 mod membership;
 mod meters;
@@ -47,7 +48,9 @@ pub use self::budget::RetryBudget;
 pub use self::calls::Write;
 use self::forward::Forwarder;
 pub(crate) use self::forward::MARGIN;
+use self::joint::ChangePermits;
 pub use self::leadership::Leadership;
+pub(crate) use self::membership::check_replacement;
 use self::meters::Meters;
 use self::proposals::Proposals;
 pub(crate) use self::quorum::FORCE;
@@ -58,10 +61,11 @@ pub use self::routines::LeaderContext;
 use self::routines::Routine;
 use crate::error::Error;
 use crate::network::{Admission, Connect, LeaderContact, PeerService, Peers, Standing, network};
-use crate::node::service::{AdminService, IdentityService, KvService};
+use crate::node::service::{AdminService, IdentityService, KvService, MemberListService};
 use crate::options::{Defect, Options};
 use crate::proto::{
-    AdminServer, HistoryServer, IdentityServer, KvServer, Member, PeerServer, RosterServer, WitnessServer,
+    AdminServer, HistoryServer, IdentityServer, KvServer, Member, MemberListServer, PeerServer, RosterServer,
+    WitnessServer,
 };
 use crate::sessions::Sessions;
 use crate::storage::{Application, LogStore, RAFT, Raft, Stage, StateReader, Storage};
@@ -105,6 +109,7 @@ struct Inner {
     /// The applied id, for the server.
     cluster_id: watch::Sender<Option<ClusterId>>,
     leadership: watch::Receiver<Leadership>,
+    change_permits: ChangePermits,
     proposals: Proposals,
     reads: ReadRounds,
     forwarder: Forwarder,
@@ -184,6 +189,7 @@ impl Node {
             disk: summary.identity.unwrap_or_default(),
             roster,
             cluster_id: watch::Sender::new(knowledge.borrow().applied),
+            change_permits: ChangePermits::new(),
             proposals: Proposals::default(),
             reads: ReadRounds::default(),
             sessions: Sessions::new(options.seed ^ 1),
@@ -215,6 +221,7 @@ impl Node {
         node.spawn(node.clone().stop_on_flaw(log));
         node.on_leadership("cluster id", move |leader| leader.node().clone().assign_cluster_id(has_new_data));
         node.on_leadership("disk", |leader| leader.node().clone().leave_bad_disk());
+        node.on_leadership("members", |leader| leader.node().clone().finish_changes());
         Ok(node)
     }
 
@@ -274,6 +281,7 @@ impl Node {
             .add_service(RosterServer::new(RosterService { node: self.clone(), certified }))
             .add_service(WitnessServer::new(WitnessService(self.clone())))
             .add_service(HistoryServer::new(HistoryService { node: self.clone(), certified }))
+            .add_service(MemberListServer::new(MemberListService(self.clone())))
             .add_service(KvServer::new(KvService::new(self.clone())))
             .add_service(AdminServer::new(AdminService::new(self.clone())))
     }

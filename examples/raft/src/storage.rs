@@ -13,6 +13,7 @@ mod apply;
 mod flaw;
 mod format;
 mod identity;
+mod inspection;
 mod log_store;
 mod log_tables;
 mod reader;
@@ -38,10 +39,12 @@ pub(crate) use self::flaw::Flaw;
 pub(crate) use self::format::RAFT;
 use self::format::{LOG_FILE, STATE_FILE};
 pub(crate) use self::identity::REPLACE;
+pub use self::inspection::Inspection;
 pub(crate) use self::log_store::LogStore;
 use self::log_tables::LogTables;
 pub(crate) use self::reader::{StateReader, Updated};
 pub use self::recovery::Recovered;
+pub(crate) use self::recovery::recovery_advice;
 pub(crate) use self::snapshot::{Position, SnapshotData, Stage};
 pub(crate) use self::state_machine::StateMachine;
 use self::worker::Worker;
@@ -72,17 +75,7 @@ impl Storage {
     pub fn in_directory(directory: impl AsRef<Path>) -> io::Result<Self> {
         let directory = directory.as_ref();
         prepare_directory(directory, &[LOG_FILE, STATE_FILE])?;
-        let open = |name| {
-            Unchecked::open(&directory.join(name)).map_err(|error| match error {
-                DatabaseError::Storage(StorageError::Corrupted(what)) => {
-                    io::Error::other(format!("{name} is damaged: {what}. {}", identity::REPLACE))
-                }
-                DatabaseError::DatabaseAlreadyOpen => {
-                    io::Error::other(format!("{name}: {error} A node runs on this directory: stop it first"))
-                }
-                error => io::Error::other(format!("{name}: {error}")),
-            })
-        };
+        let open = |name| Unchecked::open(&directory.join(name)).map_err(|error| open_error(name, error));
         let storage = Self::new(open(LOG_FILE)?, open(STATE_FILE)?, Monitor::of(directory), false);
         database::check_room(directory)?;
         Ok(storage)
@@ -151,4 +144,17 @@ impl std::fmt::Debug for Storage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Storage").field("inline", &self.inline).finish_non_exhaustive()
     }
+}
+
+/// Explains why the file with this name cannot be opened.
+fn open_error(name: &str, error: DatabaseError) -> io::Error {
+    io::Error::other(match error {
+        DatabaseError::Storage(StorageError::Corrupted(what)) => {
+            format!("{name} is damaged: {what}. {REPLACE}")
+        }
+        DatabaseError::DatabaseAlreadyOpen => {
+            format!("{name}: {error} A node runs on this directory: stop it first")
+        }
+        error => format!("{name}: {error}"),
+    })
 }

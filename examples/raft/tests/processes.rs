@@ -10,6 +10,8 @@ mod addresses;
 mod cluster;
 #[path = "processes/commands.rs"]
 mod commands;
+#[path = "processes/disasters.rs"]
+mod disasters;
 #[path = "processes/local.rs"]
 mod local;
 #[path = "processes/losses.rs"]

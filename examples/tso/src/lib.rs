@@ -19,6 +19,7 @@ mod node;
 mod oracle;
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub mod proto;
+mod recovery;
 mod shared_clock;
 mod store;
 mod timestamp;
@@ -30,5 +31,6 @@ pub use error::Error;
 pub use mark::{Mark, MarkMachine};
 pub use node::TsoNode;
 pub use oracle::{Defect, Options, Oracle, Poison};
+pub use recovery::Floor;
 pub use store::{MarkStore, RaftStore, Trouble};
 pub use timestamp::Timestamp;

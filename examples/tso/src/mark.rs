@@ -5,6 +5,8 @@ use std::io;
 use bytes::Bytes;
 use raft::{Application, ApplicationState};
 
+use crate::recovery::Floor;
+
 /// The key of the mark in the state of the application.
 pub(crate) const KEY: &[u8] = b"tso/mark";
 
@@ -100,9 +102,7 @@ impl Application for MarkMachine {
     }
 
     fn recover(&self, state: &mut ApplicationState<'_, '_>) -> io::Result<()> {
-        let damaged = || io::Error::other("the mark in the state is damaged");
-        let mark = state.get(KEY)?.map(|bytes| Mark::decode(&bytes).ok_or_else(damaged)).transpose()?;
-        state.put(KEY, &Mark { epoch: RECOVERED, physical: mark.map_or(0, |mark| mark.physical) }.encode())
+        Floor::default().recover(state)
     }
 }
 

@@ -2,6 +2,9 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used)]
 
+#[path = "processes/disasters.rs"]
+mod disasters;
+
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 

@@ -36,8 +36,12 @@ pub(crate) enum Command {
     /// After a disaster: turn the directory of one stopped node into a new cluster.
     ///
     /// Use it when the majority has moved to other addresses or is lost for good, and to restore a copy. Stop all old nodes
-    /// first, and choose the newest directory: writes that it lacks are lost.
-    /// The cluster gets a new id, and this node is its only member. Add the others with empty directories.
+    /// first, and run it with --dry-run on each directory. Recover only the newest, and keep the other directories.
+    /// Writes that the recovered directory lacks are lost.
+    /// The cluster gets a new id, and this node is its only member. Add the others with new, empty directories. Last, restart
+    /// all nodes and clients with the full list in --nodes.
+    #[command(override_usage = "raft recover --data <DIRECTORY> --dry-run\n       \
+                                raft recover --data <DIRECTORY> --address <HOST:PORT>")]
     Recover(Recover),
     /// Start three nodes on this machine, and show a prompt.
     Local(LocalOptions),
@@ -115,7 +119,7 @@ pub(crate) enum MemberCommand {
         #[command(flatten)]
         force: Force,
     },
-    /// Replace an old node with a new one.
+    /// Replace an old node with a new one, which needs another id.
     Replace {
         old: u32,
         #[arg(value_parser = node, value_name = "ID=HOST:PORT")]
@@ -151,12 +155,16 @@ pub(crate) enum Freshness {
 /// The options of a recovery.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Recover {
-    /// The directory of the node. It is changed in place.
+    /// The directory of the node. Without --dry-run, it is changed in place.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data: PathBuf,
-    /// The address of the node in the new cluster.
+    /// The address of the node in the new cluster. Required without --dry-run.
     #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) address: String,
+    pub(crate) address: Option<String>,
+    /// Change nothing, and print the term and the index of the last entry. The newest directory has the highest term, and
+    /// among those the highest index.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]

@@ -121,8 +121,10 @@ async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> 
             result("changed");
         }
         MemberCommand::Replace { old, new: (id, address), force } => {
-            with(force).replace(old, id, address).await?;
-            result(&format!("node {id} is in the place of node {old}"));
+            match with(force).replace_and_report(old, id, address).await {
+                Err(error) if old == id => return Err(Failure::Usage(error.to_string())),
+                replaced => result(&replaced?.to_string()),
+            };
         }
         MemberCommand::Remove { node, force } => {
             with(force).remove(node).await?;

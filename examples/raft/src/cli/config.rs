@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 /// How to reach the cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Connection {
-    /// The nodes, as `1=host:port,2=host:port`. For `serve`, the initial members of the cluster; use
+    /// The nodes, as `1=host:port,2=host:port`. For `serve`, all members of the cluster; use
     /// the same list on all of them.
     #[arg(long, global = true, value_delimiter = ',', value_parser = node, value_name = "NODES")]
     pub(crate) nodes: Vec<(u32, String)>,

@@ -85,7 +85,7 @@ pub(crate) async fn health(client: &Client, connection: &Connection) -> Result<(
     Ok(())
 }
 
-/// A line for each node that has not answered, and for each problem of the others.
+/// A line for each node that has not answered, for each problem of the others, and for an unfinished change of the voters.
 async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<String>, Failure> {
     let (mut lines, mut answered) = (Vec::new(), Vec::new());
     for (id, address, status) in asked {
@@ -94,7 +94,10 @@ async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<Strin
             Err(error) => lines.push(format!("node {id}: {}", reason(error))),
         }
     }
-    lines.extend(diagnosis::report(connection.options()?, answered, connection.timeout).await);
+    lines.extend(diagnosis::report(connection.options()?, answered.clone(), connection.timeout).await);
+    if let Ok(client) = (Connection { nodes: answered, ..connection.clone() }).client() {
+        lines.extend(client.unfinished_change().await.map(|change| change.to_string()));
+    }
     Ok(lines)
 }
 

@@ -57,9 +57,17 @@ impl<'d> Attempts<'d> {
     }
 
     pub(crate) async fn run<T>(
-        mut self,
+        self,
         make: impl Fn(&Node, Routing, Duration) -> RpcFuture<T>,
     ) -> Result<T, Error> {
+        self.run_with_node(make).await.map(|(_, reply)| reply)
+    }
+
+    /// Also returns the node that has replied.
+    pub(crate) async fn run_with_node<T>(
+        mut self,
+        make: impl Fn(&Node, Routing, Duration) -> RpcFuture<T>,
+    ) -> Result<(Node, T), Error> {
         loop {
             if let Err(error) = self.directory.binding.bind(self.deadline).await {
                 // A question that went unanswered has changed nothing.
@@ -72,9 +80,9 @@ impl<'d> Attempts<'d> {
             let error = match make(&node, routing, time).await {
                 Ok(done) => {
                     if routing == Routing::Forward {
-                        self.directory.remember_relay(node);
+                        self.directory.remember_relay(node.clone());
                     }
-                    return Ok(done);
+                    return Ok((node, done));
                 }
                 Err(error) => Error::of_call(error),
             };

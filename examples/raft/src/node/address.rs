@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use common::options::node_list;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::{ChangeMembers, LogIdOptionExt};
 use tokio::time::sleep;
 
 use crate::node::{Leadership, Node};
 use crate::proto::{EnrolRequest, Member};
+use crate::storage::recovery_advice;
 use crate::types::Id;
 
 impl Node {
@@ -59,10 +61,33 @@ impl Node {
         }
         if moved_voters > 0 && 2 * moved_voters >= members.voter_ids().count() {
             tracing::warn!(
-                "these commands need a leader. If none is elected because the majority has moved, stop all nodes, run \
-                 `{} recover --data <directory> --address <host:port>` on one of them, and follow its advice",
-                self.inner.program
+                "these commands need a leader. If none is elected because the majority has moved, {}",
+                recovery_advice(self.inner.program)
             );
+        }
+    }
+
+    /// Warns once if this node has other members, and the `listed` ones include none of them. After the loss of its directory, it
+    /// would then ask no node that can recognize it.
+    pub(super) async fn warn_of_second_cluster(self, listed: BTreeMap<Id, Member>) {
+        let mut changes = self.inner.raft.server_metrics();
+        loop {
+            let members = changes.borrow_watched().membership_config.clone();
+            let others: Vec<_> = members.nodes().map(|(id, _)| *id).filter(|id| *id != self.id()).collect();
+            let is_member = members.get_node(&self.id()).is_some();
+            if is_member && !others.is_empty() && !others.iter().any(|id| listed.contains_key(id)) {
+                tracing::warn!(
+                    "--nodes {} names no other member, so this node could found a second cluster if it loses its directory. \
+                     Restart it with the full list of members, and give that list to all nodes and clients. So far, the \
+                     members are {}",
+                    text_of(&listed),
+                    node_list(members.nodes().map(|(id, member)| (id, &member.address)))
+                );
+                return;
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
         }
     }
 

@@ -24,7 +24,8 @@ impl Node {
     /// node of it may be told so, with the same members. Call it before the node serves: until then, it follows any leader.
     ///
     /// A node with an empty storage may have lost its data. So it takes part only once enough of the others have confirmed that
-    /// it is new, which happens in the background. If it is not, it [fails](Self::failed).
+    /// it is new, which happens in the background. If it is not, it [fails](Self::failed). A node that lists only itself has
+    /// nobody to ask, so list all members once the cluster has grown.
     ///
     /// # Errors
     ///
@@ -43,7 +44,9 @@ impl Node {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|(id, address)| (id, Member { address })).collect();
         let standing = &self.inner.standing;
-        self.inner.listed.get_or_init(|| members.clone());
+        if self.inner.listed.set(members.clone()).is_ok() {
+            self.spawn(self.clone().warn_of_second_cluster(members.clone()));
+        }
         if standing.takes_part() {
             self.spawn(self.clone().check_addresses(members.clone()));
         }
@@ -101,8 +104,10 @@ impl Node {
             return Err(Error::Invalid(error));
         }
         warn_of_undialable([(self.id(), self.inner.options.address.as_str()), (id, &address)]);
-        let added =
-            self.unless_hung(Box::pin(self.inner.raft.add_learner(id, Member { address }, false))).await?;
+        let added = {
+            let _permit = self.inner.change_permits.for_request().await;
+            self.unless_hung(Box::pin(self.inner.raft.add_learner(id, Member { address }, false))).await?
+        };
         let added = added.map_err(|error| self.refused(error))?.log_id;
         // The engine has an idea of its own of who has caught up: whoever gets no snapshot any more. The node is a member by now,
         // whatever comes of the waiting.
@@ -126,6 +131,7 @@ impl Node {
         voters: BTreeSet<Id>,
         check: QuorumCheck,
     ) -> Result<LogId, Error> {
+        let _permit = self.inner.change_permits.for_request().await;
         let known: BTreeSet<Id> = self.inner.raft.voter_ids().collect();
         for voter in voters.difference(&known) {
             self.check_ready(*voter).await?;
@@ -137,7 +143,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// As [`set_voters`](Self::set_voters).
+    /// As [`set_voters`](Self::set_voters); and [`Error::Invalid`] if the node is to replace itself.
     pub async fn promote(&self, id: Id, replaced: Option<Id>) -> Result<LogId, Error> {
         self.promote_with(id, replaced, QuorumCheck::RecentAnswers).await
     }
@@ -148,6 +154,8 @@ impl Node {
         replaced: Option<Id>,
         check: QuorumCheck,
     ) -> Result<LogId, Error> {
+        replaced.map_or(Ok(()), |old| check_replacement(old, id))?;
+        let _permit = self.inner.change_permits.for_request().await;
         self.check_ready(id).await?;
         let mut changes = vec![ChangeMembers::AddVoterIds(BTreeSet::from([id]))];
         changes.extend(replaced.map(|replaced| self.removal(replaced)));
@@ -165,6 +173,7 @@ impl Node {
     }
 
     pub(super) async fn remove_with(&self, id: Id, check: QuorumCheck) -> Result<LogId, Error> {
+        let _permit = self.inner.change_permits.for_request().await;
         self.change(self.removal(id), false, check).await
     }
 
@@ -181,6 +190,7 @@ impl Node {
         raft.borrow_watched().membership_config.membership().get_node(&id).cloned()
     }
 
+    /// The caller needs a [permit](super::joint::ChangePermits) from before it has looked at the voters.
     async fn change(
         &self,
         change: ChangeMembers<Id, Member>,
@@ -194,12 +204,16 @@ impl Node {
             // The engine takes two steps, and the first one may have taken effect.
             if self.membership_id() == before { self.refused(error) } else { Error::OutcomeUnknown }
         })?;
-        // The next change is checked against the metrics, which follow a moment later. If the node stops or hangs
-        // meanwhile, this change is committed all the same.
-        let wait = self.inner.raft.wait(None);
-        let shown = wait.metrics(|now| *now.membership_config.log_id() >= Some(changed.log_id), "members");
-        drop(self.unless_hung(Box::pin(shown)).await);
+        self.wait_until_shown(changed.log_id).await;
         Ok((&changed.log_id).into())
+    }
+
+    /// Waits until the metrics show a committed change, because the next one is checked against them. If the node stops or hangs
+    /// meanwhile, the change is committed all the same.
+    pub(super) async fn wait_until_shown(&self, change: crate::types::LogId) {
+        let wait = self.inner.raft.wait(None);
+        let shown = wait.metrics(|now| *now.membership_config.log_id() >= Some(change), "members");
+        drop(self.unless_hung(Box::pin(shown)).await);
     }
 
     fn membership_id(&self) -> Option<crate::types::LogId> {
@@ -218,6 +232,16 @@ impl Node {
     pub async fn compact(&self) -> Result<(), Error> {
         self.inner.raft.trigger().snapshot().await.map_err(|fatal| Error::Stopped(fatal.to_string()))
     }
+}
+
+/// Refuses to replace a node with itself, which would only remove it.
+pub(crate) fn check_replacement(old: Id, new: Id) -> Result<(), Error> {
+    if old == new {
+        return Err(Error::Invalid(format!(
+            "node {old} cannot replace itself: give the new node an id that was never used"
+        )));
+    }
+    Ok(())
 }
 
 /// Logs each change of the members, and closes the connections to nodes that leave the cluster.

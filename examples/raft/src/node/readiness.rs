@@ -4,6 +4,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::sleep;
 
 use crate::node::{Leadership, Node};
+use crate::storage::recovery_advice;
 
 /// A follower is ready for so many election timeouts after an append: the longest time that it waits for a leader.
 const TIMEOUTS_UNTIL_UNREADY: u32 = 2;
@@ -55,8 +56,8 @@ impl Node {
             match (self.inner.is_cut_off.send_replace(is_cut_off), readiness) {
                 (false, Err(NO_MEMBER)) if is_cut_off => tracing::warn!("not ready: {NO_MEMBER}"),
                 (false, Err(reason)) if is_cut_off => tracing::warn!(
-                    "not ready: {reason}. If the majority has moved or is lost for good, see `{} recover --help`",
-                    self.inner.program
+                    "not ready: {reason}. If the majority has moved or is lost for good, {}",
+                    recovery_advice(self.inner.program)
                 ),
                 (true, Ok(())) => tracing::info!("this node is ready"),
                 _ => {}

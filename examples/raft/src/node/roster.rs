@@ -231,7 +231,7 @@ fn shares_a_member(metrics: &RaftMetrics<Types>, request: &EnrolRequest) -> bool
 }
 
 /// Whether the peer does not have the method that was called.
-pub(super) fn is_of_old_release(error: &NodeError) -> bool {
+pub(crate) fn is_of_old_release(error: &NodeError) -> bool {
     error.status().is_some_and(|status| status.code() == Code::Unimplemented)
 }
 

@@ -1,6 +1,6 @@
 //! Why a directory must not take part in a cluster. The log keeps the reason, so that a restart does not hide it.
 
-use crate::storage::REPLACE;
+use crate::storage::{REPLACE, recovery_advice};
 use crate::types::{Id, LogId};
 
 /// The reason why a data directory must not take part in its cluster.
@@ -27,13 +27,15 @@ impl Flaw {
                 "node {node} has diverged from its cluster: its leader never had its entry {}. This happens when nodes are \
                  restored from copies of different ages. Keep this directory, because it may have writes that the others lack. \
                  To go on with their data, start a node with a new id, an empty directory and `--join <host:port>`, and run \
-                 `raft member replace {node} <new id>=<host:port>`. If they have no majority, or to go on with this node's data, \
-                 see `{program} recover --help`",
-                entry.index()
+                 `raft member replace {node} <new id>=<host:port>`. If they have no majority, {}. To go on with this \
+                 node's data, recover this directory even if it is not the newest",
+                entry.index(),
+                recovery_advice(program)
             ),
-            Self::HalfRecovered => {
-                format!("the recovery of node {node} was interrupted: run `{program} recover` again")
-            }
+            Self::HalfRecovered => format!(
+                "the recovery of node {node} was interrupted. If `{program} recover --dry-run` has shown that this directory is \
+                 the newest, run `{program} recover` again. Keep the other directories"
+            ),
         }
     }
 }

@@ -38,16 +38,41 @@ pub(crate) fn open(
     node: Option<Id>,
     application: Option<&str>,
 ) -> io::Result<(Id, Database, Database)> {
-    let name = application.unwrap_or(RAFT);
-    let log_format =
-        Format { name, version: VERSION, tables: &[log_tables::LOG.name(), log_tables::META.name()] };
-    let tables = [&STORE, &SESSIONS, &SESSIONS_BY_USE, &APPLICATION, &COUNTERS].map(TableHandle::name);
-    let tables = [&tables[..], &[state_tables::META.name()]].concat();
-    let state_format = Format { tables: &tables, ..log_format };
-    let refused = |file| move |error: format::Error| io::Error::other(format!("{file}: {error}"));
+    let Checked { node, identity, origin } = check(&log, &state, node, application)?;
+    let (log_tables, state_tables) = table_names();
+    let log_format = Format { name: application.unwrap_or(RAFT), version: VERSION, tables: &log_tables };
+    let state_format = Format { tables: &state_tables, ..log_format };
 
-    let in_log = log.check(&log_format).map_err(refused(LOG_FILE))?;
-    let in_state = state.check(&state_format).map_err(refused(STATE_FILE))?;
+    let log = log.accept(&log_format, |transaction, _| Ok(log_tables::create(transaction, node, identity)?));
+    let log = log.map_err(refused(LOG_FILE))?;
+    log_tables::claim(&log, node)?;
+    let state = state
+        .accept(&state_format, |transaction, _| Ok(state_tables::create(transaction, identity, origin)?));
+    Ok((node, log, state.map_err(refused(STATE_FILE))?))
+}
+
+/// Makes the checks of [`open`] on files that must have data, and writes nothing. Returns their node.
+pub(crate) fn owner(log: &Unchecked, state: &Unchecked, application: Option<&str>) -> io::Result<Id> {
+    check(log, state, None, application).map(|checked| checked.node)
+}
+
+/// What the files are to say of themselves in the current format.
+struct Checked {
+    node: Id,
+    identity: u64,
+    origin: Origin,
+}
+
+fn check(
+    log: &Unchecked,
+    state: &Unchecked,
+    node: Option<Id>,
+    application: Option<&str>,
+) -> io::Result<Checked> {
+    let (name, (log_tables, state_tables)) = (application.unwrap_or(RAFT), table_names());
+    let found = |file: &Unchecked, tables| file.check(&Format { name, version: VERSION, tables });
+    let in_log = found(log, &log_tables).map_err(refused(LOG_FILE))?;
+    let in_state = found(state, &state_tables).map_err(refused(STATE_FILE))?;
     let old_log = (in_log != Found::Empty).then(|| log.database());
     let old_state = (in_state != Found::Empty).then(|| state.database());
     if (in_log, in_state) == (Found::Unmarked, Found::Unmarked)
@@ -64,13 +89,20 @@ pub(crate) fn open(
         Some(None) => Origin::Format1,
         Some(Some(_)) => Origin::Format2,
     };
+    Ok(Checked { node, identity, origin })
+}
 
-    let log = log.accept(&log_format, |transaction, _| Ok(log_tables::create(transaction, node, identity)?));
-    let log = log.map_err(refused(LOG_FILE))?;
-    log_tables::claim(&log, node)?;
-    let state = state
-        .accept(&state_format, |transaction, _| Ok(state_tables::create(transaction, identity, origin)?));
-    Ok((node, log, state.map_err(refused(STATE_FILE))?))
+/// The tables that the log and the state have in every version.
+fn table_names() -> (Vec<&'static str>, Vec<&'static str>) {
+    let rows = [&STORE, &SESSIONS, &SESSIONS_BY_USE, &APPLICATION, &COUNTERS].map(TableHandle::name);
+    (
+        vec![log_tables::LOG.name(), log_tables::META.name()],
+        [&rows[..], &[state_tables::META.name()]].concat(),
+    )
+}
+
+fn refused(file: &'static str) -> impl Fn(format::Error) -> io::Error {
+    move |error| io::Error::other(format!("{file}: {error}"))
 }
 
 /// The program that wrote unmarked data; `None` if it has neither a key nor a mark of timestamps.

@@ -48,16 +48,8 @@ impl LogTables {
         Self { database, synced, failure: OnceLock::new() }
     }
 
-    /// The first and the last entry there are, and up to where they were purged.
     pub(crate) fn bounds(&self) -> io::Result<(Option<LogId>, Option<LogId>)> {
-        let purged: Option<LogId> = message::<proto::LogId>(&self.database, PURGED)?.map(Into::into);
-        let read = self.database.begin_read().map_err(io::Error::other)?;
-        let log = read.open_table(LOG).map_err(io::Error::other)?;
-        let last = match log.last().map_err(io::Error::other)? {
-            Some((_, entry)) => Some(decode(entry.value())?.log_id),
-            None => None,
-        };
-        Ok((last.max(purged), purged))
+        bounds(&self.database)
     }
 
     /// The cluster ids that entries assign, with their indices. Reads the whole log.
@@ -151,12 +143,7 @@ impl LogTables {
     }
 
     pub(crate) fn flaw(&self) -> io::Result<Option<Flaw>> {
-        let Some(entry) = message::<proto::LogId>(&self.database, LOST)? else { return Ok(None) };
-        Ok(Some(match meta(&self.database, FLAW)?.as_deref() {
-            Some(DIVERGED) => Flaw::Diverged(entry.into()),
-            Some(HALF_RECOVERED) => Flaw::HalfRecovered,
-            _ => Flaw::OldCopy(entry.into()),
-        }))
+        flaw(&self.database)
     }
 
     pub(crate) fn save_flaw(&self, flaw: Flaw) -> io::Result<()> {
@@ -235,6 +222,27 @@ pub(crate) fn summary(database: &Database) -> io::Result<Summary> {
             || find(database, |_| Some(()))?.is_some(),
         purged,
     })
+}
+
+/// The last entry, and up to where the entries were purged.
+pub(crate) fn bounds(database: &Database) -> io::Result<(Option<LogId>, Option<LogId>)> {
+    let purged: Option<LogId> = message::<proto::LogId>(database, PURGED)?.map(Into::into);
+    let read = database.begin_read().map_err(io::Error::other)?;
+    let log = read.open_table(LOG).map_err(io::Error::other)?;
+    let last = match log.last().map_err(io::Error::other)? {
+        Some((_, entry)) => Some(decode(entry.value())?.log_id),
+        None => None,
+    };
+    Ok((last.max(purged), purged))
+}
+
+pub(crate) fn flaw(database: &Database) -> io::Result<Option<Flaw>> {
+    let Some(entry) = message::<proto::LogId>(database, LOST)? else { return Ok(None) };
+    Ok(Some(match meta(database, FLAW)?.as_deref() {
+        Some(DIVERGED) => Flaw::Diverged(entry.into()),
+        Some(HALF_RECOVERED) => Flaw::HalfRecovered,
+        _ => Flaw::OldCopy(entry.into()),
+    }))
 }
 
 /// Makes the tables if they are not there, and notes whose they are.

@@ -16,7 +16,7 @@ use crate::storage::format::{self, LOG_FILE, RAFT, STATE_FILE};
 use crate::storage::log_tables::LogTables;
 use crate::storage::worker::Worker;
 use crate::storage::{Application, Flaw, StateMachine, Storage};
-use crate::types::{Id, Membership, SnapshotMeta, StoredMembership, Vote, log_id, term_of};
+use crate::types::{Id, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id, term_of};
 
 /// Bytes of entries that are applied in one transaction, unless a single one has more.
 const APPLIED_AT_ONCE: usize = 1 << 20;
@@ -33,18 +33,25 @@ pub struct Recovered {
     pub address: String,
     /// The index of the last entry of the old cluster that the data contains.
     pub last_index: u64,
+    /// The term of that entry.
+    pub last_term: u64,
     program: &'static str,
 }
 
 impl Recovered {
     /// Tells the operator of this directory how to go on.
     pub fn next_steps(&self, directory: &Path) -> String {
-        let Self { cluster_id, node, address, last_index, program } = self;
+        let Self { cluster_id, node, address, last_index, last_term, program } = self;
         format!(
-            "node {node} is now the only member of the new cluster {cluster_id}, with the writes up to entry {last_index}\n\
-             start it with `{program} serve --id {node} --data {} --nodes {node}={address}`\n\
-             start each other node with an empty directory and `--join <host:port>`, and run \
-             `raft member add <id>=<host:port>` and `raft member promote <id>`",
+            "node {node} is now the only member of the new cluster {cluster_id}, with the writes up to entry {last_index} of term {last_term}\n\
+             writes that only other directories have are lost: if `{program} recover --dry-run` shows that one of those is \
+             newer, recover the newest instead\n\
+             keep the other directories until you have checked the data of the new cluster\n\
+             start this node with `{program} serve --id {node} --data {} --nodes {node}={address}`\n\
+             start each other node with a new, empty directory and `--join <host:port>`, and run \
+             `raft member add <id>=<host:port>` and `raft member promote <id>`\n\
+             last, restart all nodes and clients with the full list of members in --nodes; otherwise, this node founds a second \
+             cluster if it loses its directory",
             directory.display()
         )
     }
@@ -57,12 +64,7 @@ impl Storage {
     ///
     /// The same; or one of the files is missing.
     pub fn in_existing_directory(directory: impl AsRef<Path>) -> io::Result<Self> {
-        for file in [LOG_FILE, STATE_FILE] {
-            if !directory.as_ref().join(file).try_exists()? {
-                let error = format!("there is no {file}: name the directory of a node that has run");
-                return Err(io::Error::new(io::ErrorKind::NotFound, error));
-            }
-        }
+        check_files_exist(directory.as_ref())?;
         Self::in_directory(directory)
     }
 
@@ -70,7 +72,8 @@ impl Storage {
     /// the old nodes. Its only member is the node of this storage, at `address`.
     ///
     /// All entries of the log take effect, because the node cannot know which of the last ones were acknowledged. Writes that
-    /// this node never got are lost. The call blocks until all is on disk.
+    /// this node never got are lost, so [inspect](Self::inspect) all directories first, recover the newest, and keep the others.
+    /// The call blocks until all is on disk.
     ///
     /// # Errors
     ///
@@ -85,11 +88,7 @@ impl Storage {
         let (node, log, state) = format::open(self.log, self.state, None, program)?;
         let (log, state) =
             (LogTables::new(log, true), StateMachine::open(state, worker, self.monitor, application)?);
-        if state.meta().last_log_id < log.bounds()?.1 {
-            return Err(io::Error::other(format!(
-                "{STATE_FILE} is older than {LOG_FILE}: use two files of the same copy"
-            )));
-        }
+        check_same_copy(state.meta().last_log_id, log.bounds()?.1)?;
 
         log.save_flaw(Flaw::HalfRecovered)?;
         loop {
@@ -102,7 +101,8 @@ impl Storage {
 
         // One more entry, in a term of its own, changes the members. No log has it, so new members start with a snapshot.
         let last = state.meta().last_log_id;
-        let term = log.vote()?.map_or(0, |vote| vote.leader_id.term).max(last.map_or(0, term_of)) + 1;
+        let last_term = last.map_or(0, term_of);
+        let term = log.vote()?.map_or(0, |vote| vote.leader_id.term).max(last_term) + 1;
         let first = log_id(term, last.next_index());
         let members = BTreeMap::from([(node, Member { address: address.clone() })]);
         let members = Membership::new(vec![BTreeSet::from([node])], members).map_err(io::Error::other)?;
@@ -114,6 +114,35 @@ impl Storage {
         state.begin_cluster(cluster_id, &meta)?;
         log.begin_cluster(first, &Vote::new_committed(term, node))?;
         let (last_index, program) = (last.index().unwrap_or(0), program.unwrap_or(RAFT));
-        Ok(Recovered { cluster_id, node, address, last_index, program })
+        Ok(Recovered { cluster_id, node, address, last_index, last_term, program })
     }
+}
+
+/// The first steps of a recovery, as the end of a sentence. Every message that advises one uses these words.
+pub(crate) fn recovery_advice(program: &str) -> String {
+    format!(
+        "stop all nodes, and run `{program} recover --dry-run --data <directory>` on each to find the newest directory. Run \
+         `{program} recover --data <directory> --address <host:port>` only on that one, because writes that it lacks are lost. \
+         Keep the other directories"
+    )
+}
+
+pub(super) fn check_files_exist(directory: &Path) -> io::Result<()> {
+    for file in [LOG_FILE, STATE_FILE] {
+        if !directory.join(file).try_exists()? {
+            let error = format!("there is no {file}: name the directory of a node that has run");
+            return Err(io::Error::new(io::ErrorKind::NotFound, error));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the log has dropped entries that the state has not applied.
+pub(super) fn check_same_copy(applied: Option<LogId>, purged: Option<LogId>) -> io::Result<()> {
+    if applied < purged {
+        return Err(io::Error::other(format!(
+            "{STATE_FILE} is older than {LOG_FILE}: use two files of the same copy"
+        )));
+    }
+    Ok(())
 }

@@ -11,6 +11,8 @@ mod disks;
 mod diverged;
 mod handover;
 mod identity;
+mod inspection;
+mod joint;
 mod lanes;
 mod leadership;
 mod membership;

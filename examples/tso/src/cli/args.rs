@@ -6,9 +6,10 @@ use std::time::Duration;
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use common::options::{duration, node};
 use common::{Tls, TlsOptions};
-use tso::Client;
+use tso::{Client, Floor};
 
 use crate::cli::failure::Failure;
+use crate::cli::recover::floor;
 
 /// A timestamp oracle: nodes, a client, and tools.
 ///
@@ -87,8 +88,12 @@ pub(crate) enum Command {
     /// After a disaster: turn the directory of one stopped node into a new cluster.
     ///
     /// Use it when the majority has moved to other addresses or is lost for good, and to restore a copy. Stop all old nodes
-    /// first, and choose the newest directory: beyond its mark, only the clocks keep timestamps from going back.
-    /// The cluster gets a new id, and this node is its only member. Add the others with empty directories.
+    /// first, and run it with --dry-run on each directory. Recover only the newest, and keep the other directories.
+    /// Beyond the saved mark, only the clocks and --floor keep timestamps from going back.
+    /// The cluster gets a new id, and this node is its only member. Add the others with new, empty directories. Last, restart
+    /// all nodes and clients with the full list in --nodes.
+    #[command(override_usage = "tso recover --data <DIRECTORY> --dry-run\n       \
+                                tso recover --data <DIRECTORY> --address <HOST:PORT> [--floor <TIMESTAMP>]")]
     Recover(Recover),
     /// Get timestamps.
     Get {
@@ -158,12 +163,19 @@ pub(crate) struct Serve {
 /// The options of a recovery.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Recover {
-    /// The directory of the node. It is changed in place.
+    /// The directory of the node. Without --dry-run, it is changed in place.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data: PathBuf,
-    /// The address of the node in the new cluster.
+    /// The address of the node in the new cluster. Required without --dry-run.
     #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) address: String,
+    pub(crate) address: Option<String>,
+    /// Change nothing, and print the term and the index of the last entry. The newest directory has the highest term, and
+    /// among those the highest index.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Start above this timestamp: the highest that any client of the old cluster has got. Its milliseconds work, too.
+    #[arg(long, value_parser = floor, value_name = "TIMESTAMP")]
+    pub(crate) floor: Option<Floor>,
 }
 
 #[derive(Debug, clap::Args)]

@@ -31,14 +31,15 @@ fn line(stamp: Timestamp) -> String {
 /// Prints a line for each listed node, and for a leader that they name. Fails if none serves, or if they are of different clusters.
 pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure> {
     let client = connection.client()?;
-    let mut statuses = print_each(&client, connection).await?;
+    let mut answered = Vec::new();
+    let mut statuses = print_each(&client, connection, &mut answered).await?;
     let leader = statuses.iter().filter_map(|status| status.leader.clone()).max_by_key(|leader| leader.epoch);
     if let Some(leader) = leader.filter(|leader| connection.nodes.iter().all(|(id, _)| *id != leader.node)) {
         let (nodes, cluster_id) = (vec![(leader.node, leader.address)], client.cluster_id().await?);
-        statuses.extend(
-            print_each(&Connection { nodes, cluster_id, ..connection.clone() }.client()?, connection).await?,
-        );
+        let client = Connection { nodes, cluster_id, ..connection.clone() }.client()?;
+        statuses.extend(print_each(&client, connection, &mut answered).await?);
     }
+    print_unfinished_change(answered, connection).await?;
     let serving = statuses.iter().any(|status| status.phase == "serving");
     if serving && let Err(error @ tso::Error::Invalid(_)) = client.cluster_id().await {
         return Err(error.into());
@@ -47,8 +48,13 @@ pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure>
     Ok(if serving { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Prints a line for each node of the client and for each of their problems, and returns the answers.
-async fn print_each(client: &Client, connection: &Connection) -> Result<Vec<TsoStatus>, Failure> {
+/// Prints a line for each node of the client and for each of their problems, and returns the answers. Adds the nodes
+/// that have answered to `all_answered`.
+async fn print_each(
+    client: &Client,
+    connection: &Connection,
+    all_answered: &mut Vec<(u32, String)>,
+) -> Result<Vec<TsoStatus>, Failure> {
     let (mut statuses, mut answered) = (Vec::new(), Vec::new());
     for (id, address) in client.nodes() {
         let status = client.status(id).await;
@@ -57,10 +63,23 @@ async fn print_each(client: &Client, connection: &Connection) -> Result<Vec<TsoS
         answered.extend(status.is_ok().then_some((id, address)));
         statuses.extend(status);
     }
+    all_answered.extend(answered.clone());
     for problem in diagnosis::report(connection.options()?, answered, connection.timeout).await {
         result(&problem);
     }
     Ok(statuses)
+}
+
+async fn print_unfinished_change(nodes: Vec<(u32, String)>, connection: &Connection) -> Result<(), Failure> {
+    let client =
+        raft::Client::builder().nodes(nodes).timeout(connection.timeout).connections(connection.options()?);
+    // There is no client if no node has answered.
+    if let Ok(client) = client.build()
+        && let Some(change) = client.unfinished_change().await
+    {
+        result(&change.to_string());
+    }
+    Ok(())
 }
 
 fn describe(status: &TsoStatus) -> String {

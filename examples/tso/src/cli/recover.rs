@@ -1,22 +1,101 @@
-//! Turns a directory into a new cluster.
+//! Turns a directory into a new cluster, or only reports what it contains.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use common::output;
 use gorums::Configuration;
 use raft::Storage;
-use tso::MarkMachine;
+use tso::{Clock, Floor, Mark, MarkMachine, SystemClock, Timestamp};
 
 use crate::cli::args::Recover;
 use crate::cli::failure::Failure;
 
 /// Needs a runtime, but dials nobody.
-pub(crate) fn run(Recover { data, address }: Recover) -> Result<ExitCode, Failure> {
-    // Refuses an invalid address before anything is changed.
-    Configuration::builder().node(1_u32, address.clone()).connect_lazy()?;
-    let recovered =
-        Storage::in_existing_directory(&data).and_then(|storage| storage.recover(address, MarkMachine));
-    let recovered = recovered.map_err(|error| Failure::Recover { data: data.clone(), error })?;
-    output::result(&recovered.next_steps(&data));
+pub(crate) fn run(Recover { data, address, dry_run, floor }: Recover) -> Result<ExitCode, Failure> {
+    match &address {
+        // Refuses an invalid address before anything is changed.
+        Some(address) => drop(Configuration::builder().node(1_u32, address.clone()).connect_lazy()?),
+        None if dry_run => {}
+        None => {
+            let usage = "give --dry-run to find the newest directory, and then --address to recover it";
+            return Err(Failure::Usage(usage.into()));
+        }
+    }
+    let failed = |error| Failure::Recover { data: data.clone(), error };
+    let inspection = Storage::inspect(&data, &MarkMachine).map_err(failed)?;
+    let saved = Mark::saved_in(&inspection).map_err(failed)?.map_or(0, |mark| mark.physical);
+    let mut report = inspection.to_string();
+    // It locks the files.
+    drop(inspection);
+    if let Some(address) = address.filter(|_| !dry_run) {
+        let storage = Storage::in_existing_directory(&data).map_err(failed)?;
+        report = storage.recover(address, floor.unwrap_or_default()).map_err(failed)?.next_steps(&data);
+    }
+    output::result(&report);
+    output::result(&describe_mark(saved, floor));
+    if let Some(warning) = warning(saved, floor, SystemClock::default().now_ms()) {
+        output::notice(&warning);
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Parses a timestamp or its milliseconds, which `get` prints side by side. They cannot be confused: as a timestamp, the
+/// highest number of milliseconds is in the first days of 1970.
+pub(crate) fn floor(text: &str) -> Result<Floor, String> {
+    let number: u64 =
+        text.parse().map_err(|_| "write a timestamp or its milliseconds, as `tso get` prints them")?;
+    let is_timestamp = number > Timestamp::from_raw(u64::MAX).physical();
+    let physical = if is_timestamp { Timestamp::from_raw(number).physical() } else { number };
+    Floor::new(physical).ok_or_else(|| "too few timestamps are left above it: check its digits".to_owned())
+}
+
+fn describe_mark(saved: u64, floor: Option<Floor>) -> String {
+    let effect = match floor.map(Floor::physical) {
+        Some(floor) if floor > saved => format!("; --floor raises it to {floor} ms"),
+        Some(floor) => format!("; --floor, at {floor} ms, does not raise it"),
+        None => String::new(),
+    };
+    format!("the saved mark is {saved} ms{effect}")
+}
+
+/// The warning for a mark that is ahead of the clock. The clock is then no bound for the marks that the directory has missed.
+fn warning(saved: u64, floor: Option<Floor>, now_ms: u64) -> Option<String> {
+    let mark = saved.max(floor.unwrap_or_default().physical());
+    let ahead = Duration::from_millis(mark.checked_sub(now_ms).filter(|ahead| *ahead > 0)?);
+    let advice = if mark > saved {
+        "Check --floor, because the mark can never be lowered"
+    } else {
+        "Just after a stop, up to --window-ahead is normal. Otherwise, timestamps can go back if this directory has missed \
+         later marks: before you start the node, run `tso recover` with --floor and the highest timestamp that any client has got"
+    };
+    Some(format!(
+        "warning: the mark is {ahead:?} ahead of the clock. {advice}. While the mark is more than --max-ahead ahead, the node \
+         grants no timestamps until a second node votes"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_floor_is_a_timestamp_or_its_milliseconds() {
+        let physical = 1_800_000_000_000_u64;
+        for number in [physical, physical << 18, (physical << 18) + 77] {
+            assert_eq!(floor(&number.to_string()).unwrap().physical(), physical);
+        }
+        for text in ["", "-1", "soon", "18446744073709551615", "70368744177663"] {
+            floor(text).expect_err(text);
+        }
+    }
+
+    #[test]
+    fn only_a_mark_ahead_of_the_clock_is_warned_of() {
+        assert_eq!(warning(5_000, Floor::new(4_000), 5_000), None);
+        assert!(warning(5_001, None, 5_000).unwrap().contains("1ms ahead of the clock. Just after"));
+        assert!(
+            warning(0, Floor::new(7_000), 5_000).unwrap().contains("2s ahead of the clock. Check --floor")
+        );
+    }
 }

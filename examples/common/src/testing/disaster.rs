@@ -1,0 +1,204 @@
+//! Follows the steps of a recovery in the README of `raft` or `tso`, on three machines that are folders and loopback ports.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use super::{MS, Process, fixtures, http};
+use crate::Directory;
+use crate::options::node_list;
+use crate::processes::free_addresses;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const SECOND_CLUSTER: &str = "could found a second cluster";
+
+/// A program with its README, and a client of it. The client's methods get a list for `--nodes`.
+pub trait Subject {
+    /// The name of the program.
+    const NAME: &str;
+    /// The text of its README.
+    const README: &str;
+
+    /// The program, without arguments.
+    fn program() -> Command;
+    /// Runs `raft member` with these arguments.
+    fn change_members(nodes: &str, arguments: &[&str]);
+    /// Makes a write that the log has to record, and remembers it.
+    fn write(&mut self, nodes: &str);
+    /// Checks that no write is lost.
+    fn verify(&mut self, nodes: &str);
+}
+
+/// Stops a cluster whose node 3 has missed writes, and recovers it at new addresses with the README's commands. Then the
+/// recovered node loses its disk, and is started again with its last command.
+pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
+    let mut site = Site::new();
+    let old_nodes = format!("--nodes={}", node_list((1..).zip(free_addresses(3).unwrap())));
+    let start = |id| format!("{0} serve --id {id} --data /var/lib/{0} {old_nodes}", S::NAME);
+    let old_list = &old_nodes["--nodes=".len()..];
+    (1..=3).for_each(|id| site.run::<S>(id, &start(id)));
+    (1..=3).for_each(|id| site.wait_until_ready(id));
+    subject.write(old_list);
+    site.running.remove(&3);
+    for _ in 0..3 {
+        subject.write(old_list);
+    }
+
+    let [stop, compare, recover, add, list] = steps(S::README);
+    assert!(stop.is_empty(), "{stop:?}");
+    site.running.clear();
+    let last_entries = [1, 2, 3].map(|id| site.last_entry::<S>(id, &compare));
+    assert!(last_entries[2] < last_entries[0].min(last_entries[1]), "{last_entries:?}");
+    // The README recovers node 1. It has all writes, because it was needed for a majority.
+    for line in &recover {
+        site.run::<S>(1, line);
+    }
+    subject.verify(&site.nodes);
+    assert!(!site.log(1).contains(SECOND_CLUSTER));
+    for id in [2, 3] {
+        for line in &add {
+            site.run::<S>(id, &line.replace('2', &id.to_string()));
+        }
+        assert!(site.machine(id).join(format!("{}.old/log.redb", S::NAME)).exists());
+    }
+    subject.write(&site.nodes);
+    assert_eq!(site.log(1).matches(SECOND_CLUSTER).count(), 1);
+    let restart = |site: &mut Site, id: usize| {
+        for line in &list {
+            site.run::<S>(id, &line.replace("--id 1", &format!("--id {id}")));
+        }
+    };
+    for id in 1..=3 {
+        restart(&mut site, id);
+        site.wait_until_ready(id);
+        assert!(!site.log(id).contains(SECOND_CLUSTER));
+    }
+    subject.write(&site.nodes);
+
+    site.running.remove(&1);
+    fs::remove_dir_all(site.machine(1).join(S::NAME)).unwrap();
+    restart(&mut site, 1);
+    let empty = &mut site.running.get_mut(&1).unwrap().0;
+    assert_eq!(eventually("the exit of the empty node", || empty.try_wait().unwrap()).code(), Some(1));
+    assert!(site.log(1).contains("raft member replace"), "{}", site.log(1));
+    subject.verify(&site.nodes);
+}
+
+/// The commands of each numbered step, without their comments.
+fn steps(readme: &str) -> [Vec<&str>; 5] {
+    let (_, section) = readme.split_once("# Recovering from a disaster\n").unwrap();
+    let mut steps = Vec::<Vec<_>>::new();
+    for line in section.lines().take_while(|line| !line.starts_with('#')) {
+        if line.starts_with(&format!("{}. ", steps.len() + 1)) {
+            steps.push(Vec::new());
+        } else if let Some(command) = line.strip_prefix("       ") {
+            steps.last_mut().unwrap().extend(command.split(" #").next().map(str::trim));
+        }
+    }
+    steps.try_into().unwrap()
+}
+
+/// The machines 1, 2 and 3.
+struct Site {
+    running: BTreeMap<usize, Process>,
+    root: Directory,
+    /// These stand for the README's new addresses.
+    addresses: Vec<String>,
+    pages: Vec<String>,
+    /// The exported list of nodes.
+    nodes: String,
+}
+
+impl Site {
+    fn new() -> Self {
+        let [addresses, pages] = [(); 2].map(|()| free_addresses(3).unwrap());
+        let root = Directory::new(None, "disaster");
+        Self { running: BTreeMap::new(), root, addresses, pages, nodes: String::new() }
+    }
+
+    fn machine(&self, id: usize) -> PathBuf {
+        self.root.path().join(id.to_string())
+    }
+
+    /// The log of a node since its last start.
+    fn log(&self, id: usize) -> String {
+        fs::read_to_string(self.machine(id).with_extension("log")).unwrap()
+    }
+
+    fn wait_until_ready(&self, id: usize) {
+        eventually("a ready node", || http(&self.pages[id - 1], "/ready").filter(|(code, _)| *code == 200));
+    }
+
+    /// The words of a command, with the addresses and paths of this site.
+    fn words(&self, id: usize, line: &str) -> Vec<String> {
+        let localize = |word: &str| {
+            let word = word.replace("/var/lib", self.machine(id).to_str().unwrap());
+            (1..)
+                .zip(&self.addresses)
+                .fold(word, |word, (n, at)| word.replace(&format!("10.1.0.{n}:7000"), at))
+        };
+        line.split(' ').map(localize).collect()
+    }
+
+    /// Runs a command on a machine. `serve` first kills the node that runs there.
+    fn run<S: Subject>(&mut self, id: usize, line: &str) {
+        let words = self.words(id, line);
+        let words: Vec<_> = words.iter().map(String::as_str).collect();
+        let variable = format!("{}_NODES", S::NAME.to_uppercase());
+        match words[..] {
+            ["export", setting] => {
+                setting.strip_prefix(&format!("{variable}=")).unwrap().clone_into(&mut self.nodes);
+            }
+            ["mv", from, to] => fs::rename(from, to).unwrap(),
+            ["raft", "member", ref arguments @ ..] if S::NAME == "raft" => {
+                S::change_members(&self.nodes, arguments);
+            }
+            ["raft", "--nodes", nodes, "member", ref arguments @ ..] if nodes == format!("${variable}") => {
+                S::change_members(&self.nodes, arguments);
+            }
+            [name, "serve", ..] if name == S::NAME => {
+                self.running.remove(&id);
+                let mut serve = S::program();
+                serve.args(&words[1..]).args(["--until-stdin-closes", "--http", &self.pages[id - 1]]);
+                serve.envs((!self.nodes.is_empty()).then_some((variable, &self.nodes)));
+                serve.stderr(File::create(self.machine(id).with_extension("log")).unwrap());
+                self.running
+                    .insert(id, Process(serve.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap()));
+            }
+            _ => drop(self.recover::<S>(id, line)),
+        }
+    }
+
+    fn recover<S: Subject>(&self, id: usize, line: &str) -> String {
+        let words = self.words(id, line);
+        assert_eq!(words[..2], [S::NAME, "recover"]);
+        let output = S::program().args(&words[1..]).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.success() && text.contains("eep the other directories"), "{line}: {output:?}");
+        text
+    }
+
+    /// The term and the index that a dry run prints. Checks that it changes nothing.
+    fn last_entry<S: Subject>(&self, id: usize, step: &[&str]) -> (u64, u64) {
+        let contents = || fixtures::contents(self.machine(id).join(S::NAME));
+        let before = contents();
+        let report = self.recover::<S>(id, step[0]);
+        assert!(contents() == before, "the dry run has changed directory {id}");
+        let entry = report.lines().find_map(|line| line.strip_prefix("last entry: term ")).unwrap();
+        let (term, index) = entry.split_once(", index ").unwrap();
+        (term.parse().unwrap(), index.parse().unwrap())
+    }
+}
+
+fn eventually<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+    let begun = Instant::now();
+    loop {
+        if let Some(found) = find() {
+            return found;
+        }
+        assert!(begun.elapsed() < PATIENCE, "{what}: not after {PATIENCE:?}");
+        std::thread::sleep(20 * MS);
+    }
+}

@@ -1,0 +1,202 @@
+//! Replaces a member, and tells the operator how far a change of the members has come.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use futures_util::future::join_all;
+use gorums::{Node, NodeError};
+
+use crate::client::Client;
+use crate::client::attempts::Kind;
+use crate::error::Error;
+use crate::node::check_replacement;
+use crate::node::roster::is_of_old_release;
+use crate::proto::{
+    AddRequest, AdminNodeClient, Member, MemberListNodeClient, MemberListRequest, StatusRequest,
+};
+use crate::types::Id;
+
+/// What [`Client::replace_and_report`] has changed. It displays as a line for the operator.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Replacement {
+    /// The node that was to leave.
+    pub old: Id,
+    /// The node that was to take its place.
+    pub new: Id,
+    /// Whether the old node was a member.
+    pub was_member: bool,
+    /// The voters before the change.
+    pub former_voters: BTreeSet<Id>,
+    /// The voters after it.
+    pub voters: BTreeSet<Id>,
+}
+
+/// A change of the voters that has taken only the first of its two steps. It displays as a line for the operator.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct UnfinishedChange {
+    /// The node that has reported it.
+    pub node: Id,
+    /// The voters before the change.
+    pub from: BTreeSet<Id>,
+    /// The voters after it.
+    pub to: BTreeSet<Id>,
+}
+
+impl Client {
+    /// Puts a new node in the place of another one: it learns first, and votes when the old one is taken out. If the second
+    /// step fails, the error is [`Error::Incomplete`]. Then call this again: it repeats both steps.
+    ///
+    /// So the old node need not be a member. Equal ids are refused as [`Error::Invalid`], before anything changes.
+    pub async fn replace(&self, old: u32, new: u32, address: impl Into<String>) -> Result<(), Error> {
+        check_replacement(old, new)?;
+        self.add_learner(new, address).await?;
+        self.change_voter(new, Some(old)).await.map_err(|error| incomplete(old, new, error))
+    }
+
+    /// Like [`replace`](Self::replace), but asks the leader for the members between the two steps, and tells what has changed.
+    pub async fn replace_and_report(
+        &self,
+        old: u32,
+        new: u32,
+        address: impl Into<String>,
+    ) -> Result<Replacement, Error> {
+        check_replacement(old, new)?;
+        let request = AddRequest { node: new, member: Some(Member { address: address.into() }) };
+        let add = |leader: &Node, _, time| leader.add_learner(request.clone()).timeout(time).send();
+        let (leader, _) = self.attempts(Kind::Change, self.deadline()).run_with_node(add).await?;
+        let before = self.ask_members(&leader).await;
+        let before = before.map_err(|error| incomplete(old, new, Error::of_call(error)))?;
+        self.change_voter(new, Some(old)).await.map_err(|error| incomplete(old, new, error))?;
+        let voters = before.voters.iter().copied().filter(|id| *id != old).chain([new]).collect();
+        Ok(Replacement {
+            old,
+            new,
+            was_member: before.members.contains(&old),
+            former_voters: before.voters,
+            voters,
+        })
+    }
+
+    /// Asks all nodes that the client knows whether a change of the voters is unfinished. Nodes that fail to answer are left
+    /// out. Nodes of 0.1.5 and earlier cannot tell, so at least one has to be newer.
+    pub async fn unfinished_change(&self) -> Option<UnfinishedChange> {
+        let nodes: Vec<_> =
+            self.nodes().iter().filter_map(|(id, _)| self.inner.directory.node(*id)).collect();
+        let answers = join_all(nodes.iter().map(|node| self.ask_members(node))).await;
+        judge(&answers.into_iter().flatten().collect::<Vec<_>>())
+    }
+
+    async fn ask_members(&self, node: &Node) -> Result<KnownMembers, NodeError> {
+        let (id, timeout) = (node.id().get(), self.inner.timeout);
+        match node.get_member_list(MemberListRequest {}).timeout(timeout).await {
+            Ok(reply) => {
+                let membership = reply.membership.unwrap_or_default();
+                let sets: Vec<BTreeSet<_>> =
+                    membership.voters.into_iter().map(|set| set.nodes.into_iter().collect()).collect();
+                Ok(KnownMembers {
+                    node: id,
+                    progress: (reply.committed, reply.last_index),
+                    members: membership.members.into_keys().collect(),
+                    voters: sets.iter().flatten().copied().collect(),
+                    sets: Some(sets),
+                })
+            }
+            Err(error) if is_of_old_release(&error) => {
+                let status = node.get_status(StatusRequest {}).timeout(timeout).await?;
+                let voters = status.peers.iter().filter(|peer| peer.voter).map(|peer| peer.node);
+                Ok(KnownMembers {
+                    node: id,
+                    progress: (status.committed, status.last_index),
+                    members: status.peers.iter().map(|peer| peer.node).chain([id]).collect(),
+                    voters: voters.chain((status.role != "learner").then_some(id)).collect(),
+                    sets: None,
+                })
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The members as one node knows them.
+struct KnownMembers {
+    node: Id,
+    /// The indices of its last committed entry and of its last entry.
+    progress: (u64, u64),
+    members: BTreeSet<Id>,
+    /// During a change, both the old and the new ones.
+    voters: BTreeSet<Id>,
+    /// One set of voters, or two during a change. Earlier releases do not tell.
+    sets: Option<Vec<BTreeSet<Id>>>,
+}
+
+/// Believes the node that has come furthest, because a node that was removed may never hear of the second step. If that node
+/// is of an earlier release, believes the next one that has the same voters.
+fn judge(answers: &[KnownMembers]) -> Option<UnfinishedChange> {
+    let newest = answers.iter().max_by_key(|known| known.progress)?;
+    let agreeing = answers.iter().filter(|known| known.sets.is_some() && known.voters == newest.voters);
+    let known = agreeing.max_by_key(|known| known.progress)?;
+    let [from, .., to] = known.sets.as_deref()? else { return None };
+    Some(UnfinishedChange { node: known.node, from: from.clone(), to: to.clone() })
+}
+
+fn incomplete(old: Id, new: Id, error: Error) -> Error {
+    let done = format!("node {new} was added, but may not have replaced node {old}");
+    Error::Incomplete { done, error: Box::new(error) }
+}
+
+impl fmt::Display for Replacement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { old, new, was_member, former_voters, voters } = self;
+        let (old_voted, new_voted) = (former_voters.contains(old), former_voters.contains(new));
+        if old_voted && !new_voted {
+            return write!(f, "node {new} is in the place of node {old}");
+        }
+        let removal = match (was_member, old_voted) {
+            (false, _) => "is not a member, so no node was removed",
+            (true, false) => "is out, but it was only a learner",
+            (true, true) => "is out",
+        };
+        let promotion = if new_voted { "was a voter already" } else { "votes" };
+        write!(f, "node {old} {removal}; node {new} {promotion}; the voters are {voters:?}")
+    }
+}
+
+impl fmt::Display for UnfinishedChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, from, to } = self;
+        write!(
+            f,
+            "node {node} reports an unfinished change of the voters from {from:?} to {to:?}: the cluster needs a majority of \
+             both. The leader finishes the change once both answer; under a leader before 0.1.6, repeat the `raft member` command"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_node_that_has_come_furthest_tells_whether_a_change_is_unfinished() {
+        let new = |index, sets: &[&[Id]]| KnownMembers {
+            node: 1,
+            progress: (index, index),
+            members: BTreeSet::new(),
+            voters: sets.concat().into_iter().collect(),
+            sets: Some(sets.iter().map(|set| set.iter().copied().collect()).collect()),
+        };
+        let old = |index, voters: &[Id]| KnownMembers { sets: None, ..new(index, &[voters]) };
+        let joint = |index| new(index, &[&[1, 2, 3], &[1, 2]]);
+        for (answers, is_unfinished) in [
+            ([joint(5), new(4, &[&[1, 2, 3]])], true),
+            ([joint(5), new(6, &[&[1, 2]])], false),
+            ([joint(5), new(6, &[&[1, 2, 3]])], false),
+            ([joint(5), old(6, &[1, 2, 3])], true),
+            ([joint(5), old(6, &[1, 2])], false),
+        ] {
+            assert_eq!(judge(&answers).is_some(), is_unfinished, "beside {:?}", answers[1].voters);
+        }
+    }
+}

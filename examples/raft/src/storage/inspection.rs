@@ -1,0 +1,155 @@
+//! Reads the directory of a stopped node without changing it, to choose the one to recover.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use common::format::Unchecked;
+use common::options::node_list;
+use gorums::ClusterId;
+use openraft::LogIdOptionExt;
+use redb::ReadableDatabase;
+
+use crate::cluster_id::{self, Assignment};
+use crate::proto::{Command, command};
+use crate::storage::apply::split;
+use crate::storage::format::{self, LOG_FILE, RAFT, STATE_FILE};
+use crate::storage::recovery::{check_files_exist, check_same_copy};
+use crate::storage::state_tables::{self, APPLICATION, STORE};
+use crate::storage::{Application, ApplicationState, Flaw, Storage, log_tables, open_error};
+use crate::types::{Id, Payload, term_of};
+
+/// What the directory of a stopped node contains. It displays as a report for the operator.
+///
+/// Of the directories of one cluster, the newest has the highest `(last_term, last_index)`. Raft elects its leaders by the same
+/// rule (section 5.4.1 of its paper). No node can start on the directory until this is dropped.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Inspection {
+    /// The node whose directory it is.
+    pub node: Id,
+    /// The id of its cluster, unless the node never got one.
+    pub cluster_id: Option<ClusterId>,
+    /// The members with their addresses, as the node knew them last.
+    pub members: BTreeMap<Id, String>,
+    /// The term of the last entry. The node's own term may be higher, and does not count.
+    pub last_term: u64,
+    /// The index of the last entry.
+    pub last_index: u64,
+    flaw: Option<Flaw>,
+    program: &'static str,
+    /// With the application's commands of the whole log applied, in memory only.
+    state: Unchecked,
+}
+
+impl Storage {
+    /// Reads a directory as [`recover`](Self::recover) would, but changes nothing. It needs neither write access nor free space.
+    ///
+    /// # Errors
+    ///
+    /// A node runs on the directory, or `recover` would refuse its files.
+    pub fn inspect(directory: impl AsRef<Path>, application: &dyn Application) -> io::Result<Inspection> {
+        Inspection::read(directory.as_ref(), application)
+    }
+}
+
+impl Inspection {
+    fn read(directory: &Path, application: &dyn Application) -> io::Result<Self> {
+        check_files_exist(directory)?;
+        let open =
+            |name| Unchecked::open_read_only(&directory.join(name)).map_err(|error| open_error(name, error));
+        let (log_file, state) = (open(LOG_FILE)?, open(STATE_FILE)?);
+        let node = format::owner(&log_file, &state, application.data_format())?;
+        let log = log_file.database();
+        let meta = state_tables::meta(&state.database().begin_read().map_err(io::Error::other)?)?;
+        let (last_logged, purged) = log_tables::bounds(log)?;
+        check_same_copy(meta.last_log_id, purged)?;
+
+        let stored_id = state_tables::row(state.database(), STORE, &cluster_id::KEY)?;
+        let stored_id = stored_id.as_deref().map(split).transpose()?;
+        let mut cluster_id = stored_id.and_then(|(_, value)| cluster_id::decode(&value));
+        let mut membership = meta.last_membership.membership().clone();
+        state_tables::write(state.database(), false, |transaction| {
+            let mut table = transaction.open_table(APPLICATION).map_err(io::Error::other)?;
+            let failure = log_tables::find(log, |entry| {
+                if entry.log_id.index() < meta.last_log_id.next_index() {
+                    return None;
+                }
+                cluster_id = cluster_id.or(Assignment::of_entry(entry).map(|assignment| assignment.id));
+                match &entry.payload {
+                    Payload::Membership(new) => membership = new.clone(),
+                    Payload::Normal(Command { kind: Some(command::Kind::Application(command)) }) => {
+                        return application
+                            .apply(&mut ApplicationState::new(&mut table), command.clone())
+                            .err();
+                    }
+                    _ => {}
+                }
+                None
+            })?;
+            failure.map_or(Ok(()), Err)
+        })?;
+
+        // The state is ahead of the log if the node stopped just after it had installed a snapshot.
+        let last = last_logged.max(meta.last_log_id);
+        Ok(Self {
+            node,
+            cluster_id,
+            members: membership.nodes().map(|(id, member)| (*id, member.address.clone())).collect(),
+            last_term: last.map_or(0, term_of),
+            last_index: last.index().unwrap_or(0),
+            flaw: log_tables::flaw(log)?,
+            program: application.data_format().unwrap_or(RAFT),
+            state,
+        })
+    }
+
+    /// The value of a key in the application's state, once all entries of the log have taken effect.
+    ///
+    /// # Errors
+    ///
+    /// The disk cannot be read.
+    pub fn application_value(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        state_tables::row(self.state.database(), APPLICATION, key)
+    }
+}
+
+impl fmt::Display for Inspection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, last_term, last_index, program, .. } = self;
+        let cluster =
+            self.cluster_id.map_or("a cluster without an id".to_owned(), |id| format!("cluster {id}"));
+        writeln!(f, "node {node} of {cluster}, with the members {}", node_list(&self.members))?;
+        writeln!(f, "last entry: term {last_term}, index {last_index}")?;
+        match self.flaw {
+            Some(Flaw::OldCopy(entry)) => {
+                writeln!(
+                    f,
+                    "this directory is an old copy: its node had acknowledged index {}",
+                    entry.index()
+                )?;
+            }
+            Some(Flaw::Diverged(entry)) => writeln!(
+                f,
+                "this directory has diverged at index {}: it and the others may each have writes of their own",
+                entry.index()
+            )?,
+            Some(Flaw::HalfRecovered) => {
+                writeln!(
+                    f,
+                    "a recovery of this directory was interrupted, and may have changed the two lines above"
+                )?;
+            }
+            None => {}
+        }
+        write!(
+            f,
+            "nothing was changed. Compare all directories of this cluster: the newest has the highest term, and among those \
+             the highest index\n\
+             run `{program} recover --data <directory> --address <host:port>` only on the newest, because writes that it lacks \
+             are lost. Keep the other directories"
+        )
+    }
+}

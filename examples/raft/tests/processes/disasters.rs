@@ -1,0 +1,140 @@
+//! What the program tells an operator who recovers a cluster, or changes its members.
+
+use std::process::Command;
+
+use ::common::testing::disaster::{self, Subject};
+
+use crate::cluster::{Processes, eventually, program, run};
+
+#[derive(Default)]
+struct Store {
+    writes: usize,
+}
+
+fn ok(nodes: &str, arguments: &[&str]) -> String {
+    let ran = run(["--nodes", nodes, "--timeout=60s"].iter().chain(arguments));
+    assert_eq!(ran.code, Some(0), "{arguments:?}: {ran:?}");
+    ran.out
+}
+
+impl Subject for Store {
+    const NAME: &str = "raft";
+    const README: &str = include_str!("../../README.md");
+
+    fn program() -> Command {
+        program()
+    }
+
+    fn change_members(nodes: &str, arguments: &[&str]) {
+        ok(nodes, &[&["member"], arguments].concat());
+    }
+
+    fn write(&mut self, nodes: &str) {
+        self.writes += 1;
+        ok(nodes, &["put", &format!("k{}", self.writes), &format!("v{}", self.writes)]);
+    }
+
+    fn verify(&mut self, nodes: &str) {
+        for number in 1..=self.writes {
+            assert_eq!(
+                ok(nodes, &["get", &format!("k{number}")]),
+                format!("v{number} (revision {number})\n")
+            );
+        }
+    }
+}
+
+#[test]
+fn the_recovery_of_the_readme_loses_no_write_even_if_another_disk_is_lost() {
+    disaster::recover_and_lose_another_disk(&mut Store::default());
+}
+
+fn log(cluster: &Processes, id: usize) -> String {
+    std::fs::read_to_string(cluster.directory(id).with_extension("log")).unwrap()
+}
+
+#[test]
+fn each_advice_to_recover_begins_with_a_dry_run() {
+    let mut cluster = Processes::start("advice", 3, 3, |_| vec!["--election-timeout=500ms".into()]);
+    let data = cluster.directory(1).display().to_string();
+    let running = run(["recover", "--dry-run", "--data", &data]);
+    assert!(running.code == Some(1) && running.err.contains("stop it first"), "{running:?}");
+    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.addresses.rotate_left(3);
+    cluster.spawn(1);
+    let log = eventually("a node that is not ready", || {
+        Some(log(&cluster, 1)).filter(|log| log.contains("not ready"))
+    });
+    let advice: Vec<_> = log.lines().filter(|line| line.contains("raft recover")).collect();
+    assert_eq!(advice.len(), 2, "{log}");
+    for line in advice {
+        let (_, first) = line.split_once("raft recover").unwrap();
+        assert!(first.starts_with(" --dry-run") && line.contains("Keep the other directories"), "{line}");
+    }
+    let unasked = run(["recover", "--data", &data]);
+    assert!(unasked.code == Some(2) && unasked.err.contains("--dry-run"), "{unasked:?}");
+}
+
+#[test]
+fn a_node_that_has_grown_into_a_cluster_warns_once_at_each_start() {
+    let mut cluster = Processes::start("grown", 1, 2, |_| Vec::new());
+    let warnings = |cluster: &Processes, id| log(cluster, id).matches("could found a second cluster").count();
+    cluster.ok(&["put", "k", "v", "--timeout=60s"]);
+    assert_eq!(warnings(&cluster, 1), 0);
+    for id in [2, 3] {
+        cluster.spawn(id);
+        cluster.ok(&["member", "add", &format!("{id}={}", cluster.addresses[id - 1]), "--timeout=60s"]);
+        cluster.ok(&["member", "promote", &id.to_string(), "--timeout=60s"]);
+    }
+    assert_eq!([1, 2, 3].map(|id| warnings(&cluster, id)), [1, 0, 0]);
+    cluster.stop(1);
+    cluster.spawn(1);
+    eventually("a warning after the restart", || (warnings(&cluster, 1) == 2).then_some(()));
+}
+
+#[test]
+fn status_shows_a_half_done_change_until_the_leader_has_finished_it() {
+    let mut cluster = Processes::start("half-done", 3, 0, |_| vec!["--election-timeout=3s".into()]);
+    let leader = cluster.leader();
+    let (dead, removed) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(dead);
+    let is_unfinished = |cluster: &Processes| {
+        cluster.ok(&["status", "--timeout=30s"]).contains("unfinished change of the voters from {1, 2, 3} to")
+    };
+    assert!(!is_unfinished(&cluster));
+    eventually("the first step", || {
+        assert_ne!(
+            cluster.run(&["member", "remove", &removed.to_string(), "--force", "--timeout=1s"]).code,
+            Some(0)
+        );
+        is_unfinished(&cluster).then_some(())
+    });
+    cluster.spawn(dead);
+    eventually("the second step", || {
+        let status = cluster.ok(&["status", "--timeout=30s"]);
+        (status.contains("learner") && !status.contains("unfinished")).then_some(())
+    });
+}
+
+#[test]
+fn a_replacement_says_what_it_has_done() {
+    let mut cluster = Processes::start("slips", 3, 2, |_| Vec::new());
+    (4..=5).for_each(|id| cluster.spawn(id));
+    let node = |id: usize| format!("{id}={}", cluster.addresses[id - 1]);
+    for id in [3, 4] {
+        let refused = cluster.run(&["member", "replace", &id.to_string(), &node(id)]);
+        assert!(refused.code == Some(2) && refused.err.contains("cannot replace itself"), "{refused:?}");
+    }
+    assert!(!cluster.ok(&["status"]).contains(&cluster.addresses[3]));
+    let replace = |old, new| cluster.ok(&["member", "replace", old, &node(new), "--timeout=60s"]);
+    assert_eq!(
+        replace("33", 4),
+        "node 33 is not a member, so no node was removed; node 4 votes; the voters are {1, 2, 3, 4}\n"
+    );
+    cluster.ok(&["member", "add", &node(5), "--timeout=60s"]);
+    assert_eq!(
+        replace("5", 4),
+        "node 5 is out, but it was only a learner; node 4 was a voter already; the voters are {1, 2, 3, 4}\n"
+    );
+    assert_eq!(replace("4", 3), "node 4 is out; node 3 was a voter already; the voters are {1, 2, 3}\n");
+}

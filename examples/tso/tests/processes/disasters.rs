@@ -1,0 +1,140 @@
+//! Recoveries with the program, and what it tells the operator.
+
+use std::process::{Command, Stdio};
+
+use common::Directory;
+use common::options::node;
+use common::processes::free_addresses;
+use common::testing::disaster::{self, Subject};
+use common::testing::{MS, Process, SECOND, fixtures};
+use tso::{Clock, SystemClock, Timestamp};
+
+use crate::{program, run, text};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+fn get(nodes: &str) -> Timestamp {
+    let got = run(&["--nodes", nodes, "--timeout=60s", "get"]);
+    Timestamp::from_raw(
+        text(&got.stdout).split(' ').next().unwrap().parse().unwrap_or_else(|_| panic!("{got:?}")),
+    )
+}
+
+/// Runs calls of `raft`'s client, because the tests of this package do not build that program.
+fn administer(nodes: &str, timeout: std::time::Duration, calls: impl AsyncFnOnce(raft::Client)) {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let nodes = nodes.split(',').map(|text| node(text).unwrap());
+        calls(raft::Client::builder().nodes(nodes).timeout(timeout).build().unwrap()).await;
+    });
+}
+
+#[derive(Default)]
+struct Oracle {
+    last: Option<Timestamp>,
+}
+
+impl Subject for Oracle {
+    const NAME: &str = "tso";
+    const README: &str = include_str!("../../README.md");
+
+    fn program() -> Command {
+        program()
+    }
+
+    fn change_members(nodes: &str, arguments: &[&str]) {
+        administer(nodes, 60 * SECOND, async |client| match arguments {
+            ["add", new] => {
+                let (id, address) = node(new).unwrap();
+                client.add_learner(id, address).await.unwrap();
+            }
+            ["promote", id] => client.promote(id.parse().unwrap()).await.unwrap(),
+            _ => panic!("{arguments:?}"),
+        });
+    }
+
+    /// Gets timestamps until one of them needs a new mark.
+    fn write(&mut self, nodes: &str) {
+        let first = get(nodes).physical();
+        let reserve = tso::Options::default().window_ahead.as_millis() as u64;
+        while self.last.is_none_or(|last| last.physical() <= first + reserve) {
+            self.verify(nodes);
+            std::thread::sleep(200 * MS);
+        }
+    }
+
+    fn verify(&mut self, nodes: &str) {
+        let next = Some(get(nodes));
+        assert!(next > self.last, "{next:?} came after {:?}", self.last);
+        self.last = next;
+    }
+}
+
+#[test]
+fn no_timestamp_goes_back_in_the_recovery_of_the_readme_even_if_another_disk_is_lost() {
+    disaster::recover_and_lose_another_disk(&mut Oracle::default());
+}
+
+fn serve(id: u32, nodes: &str, data: &str, options: &[&str]) -> Process {
+    let mut serve = program();
+    serve.args(["--nodes", nodes, "serve", "--until-stdin-closes", "--id", &id.to_string(), "--data", data]);
+    Process(
+        serve
+            .args(options)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap(),
+    )
+}
+
+/// The old cluster has granted timestamps two days ahead of the clock. The directory's mark is only one day ahead.
+#[test]
+fn a_mark_ahead_of_the_clock_is_warned_of_and_a_floor_raises_it() {
+    let directory = Directory::new(None, "tso-floor");
+    let (data, address) = (directory.path().to_str().unwrap(), free_addresses(1).unwrap().remove(0));
+    let (nodes, now) = (format!("1={address}"), SystemClock::default().now_ms());
+    let recover = |options: &[&str]| {
+        let done = run(&[&["recover", "--data", data, "--address", &address], options].concat());
+        assert!(done.status.success(), "{done:?}");
+        [done.stdout, done.stderr].map(|output| text(&output).to_owned())
+    };
+    let mut node = serve(1, &nodes, data, &["--window-ahead=1d"]);
+    // The fence reserves only a second, and the next mark the whole window.
+    let first = get(&nodes).physical();
+    while get(&nodes).physical() <= first + 1_000 {
+        std::thread::sleep(100 * MS);
+    }
+    node.kill();
+
+    let floor = Timestamp::from_raw(((now + 2 * DAY_MS) << 18) + 7);
+    let before = fixtures::contents(data);
+    let [report, warning] = recover(&["--dry-run"]);
+    assert!(warning.contains("ahead of the clock") && warning.contains("with --floor"), "{warning}");
+    let saved: u64 = report.split_once("mark is ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+    assert!((now + DAY_MS..floor.physical()).contains(&saved), "{report}");
+    recover(&["--dry-run", "--floor", &floor.to_string()]);
+    assert!(fixtures::contents(data) == before, "a dry run has changed the directory");
+
+    assert!(recover(&[])[1].contains("with --floor"));
+    assert!(recover(&["--floor", &floor.to_string()])[0].contains("--floor raises it"));
+    assert!(recover(&["--floor", &now.to_string()])[0].contains("does not raise it"));
+    let _node = serve(1, &nodes, data, &["--max-ahead=3d"]);
+    assert_eq!(get(&nodes).physical(), floor.physical() + 1);
+}
+
+#[test]
+fn status_shows_a_half_done_change() {
+    let (directory, addresses) = (Directory::new(None, "tso-half-done"), free_addresses(2).unwrap());
+    let data = |id: u32| directory.path().join(id.to_string()).display().to_string();
+    let nodes = format!("1={}", addresses[0]);
+    let _first = serve(1, &nodes, &data(1), &[]);
+    let mut second = serve(2, &nodes, &data(2), &["--join", &addresses[1]]);
+    Oracle::change_members(&nodes, &["add", &format!("2={}", addresses[1])]);
+    let status = || text(&run(&["--nodes", &nodes, "status"]).stdout).to_owned();
+    Oracle::change_members(&nodes, &["promote", "2"]);
+    assert!(!status().contains("unfinished"));
+    second.kill();
+    administer(&nodes, 2 * SECOND, async |client| drop(client.with_force().remove(2).await.unwrap_err()));
+    assert!(status().contains("unfinished change of the voters from {1, 2} to {1}"), "{}", status());
+}
