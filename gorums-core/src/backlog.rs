@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use self::budget::{Event, Load, Patience, WaitBudget};
 use self::timer::Timers;
 use crate::id::NodeId;
-use crate::ordered::{OrderedMap, SortKey};
+use crate::util::ordered::{OrderedMap, SortKey};
 
 /// The cause of a node's error if a call has gone on without that node, because it was too slow.
 ///

@@ -23,7 +23,7 @@ use prost::Message;
 
 use crate::codec::message::Typed;
 use crate::codec::payload::Payload;
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 
 /// The error for a message that could not be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -33,7 +33,7 @@ use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::node::members::Members;
 use crate::link::pool::Pool;
-use crate::ordered::OrderedSet;
+use crate::util::ordered::OrderedSet;
 
 /// An immutable, ordered set of nodes that you make calls on.
 ///

@@ -33,7 +33,7 @@ pub use self::quorum::{QuorumError, QuorumErrorKind};
 pub use self::reason::Reason;
 pub use self::service::{HandlerResult, ServiceError};
 pub use self::system::SystemError;
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 
 /// Prints what went wrong, and for `{:#}` its causes too.
 pub(crate) fn print(

@@ -4,7 +4,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-use crate::ordered::sort_key;
+use crate::util::ordered::sort_key;
 
 /// The id of a node, unique among the nodes that one process knows. Never 0.
 ///

@@ -6,9 +6,8 @@
 //! The project's `ARCHITECTURE.md` explains how the parts fit together.
 
 #[macro_use]
-mod debug;
+mod util;
 
-mod alarm;
 mod backlog;
 #[cfg(feature = "bench")]
 #[doc(hidden)]
@@ -19,7 +18,6 @@ mod codec;
 pub mod codegen;
 mod compat;
 mod configuration;
-mod cooperation;
 mod error;
 mod essential;
 mod id;
@@ -29,19 +27,13 @@ mod method;
 #[cfg(all(test, gorums_model))]
 mod models;
 mod observe;
-mod one_line;
-mod ordered;
-mod outlined;
 mod overload;
-mod parts;
 mod peer;
 #[cfg(feature = "testing")]
 mod probe;
 pub mod quorum;
 mod server;
-mod sync;
 mod system;
-mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod transport;
@@ -73,11 +65,11 @@ pub use crate::error::{
     ServiceError, SystemError,
 };
 pub use crate::id::{AsNodeId, Initiator, InvalidNodeId, MessageId, NodeId};
+pub use crate::link::backoff::Backoff;
 pub use crate::link::calls::entry::MailboxOverflow;
 pub use crate::link::calls::options::{CallOptions, Retry};
-pub use crate::link::dial::redial::Backoff;
-pub use crate::link::node::state::NodeState;
-pub use crate::link::node::stats::NodeStats;
+pub use crate::link::endpoint::state::NodeState;
+pub use crate::link::endpoint::stats::NodeStats;
 pub use crate::link::node::{Handle as NodeExt, Node};
 pub use crate::link::queue::{Overflow, QueueCounts};
 pub use crate::method::{CallType, Method, UploadMethod};

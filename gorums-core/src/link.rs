@@ -1,17 +1,25 @@
 //! Nodes, and the links to them: all that is between a call and the network.
 //!
-//! Three types own the state of a link, each for its own lifetime: an [endpoint](node::endpoint) for the node, a [`channel`] for
-//! each order key, and an [outbox](stream::outbox) with its [driver](stream::driver) for each stream.
+//! Start with the [`router`], which decides where each message of a stream goes. It passes incoming requests on through
+//! [`router::serving`], so the link knows neither servers nor handlers.
 //!
-//! Incoming requests are passed on through [`stream::serving`]: the link knows neither servers nor handlers.
+//! Three types own the state of a link, each for its own lifetime: an [`endpoint`] for the node, a [`channel`] for
+//! each order key, and an [`outbox`] with its [driver](stream::driver) for each stream.
+//!
+//! The modules form layers, which `ARCHITECTURE.md` lists.
 
+pub(crate) mod backoff;
 pub(crate) mod calls;
 pub(crate) mod channel;
 pub(crate) mod dial;
+pub(crate) mod endpoint;
 pub(crate) mod flow;
+pub(crate) mod handling;
 pub(crate) mod ids;
 pub(crate) mod node;
+pub(crate) mod outbox;
 pub(crate) mod pool;
 pub(crate) mod queue;
 pub(crate) mod router;
 pub(crate) mod stream;
+pub(crate) mod uploads;

@@ -23,8 +23,8 @@ use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::link::pool::Pool;
 use crate::link::queue::{Awaits, Body, Outgoing, Queue, UnsentRequest};
-use crate::parts::{Part, Parts};
-use crate::sync::{AtomicUsize, Ordering::SeqCst};
+use crate::util::parts::{Part, Parts};
+use crate::util::sync::{AtomicUsize, Ordering::SeqCst};
 
 /// Explores every interleaving with up to three preemptions: more have not been found to show more.
 fn explore(model: impl Fn() + Send + Sync + 'static) {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::budget::{Event, Load};
 use super::timer::SharedBacklog;
 use super::{Backlog, Detach, Waits, Work};
-use crate::ordered::{OrderedSet, sort_key};
+use crate::util::ordered::{OrderedSet, sort_key};
 
 pub(crate) type EachStragglers = SharedBacklog<Functions>;
 

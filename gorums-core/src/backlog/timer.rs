@@ -16,9 +16,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::budget::{MIN_CHECK_DELAY, check_delay};
 use super::{Backlog, Work, wake_all};
-use crate::alarm::Alarm;
 use crate::id::NodeId;
-use crate::sync::{Mutex, MutexGuard};
+use crate::util::alarm::Alarm;
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// A backlog is at rest once nothing was added for this long. Until then, expired work stays, because removing it would hide that
 /// the node is too slow.
@@ -146,7 +146,7 @@ impl Timers {
     }
 
     fn start(&mut self, runtime: &Handle, owner: Weak<dyn Owner>, work: &'static str) {
-        let task = AbortOnDropHandle::new(crate::task::spawn_on(runtime, Box::pin(run(owner, work))));
+        let task = AbortOnDropHandle::new(crate::util::task::spawn_on(runtime, Box::pin(run(owner, work))));
         self.0.retain(|timer| !timer.task.is_finished());
         self.0.push(Timer { task, runtime: runtime.id(), due: None, waker: None });
     }

@@ -17,8 +17,8 @@ use crate::call::flight::Flight;
 use crate::call::reader::{AnyDecoder, Reader};
 use crate::call::replies::Replies;
 use crate::call::stage::NO_RULE;
-use crate::cooperation::cooperate;
 use crate::error::{NodeError, QuorumError};
+use crate::util::cooperation::cooperate;
 
 /// A call whose result improves with each reply. The *level* is the number of successful replies so far, and
 /// the value is the latest of them.

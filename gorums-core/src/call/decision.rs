@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
-use crate::alarm::poll_timer;
 use crate::call::stage::WouldDecide;
 use crate::error::NodeError;
 use crate::id::NodeId;
-use crate::outlined::Outlined;
 use crate::quorum::{QuorumRule, Verdict};
+use crate::util::alarm::poll_timer;
+use crate::util::outlined::Outlined;
 
 /// The reply or error of one node.
 pub(super) type NodeResult<T> = (NodeId, Result<T, NodeError>);

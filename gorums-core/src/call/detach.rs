@@ -9,13 +9,13 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::alarm::{Alarm, earlier};
 use crate::backlog::{Detach, LeftBehind};
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::calls::handling;
+use crate::link::handling;
 use crate::link::node::Node;
 use crate::link::queue::UnsentRequest;
+use crate::util::alarm::{Alarm, earlier};
 
 /// The wait of one call for room in backlogs. They wake the call, so it only has to watch its own time.
 pub(super) struct RoomWait {

@@ -7,11 +7,11 @@ use std::task::{Context, Poll};
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::alarm::{Alarm, earlier};
 use crate::error::QuorumErrorKind;
-use crate::link::calls::handling::{self, NestedCallGuard};
+use crate::link::handling::{self, NestedCallGuard};
 use crate::link::pool::Pool;
-use crate::outlined::Outlined;
+use crate::util::alarm::{Alarm, earlier};
+use crate::util::outlined::Outlined;
 
 #[derive(Default)]
 pub(super) struct Expiry {

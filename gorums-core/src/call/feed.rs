@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use self::slack::Slack;
-use crate::alarm::Alarm;
 use crate::backlog::LeftBehind;
 use crate::backlog::budget::UPLOAD_PATIENCE;
 use crate::call::flight::Flight;
@@ -28,8 +27,9 @@ use crate::codec::message::{AnyMessage, Typed};
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::RawReply;
-use crate::link::flow::uploads::{Chunk, READ_AHEAD, backlog_limit};
 use crate::link::node::Node;
+use crate::link::uploads::{Chunk, READ_AHEAD, backlog_limit};
+use crate::util::alarm::Alarm;
 use crate::wire::{self, signal};
 
 /// The user's stream of requests.

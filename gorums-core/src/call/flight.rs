@@ -14,7 +14,6 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep};
 use tonic::Code;
 
-use crate::alarm::poll_timer;
 use crate::call::detach::{PendingDetach, left_behind};
 use crate::call::expiry::Expiry;
 use crate::call::observed::CallTelemetry;
@@ -22,15 +21,16 @@ use crate::call::stage::Order;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Progress, RawReply, Records};
-use crate::link::calls::handling;
 use crate::link::calls::pending::PendingTable;
+use crate::link::handling;
 use crate::link::ids::{Place, Target};
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::link::queue::Awaits;
 use crate::observe::CallOutcome;
-use crate::outlined::Outlined;
 use crate::overload::admission::Ticket;
+use crate::util::alarm::poll_timer;
+use crate::util::outlined::Outlined;
 
 /// How much earlier than this process a node may report that the deadline has passed. The node measures the time from
 /// the arrival of the request, in whole milliseconds.

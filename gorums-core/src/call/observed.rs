@@ -7,7 +7,7 @@ use tonic::metadata::MetadataMap;
 use tracing::{Level, Span, field};
 
 use crate::error::NodeError;
-use crate::link::calls::handling;
+use crate::link::handling;
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::method::{CallType, MethodFacts};
@@ -27,7 +27,7 @@ pub(crate) struct CallTelemetry {
     pub(super) outcome: CallOutcome,
     #[cfg(feature = "_metrics")]
     /// With the start of the call, if its duration is recorded.
-    metrics: Option<(std::sync::Arc<crate::link::node::metrics::MethodMetrics>, Option<Instant>)>,
+    metrics: Option<(std::sync::Arc<crate::link::pool::metrics::MethodMetrics>, Option<Instant>)>,
 }
 
 impl CallTelemetry {

@@ -16,7 +16,6 @@ use crate::call::replies::Replies;
 use crate::call::request::{Requests, Timing};
 use crate::call::stage::NO_RULE;
 use crate::call::start::{Recipients, Setup};
-use crate::cooperation::cooperate;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::calls::entry::Mode;
@@ -26,6 +25,7 @@ use crate::link::node::members::Targets;
 use crate::link::queue::{Awaits, Overflow, UnsentRequest};
 use crate::method::Method;
 use crate::quorum::tally::{Quorum, Tally};
+use crate::util::cooperation::cooperate;
 
 /// A one-way message that was offered to the queues of its nodes, without an entry in the table of calls.
 struct OfferedMessage {

@@ -20,14 +20,14 @@ use crate::call::schedule::Schedule;
 use crate::call::stage::WouldDecide;
 use crate::codec::MessageError;
 use crate::codec::payload::Payload;
-use crate::cooperation::Cooperation;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
 use crate::id::NodeId;
 use crate::link::calls::entry::{Entry, RawReply};
 use crate::link::ids::Target;
 use crate::link::node::Node;
 use crate::observe::CallOutcome;
-use crate::outlined::Outlined;
+use crate::util::cooperation::Cooperation;
+use crate::util::outlined::Outlined;
 
 /// Does for a [`Reader`] whatever needs the type of the replies.
 pub(super) trait AnyDecoder {

@@ -9,12 +9,12 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::alarm::Alarm;
 use crate::call::stage::{Selection, WouldDecide};
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
 use crate::link::calls::options::Retry;
-use crate::ordered::OrderedMap;
+use crate::util::alarm::Alarm;
+use crate::util::ordered::OrderedMap;
 
 /// What is due at a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

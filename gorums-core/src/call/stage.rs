@@ -17,8 +17,8 @@ pub(crate) use self::selection::WouldDecide;
 pub(super) use self::selection::{NO_RULE, Order, Selection};
 use crate::call::scheduler::Hedge;
 use crate::id::NodeId;
-use crate::ordered::sort_by_key;
 use crate::quorum::tally::Quorum;
+use crate::util::ordered::sort_by_key;
 
 /// Which nodes a [staged](crate::QuorumCall::staged) call asks first, and when it asks the others.
 ///

@@ -24,9 +24,9 @@ use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::link::queue::{Awaits, Outgoing, Overflow};
 use crate::method::MethodFacts;
-use crate::outlined::Outlined;
 use crate::quorum::QuorumRule;
 use crate::quorum::tally::{Quorum, Tally};
+use crate::util::outlined::Outlined;
 
 /// All of a call that has not started, except its request and interceptors. It has no type parameters, so the code that starts
 /// calls is compiled once.

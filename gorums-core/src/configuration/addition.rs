@@ -7,10 +7,11 @@ use std::sync::Arc;
 use crate::error::ConfigError;
 use crate::id::NodeId;
 use crate::link::channel::Channel;
+use crate::link::dial::ChannelTaskFactory;
 use crate::link::dial::claims::IdSource;
+use crate::link::node::Node;
 use crate::link::node::directory::Directory;
-use crate::link::node::{ChannelTaskFactory, Node};
-use crate::ordered::OrderedMap;
+use crate::util::ordered::OrderedMap;
 
 /// A node that is to be added.
 pub(crate) struct NodeSpec {

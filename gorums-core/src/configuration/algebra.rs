@@ -9,7 +9,7 @@ use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
 use crate::id::{AsNodeId, NodeId};
 use crate::link::dial::claims::IdSource;
 use crate::link::node::Node;
-use crate::ordered::OrderedSet;
+use crate::util::ordered::OrderedSet;
 
 impl Configuration {
     fn with_nodes(&self, nodes: Vec<Node>) -> Self {

@@ -6,11 +6,11 @@ use futures_util::future::join_all;
 use futures_util::{Stream, stream};
 
 use crate::configuration::{Configuration, ConfigurationExt};
-use crate::cooperation::cooperate;
 use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
+use crate::link::endpoint::state::Connectivity;
 use crate::link::node::Node;
-use crate::link::node::state::Connectivity;
+use crate::util::cooperation::cooperate;
 
 impl Configuration {
     /// Connects to all nodes, and waits until every node is connected.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::configuration::Configuration;
 use crate::error::NodeErrorKind;
 use crate::id::NodeId;
+use crate::link::endpoint::state::NodeState;
+use crate::link::endpoint::stats::NodeStats;
 use crate::link::node::Node;
-use crate::link::node::state::NodeState;
-use crate::link::node::stats::NodeStats;
 
 /// A snapshot of a configuration, from [`Configuration::stats`]. It prints as a table:
 ///

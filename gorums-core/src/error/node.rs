@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use crate::codec::MessageError;
 use crate::error::{ErrorClass, ambiguity, print};
 use crate::id::NodeId;
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 
 /// The cause of a fault, shared by all calls that it ended.
 pub(crate) type Source = Arc<dyn Error + Send + Sync>;

@@ -6,7 +6,7 @@ use std::fmt;
 use tonic::{Code, Status};
 
 use crate::error::{ErrorClass, NodeError, NodeErrorKind, Reason, ambiguity};
-use crate::ordered::sort_by_key;
+use crate::util::ordered::sort_by_key;
 
 /// Why a quorum was not reached.
 ///

@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::error::ErrorClass;
 use crate::id::NodeId;
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 
 /// Why a [quorum rule](crate::quorum::QuorumRule) will have no output. See
 /// [`Verdict`](crate::quorum::Verdict) for an example.

@@ -28,17 +28,17 @@ use self::load::ReportedLoad;
 pub(crate) use self::load::quorum_queue_delay;
 pub(crate) use self::renewal::RefusedMetadata;
 use crate::id::NodeId;
-use crate::link::flow::uploads::Uploads;
+use crate::link::endpoint::roster::{Roster, TargetChannel};
+use crate::link::endpoint::state::Connectivity;
+use crate::link::endpoint::stats::{Counters, NodeStats};
+use crate::link::endpoint::{Endpoint, SharedQueue};
 use crate::link::ids::{Epoch, Ordinal};
-use crate::link::node::endpoint::{Endpoint, SharedQueue};
-use crate::link::node::roster::{Roster, TargetChannel};
-use crate::link::node::state::Connectivity;
-use crate::link::node::stats::{Counters, NodeStats};
+use crate::link::outbox::Outbox;
 use crate::link::pool::Pool;
 use crate::link::queue::Queue;
-use crate::link::stream::outbox::Outbox;
-use crate::sync::{CachePadded, Mutex};
-use crate::task::wake;
+use crate::link::uploads::Uploads;
+use crate::util::sync::{CachePadded, Mutex};
+use crate::util::task::wake;
 
 pub(crate) struct Channel {
     pool: Arc<Pool>,

@@ -13,6 +13,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -24,14 +25,13 @@ use crate::error::NodeErrorKind;
 use crate::link::channel::{Channel, NEVER, RefusedMetadata};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
-use crate::link::node::ChannelTaskFactory;
 use crate::link::queue::Queue;
+use crate::link::router::serving::Callbacks;
 use crate::link::stream::driver::End;
-use crate::link::stream::serving::Callbacks;
 use crate::peer::identity::Token;
-use crate::sync::watch;
-use crate::task::{self, Task, boxed};
 use crate::transport::{Connector, TransportError};
+use crate::util::sync::watch;
+use crate::util::task::{self, Task, boxed};
 
 /// The pause before a dial while calls ask for the node. With its jitter, it is just under a second, so a restarted node is back
 /// before a rolling restart stops the next one.
@@ -46,6 +46,10 @@ pub(crate) struct DialSettings {
     /// The services of this process that the nodes may call back.
     pub(crate) callbacks: Option<Arc<dyn Callbacks>>,
 }
+
+/// Makes the task that serves a channel.
+pub(crate) type ChannelTaskFactory = Arc<MakeChannelTask>;
+pub(super) type MakeChannelTask = dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Returns a factory for the tasks that serve the channels to a node. Each task runs until its channel is closed and
 /// drained.

@@ -1,5 +1,11 @@
 //! The state that all channels of a node share: its id, address, connectivity and counters.
 
+pub(crate) mod latency;
+pub(crate) mod ledger;
+pub(crate) mod roster;
+pub(crate) mod state;
+pub(crate) mod stats;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -8,13 +14,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::id::NodeId;
+use crate::link::endpoint::ledger::Ledger;
+use crate::link::endpoint::state::{Connectivity, NodeState};
+use crate::link::endpoint::stats::{Counters, NodeStats};
 use crate::link::ids::Ordinal;
-use crate::link::node::ledger::Ledger;
-use crate::link::node::state::{Connectivity, NodeState};
-use crate::link::node::stats::{Counters, NodeStats};
 use crate::link::queue::{Queue, QueueCounts};
-use crate::ordered::OrderedMap;
-use crate::sync::{CachePadded, Mutex, MutexGuard, watch};
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::{CachePadded, Mutex, MutexGuard, watch};
 
 pub(crate) type SharedQueue = Arc<CachePadded<Mutex<Queue>>>;
 

@@ -1,12 +1,11 @@
 //! Flow control for each call, in bytes: the sender of a stream spends [`Credit`], and the receiver's [`Window`] returns
 //! it as the messages are read. So the task that reads a connection never waits for one call. Both types are pure.
 //!
-//! The ends of handlers are in [`handlers`]. Those of callers are in [`uploads`], and in the [entry](crate::link::calls::entry) of a call.
+//! The ends of handlers are in [`handlers`]. Those of callers are in [`uploads`](crate::link::uploads), and in the [entry](crate::link::calls::entry) of a call.
 //! [`requests`] applies the same to the requests of all calls on a stream.
 
 pub(crate) mod handlers;
 pub(crate) mod requests;
-pub(crate) mod uploads;
 
 use std::mem;
 

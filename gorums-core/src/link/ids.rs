@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use crate::ordered::sort_key;
+use crate::util::ordered::sort_key;
 
 /// Identifies a channel within its pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

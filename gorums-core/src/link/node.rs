@@ -1,22 +1,13 @@
 //! A node: a cheap handle to one process that can be called.
 
 pub(crate) mod directory;
-pub(crate) mod endpoint;
-pub(crate) mod latency;
-pub(crate) mod ledger;
 pub(crate) mod members;
-#[cfg(feature = "_metrics")]
-pub(crate) mod metrics;
-pub(crate) mod roster;
-pub(crate) mod state;
-pub(crate) mod stats;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::{Stream, stream};
 use tokio::runtime;
 use tonic::Status;
@@ -26,12 +17,13 @@ use crate::id::NodeId;
 use crate::link::calls::options::CallOptions;
 use crate::link::channel::Channel;
 use crate::link::dial::claims::Listing;
+use crate::link::dial::{ChannelTaskFactory, MakeChannelTask};
+use crate::link::endpoint::state::{Connectivity, NodeState};
+use crate::link::endpoint::stats::{Counters, NodeStats};
 use crate::link::node::directory::Directory;
-use crate::link::node::state::{Connectivity, NodeState};
-use crate::link::node::stats::{Counters, NodeStats};
-use crate::ordered::OrderedMap;
 use crate::peer::identity::ServerIdentity;
-use crate::sync::{Mutex, watch};
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::{Mutex, watch};
 
 /// A handle to a process that you can call. Handles are cheap to clone. They share one connection, which closes
 /// when the last handle is dropped.
@@ -317,10 +309,6 @@ impl Drop for Handle {
         }
     }
 }
-
-/// Makes the task that serves a channel.
-pub(crate) type ChannelTaskFactory = Arc<MakeChannelTask>;
-type MakeChannelTask = dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Opens the channels of a node on demand, and starts their tasks.
 struct NodeChannels {

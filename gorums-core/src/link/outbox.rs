@@ -3,6 +3,8 @@
 //!
 //! A handler holds the outbox of the stream on which its request came. So a reply can leave on no other stream (I3).
 
+pub(crate) mod overdue;
+
 use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::task::Waker;
@@ -14,9 +16,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::id::MessageId;
 use crate::link::flow::handlers::Flows;
 use crate::link::ids::Epoch;
+use crate::link::outbox::overdue::{BatchAge, GiveWay, GivenWay};
 use crate::link::queue::Buffer;
-use crate::link::stream::overdue::{BatchAge, GiveWay, GivenWay};
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 use crate::wire;
 use crate::wire::signal::Signal;
 
@@ -99,7 +101,7 @@ impl Outbox {
         &self.flows
     }
 
-    /// How a handler that is about to run has to give way to [overdue](super::overdue) replies; `None` if it may run.
+    /// How a handler that is about to run has to give way to [overdue] replies; `None` if it may run.
     #[inline]
     pub(crate) fn must_give_way(&self, given: &mut GivenWay) -> Option<GiveWay> {
         if self.len() == 0 { None } else { self.check_age(given) }
@@ -132,7 +134,7 @@ impl Outbox {
         }
     }
 
-    pub(super) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         self.is_overdue.load(Relaxed)
     }
 
@@ -244,7 +246,7 @@ impl Outbox {
     }
 
     /// Notes that the driver goes back into a run queue.
-    pub(super) fn record_yield(&self) {
+    pub(crate) fn record_yield(&self) {
         self.state.lock().is_driver_running = false;
     }
 

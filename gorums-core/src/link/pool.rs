@@ -1,6 +1,8 @@
 //! Owns what the nodes of related configurations share: the calls in flight, the options, the tasks.
 
 mod clock;
+#[cfg(feature = "_metrics")]
+pub(crate) mod metrics;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -12,18 +14,18 @@ use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
 
 use crate::id::Initiator;
+use crate::link::backoff::Backoff;
 use crate::link::calls::options::CallOptions;
 use crate::link::calls::pending::PendingTable;
-use crate::link::dial::redial::Backoff;
 use crate::link::ids::Ordinal;
 #[cfg(feature = "_metrics")]
-use crate::link::node::metrics::Metrics;
+use crate::link::pool::metrics::Metrics;
 use crate::link::queue;
 use crate::observe::Propagator;
 use crate::overload::admission::Gates;
 use crate::peer::access::Access;
-use crate::task::AbortSignal;
 use crate::transport::{ClientSecurity, TransportOptions};
+use crate::util::task::AbortSignal;
 
 /// The settings that all nodes of a pool share, including the defaults for calls.
 #[derive(Clone)]
@@ -145,7 +147,7 @@ impl Pool {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        crate::task::spawn(Box::pin(self.tasks.track_future(task)));
+        crate::util::task::spawn(Box::pin(self.tasks.track_future(task)));
     }
 
     pub(crate) fn home_runtime(&self) -> Option<&Handle> {
@@ -192,7 +194,7 @@ impl Pool {
     pub(crate) fn publish_metrics(self: &Arc<Self>) {
         let Some((_, every)) = self.options.metrics else { return };
         let (pool, closing) = (Arc::downgrade(self), self.close_token.clone());
-        crate::task::spawn(Box::pin(async move {
+        crate::util::task::spawn(Box::pin(async move {
             let mut ticks = crate::observe::metrics::Ticks::new(every);
             while closing.run_until_cancelled(ticks.tick()).await.is_some() {
                 let Some(pool) = pool.upgrade() else { return };

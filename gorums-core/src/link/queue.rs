@@ -27,8 +27,8 @@ pub(crate) use crate::backlog::wake_all;
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
 use crate::link::ids::Place;
-use crate::ordered::OrderedSet;
-use crate::task::register_waker;
+use crate::util::ordered::OrderedSet;
+use crate::util::task::register_waker;
 
 /// The default limit, in bytes, for queued requests whose callers are not waiting for them.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;

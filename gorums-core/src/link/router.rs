@@ -1,5 +1,7 @@
 //! Routes what arrives on a stream: replies to the calls that this end made, requests to its handlers.
 
+pub(crate) mod portion;
+pub(crate) mod serving;
 mod signals;
 
 use std::mem;
@@ -18,9 +20,9 @@ use crate::id::{Initiator, MessageId};
 use crate::link::channel::Channel;
 use crate::link::flow::Credit;
 use crate::link::flow::requests::RequestWindow;
-use crate::link::stream::outbox::Outbox;
-use crate::link::stream::portion::WAITING_HANDLER_WEIGHT;
-use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
+use crate::link::outbox::Outbox;
+use crate::link::router::portion::WAITING_HANDLER_WEIGHT;
+use crate::link::router::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::transport::announces;
 use crate::wire::signal::{self, Signal};
 use crate::wire::{self, DecodeError, FrameError, LoadReport, Message};
@@ -43,7 +45,7 @@ pub(crate) struct MessageRouter {
     /// The flow-control window for the peer's requests. Used only if the peer has announced the protocol feature
     /// `backlog`.
     request_window: RequestWindow,
-    /// The [weight](super::stream::portion) of the messages that were routed in this pass of the driver.
+    /// The [weight](portion) of the messages that were routed in this pass of the driver.
     pub(super) batch_weight: usize,
     /// This end sends no more requests on the stream.
     is_retired: bool,

@@ -20,7 +20,7 @@ use crate::backlog::budget::{Event, Load, Patience, Tolerance};
 use crate::backlog::timer::SharedBacklog;
 use crate::backlog::{Backlog, Detach, Waits, Work};
 use crate::id::{MessageId, NodeId};
-use crate::link::stream::outbox::Outbox;
+use crate::link::outbox::Outbox;
 
 /// How many bytes of an upload are read ahead of its fastest node.
 pub(crate) const READ_AHEAD: usize = 512 << 10;

@@ -19,7 +19,7 @@ use crate::membership::view::View;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{Newest, QuorumRule, Successes, Verdict, gather, newest_of};
-use crate::sync::watch;
+use crate::util::sync::watch;
 
 /// A quorum call, an upload or an `each` on the members, made by [`Members::call`]. A terminal method such as `majority` sends it.
 ///

@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 use tonic::Status;
 
 use crate::id::{AsNodeId, NodeId};
-use crate::link::calls::handling::CurrentRequest;
+use crate::link::handling::CurrentRequest;
 use crate::membership::change::Change;
 use crate::membership::decree::{Accepted, Acceptor, Vote};
 use crate::membership::format;
@@ -27,8 +27,8 @@ use crate::server::handler::context::ServerContext;
 use crate::server::handler::interceptor::{Next, ServerCall};
 use crate::server::handler::{Methods, Service};
 use crate::server::peers::registry::Registry;
-use crate::sync::Mutex;
-use crate::task::Task;
+use crate::util::sync::Mutex;
+use crate::util::task::Task;
 
 /// The time limit of an attempt to agree on the cluster id. A graceful shutdown waits for it.
 const NAMING: Duration = Duration::from_secs(3);

@@ -24,7 +24,7 @@ use crate::membership::request::MakeCall;
 use crate::membership::seeds::{addresses_to_probe, probe};
 use crate::membership::view::{Nodes, View};
 use crate::peer::identity::differ;
-use crate::sync::{Mutex, watch};
+use crate::util::sync::{Mutex, watch};
 
 /// How long a member may take to begin a change before the next one is asked, too. Beginning takes a few round trips and syncs.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
@@ -223,7 +223,7 @@ impl Members {
             && let Some(runtime) = self.configuration().pool().home_runtime()
         {
             let members = self.clone();
-            crate::task::spawn_on(runtime, Box::pin(async move { _ = members.ask_for_view().await }));
+            crate::util::task::spawn_on(runtime, Box::pin(async move { _ = members.ask_for_view().await }));
         }
     }
 

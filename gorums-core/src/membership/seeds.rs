@@ -7,7 +7,6 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::alarm::earlier;
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::error::NodeError;
 use crate::id::NodeId;
@@ -15,10 +14,11 @@ use crate::link::node::Node;
 use crate::membership::lineage::Relation;
 use crate::membership::messages::{VIEW, refused_by};
 use crate::membership::view::{Nodes, View};
-use crate::ordered::sort_by_key;
 use crate::quorum::Successes;
 use crate::quorum::function::NodeReply;
 use crate::transport::TransportError;
+use crate::util::alarm::earlier;
+use crate::util::ordered::sort_by_key;
 
 /// How long a caller waits for silent seeds once most seeds agree, and while they do not.
 const WITH_MAJORITY: Duration = Duration::from_millis(100);

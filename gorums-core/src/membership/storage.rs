@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::membership::format;
 use crate::membership::view::View;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// Stores the persistent state of a [`Member`](crate::membership::Member): a few hundred bytes, which it saves a few times
 /// in each change.

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use self::meter::{Meter, Outcome, Sample};
 use crate::essential;
 use crate::method::cache::MethodCache;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// Unused admission gates are removed once a pool has more gates than this.
 const GATES_BEFORE_PRUNING: usize = 1024;

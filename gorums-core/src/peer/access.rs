@@ -25,8 +25,8 @@ pub(crate) use self::peer::Limits;
 pub use self::peer::{PeerId, PeerLimits};
 pub(crate) use self::throttle::Throttle;
 use crate::id::NodeId;
-use crate::sync::{Mutex, MutexGuard};
 use crate::transport::Revocation;
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// The estimated bytes of a request's task and context. They are charged when the request arrives, so that starting its
 /// handler cannot exceed the memory limit.

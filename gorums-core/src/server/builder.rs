@@ -11,7 +11,6 @@ use tonic::Status;
 
 use crate::error::ServerError;
 use crate::id::{AsNodeId, NodeId};
-use crate::ordered::OrderedSet;
 use crate::peer::access::{Limits, PeerLimits};
 use crate::peer::identity::ClusterId;
 #[cfg(feature = "grpc")]
@@ -22,6 +21,7 @@ use crate::server::hooks::{ConnectRequest, Hooks};
 use crate::server::peers::registry::{Membership, member};
 use crate::server::serving::{ServerOptions, TonicOptions};
 use crate::transport::{ServerSecurity, TransportOptions};
+use crate::util::ordered::OrderedSet;
 
 /// Sets the services and options of a [`Server`](crate::Server), and starts it.
 ///

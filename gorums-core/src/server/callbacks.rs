@@ -11,9 +11,9 @@ use crate::configuration::ConfigurationBuilder;
 use crate::id::{AsNodeId, NodeId};
 use crate::link::channel::Channel;
 use crate::link::node::Node;
+use crate::link::outbox::Outbox;
+use crate::link::router::serving::{Callbacks, Dispatch, Handling};
 use crate::link::stream::loopback;
-use crate::link::stream::outbox::Outbox;
-use crate::link::stream::serving::{Callbacks, Dispatch, Handling};
 use crate::peer::access::Permit;
 use crate::server::dispatch::Dispatcher;
 use crate::server::handler::Methods;
@@ -21,8 +21,8 @@ use crate::server::handler::services::Services;
 use crate::server::peers::registry::Registry;
 use crate::server::session::{Peer, Session};
 use crate::server::tasks::{Counted, Tasks};
-use crate::sync::Mutex;
 use crate::transport::PeerCertificates;
+use crate::util::sync::Mutex;
 
 /// The address of a node in this process that nobody else can reach.
 pub(crate) const LOCAL: &str = "local";

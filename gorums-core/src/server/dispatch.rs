@@ -23,9 +23,9 @@ use tonic::Status;
 
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
-use crate::link::calls::handling;
+use crate::link::handling;
 use crate::link::queue::LocalRequest;
-use crate::link::stream::serving::{Content, Dispatch, Request};
+use crate::link::router::serving::{Content, Dispatch, Request};
 use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
 use crate::server::dispatch::metered::Metering;
 use crate::server::dispatch::sweep::{Sweeper, Swept, expired};

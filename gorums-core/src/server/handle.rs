@@ -9,11 +9,11 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt};
 
 use crate::configuration::Configuration;
-use crate::cooperation::cooperate;
 use crate::peer::identity::ClusterId;
 use crate::server::peers::registry::Group;
 use crate::server::serving::Shared;
 use crate::server::tasks::{Counted, ServerStats};
+use crate::util::cooperation::cooperate;
 
 /// A handle to a server: shuts it down, and finds its peers and clients. Clones belong to the same server.
 ///

@@ -258,7 +258,7 @@ impl ServerBuilder {
         let bound = self.with_incoming(stream::pending::<io::Result<Incoming>>());
         let stop = CancellationToken::new();
         let mounted = MountedServer::new(&bound, Some(stop.clone().drop_guard()));
-        crate::task::spawn_on(&runtime, Box::pin(bound.run_until(stop.cancelled_owned())));
+        crate::util::task::spawn_on(&runtime, Box::pin(bound.run_until(stop.cancelled_owned())));
         Ok(mounted)
     }
 

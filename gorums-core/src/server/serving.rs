@@ -13,8 +13,8 @@ use crate::server::peers::fence::Fences;
 use crate::server::peers::refusal_log::Refusals;
 use crate::server::peers::registry::Registry;
 use crate::server::tasks::Tasks;
-use crate::sync::Mutex;
 use crate::transport::ServerSecurity;
+use crate::util::sync::Mutex;
 
 /// The options of a server that apply to each of its connections.
 #[derive(Clone, Copy, Debug)]

@@ -23,8 +23,8 @@ use crate::error::for_remote_caller;
 use crate::id::MessageId;
 use crate::link::channel::Channel;
 use crate::link::node::Node;
-use crate::link::stream::outbox::Outbox;
-use crate::link::stream::serving::MAX_REPLY_BYTES;
+use crate::link::outbox::Outbox;
+use crate::link::router::serving::MAX_REPLY_BYTES;
 use crate::method::CallType;
 use crate::peer::access::Permit;
 use crate::server::peers::fence::RefusedRequests;
@@ -32,8 +32,8 @@ use crate::server::peers::registry::Registry;
 use crate::server::session::cancellations::Cancellations;
 use crate::server::session::delay::Delay;
 use crate::server::tasks::{Counted, Tasks};
-use crate::sync::Mutex;
 use crate::transport::{PeerCertificates, announces};
+use crate::util::sync::Mutex;
 use crate::wire::{self, LoadReport};
 
 /// The gRPC side of a session that serves one plain gRPC call.

@@ -8,8 +8,8 @@ use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerWaitFuture;
 
-use crate::sync::CachePadded;
-use crate::task::{AbortSignal, Task};
+use crate::util::sync::CachePadded;
+use crate::util::task::{AbortSignal, Task};
 
 /// A snapshot of what a server has open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -131,7 +131,7 @@ impl BoundSystem {
     pub fn serve(self) -> System {
         let Self { parts, bound, methods } = self;
         bound.offer(methods);
-        let serving = crate::task::spawn(Box::pin(bound.run_until(pending())));
+        let serving = crate::util::task::spawn(Box::pin(bound.run_until(pending())));
         for node in &parts.server.members() {
             node.channel().request_connection();
         }

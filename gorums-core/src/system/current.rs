@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use crate::configuration::Configuration;
 use crate::id::NodeId;
 use crate::link::node::Node;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// Lends out the newest configuration.
 ///

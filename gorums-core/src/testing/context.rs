@@ -9,7 +9,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::configuration::Configuration;
 use crate::id::{AsNodeId, Initiator, MessageId};
-use crate::link::calls::handling::CurrentRequest;
+use crate::link::handling::CurrentRequest;
 use crate::method::CallType;
 use crate::server::handler::active::{Facts, Metadata, RequestSlot};
 use crate::server::handler::context::ServerContext;

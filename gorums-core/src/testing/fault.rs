@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::TaskTracker;
 
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// What a faulty link does with the bytes in one direction, and with the end of the connection.
 ///

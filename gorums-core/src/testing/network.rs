@@ -12,9 +12,9 @@ use tokio::io::duplex;
 use tokio::sync::mpsc;
 
 use crate::server::Incoming;
-use crate::sync::Mutex;
 use crate::testing::fault::Faults;
 use crate::transport::{BoxedIo, Connector};
+use crate::util::sync::Mutex;
 
 /// Bytes that a link holds in each direction.
 const BUFFER: usize = 64 << 10;

@@ -10,8 +10,8 @@ use http::HeaderMap;
 use http_body::{Body, Frame};
 use tonic::Status;
 
-use crate::sync::Mutex;
 use crate::transport::{MAX_FRAME, STREAM_WINDOW, TransportError};
+use crate::util::sync::Mutex;
 
 /// How much waits for the host to take it. The host has a buffer of its own.
 const SEND_BUFFER: usize = 2 * MAX_FRAME as usize;

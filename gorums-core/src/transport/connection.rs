@@ -10,9 +10,9 @@ use h2::client::SendRequest;
 use h2::server::SendResponse;
 use http::Request;
 
-use crate::parts::{Part, Parts};
 use crate::transport::keepalive::Keepalive;
 use crate::transport::{BoxedIo, Hop, LeanStream, Socket, Traffic, TransportError, TransportOptions};
+use crate::util::parts::{Part, Parts};
 
 pub(crate) type ClientConnection = Connection<Client>;
 pub(crate) type ServerConnection = Connection<h2::server::Connection<BoxedIo, Bytes>>;

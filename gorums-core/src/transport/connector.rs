@@ -17,9 +17,9 @@ use tokio::time::timeout;
 
 use self::lookup::Lookup;
 use crate::id::NodeId;
-use crate::ordered::sort_by_key;
-use crate::task::boxed;
 use crate::transport::{TransportError, TransportOptions};
+use crate::util::ordered::sort_by_key;
+use crate::util::task::boxed;
 
 /// A byte stream to or from a node.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 
 use crate::error::{Source, StreamStatus};
 use crate::id::NodeId;
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 use crate::wire;
 
 /// An address leads to a server that must not be used there.

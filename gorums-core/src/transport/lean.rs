@@ -21,8 +21,8 @@ use bytes::{Bytes, BytesMut};
 
 use self::state::State;
 use self::state::http2::Http2Io;
-use crate::sync::{Mutex, MutexGuard};
 use crate::transport::{BoxedIo, Hop};
+use crate::util::sync::{Mutex, MutexGuard};
 
 /// Which end of a connection this is.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::outlined::Outlined;
+use crate::util::outlined::Outlined;
 
 #[derive(Debug, Default)]
 pub(crate) struct Alarm(Outlined<Pin<Box<Sleep>>>);

@@ -20,7 +20,7 @@ pub(crate) trait SortKey: Copy {
 /// Implements [`SortKey`]: `sort_key!(Type, bits, |value| number)`.
 macro_rules! sort_key {
     ($type:ty, $bits:expr, |$value:ident| $number:expr) => {
-        impl $crate::ordered::SortKey for $type {
+        impl $crate::util::ordered::SortKey for $type {
             const BITS: u32 = $bits;
 
             fn to_bits(self) -> u128 {

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
-use crate::sync::{AtomicUsize, Mutex, Ordering::SeqCst};
-use crate::task::{register_waker, wake};
+use crate::util::sync::{AtomicUsize, Mutex, Ordering::SeqCst};
+use crate::util::task::{register_waker, wake};
 
 /// Rounds in one go, before other tasks have their turn.
 const MAX_ROUNDS: usize = 16;

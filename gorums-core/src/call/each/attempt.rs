@@ -10,12 +10,12 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::alarm::Alarm;
 use crate::call::each::admission::NestedMethodRecorder;
 use crate::call::each::peer::StragglerPermit;
 use crate::error::{ErrorClass, Fault, NodeErrorKind};
 use crate::essential;
-use crate::link::calls::handling;
+use crate::link::handling;
+use crate::util::alarm::Alarm;
 
 pub(super) struct Attempt<T> {
     pub(super) node_index: usize,

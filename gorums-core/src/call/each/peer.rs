@@ -12,8 +12,8 @@ use crate::call::each::state::Options;
 use crate::call::stage::Rank;
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
+use crate::link::endpoint::stats::Counters;
 use crate::link::node::Node;
-use crate::link::node::stats::Counters;
 
 #[derive(Clone)]
 pub(crate) enum Peer {

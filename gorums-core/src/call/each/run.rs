@@ -13,11 +13,11 @@ use crate::call::each::Function;
 use crate::call::each::attempt::Attempt;
 use crate::call::each::state::RunState;
 use crate::call::stage::WouldDecide;
-use crate::cooperation::Cooperation;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError};
 use crate::link::channel::Channel;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
+use crate::util::cooperation::Cooperation;
 
 /// One running `each` call, which runs the user's function for each node. Nodes are identified by their index.
 pub(crate) struct Run<'a, T: 'static> {
@@ -185,7 +185,7 @@ impl<T> Drop for Run<'_, T> {
             // The timer of the call is set for the same deadline, so one straggler needs none of its own.
             let alarm = mem::take(&mut state.expiry.alarm);
             let straggler = attempt.take().run_as_straggler(permit, since, state.expiry.deadline, alarm);
-            crate::task::spawn_on(&runtime, Box::pin(straggler.in_current_span()));
+            crate::util::task::spawn_on(&runtime, Box::pin(straggler.in_current_span()));
         }
         state.record_failed_nodes_as_missed();
     }

@@ -21,8 +21,8 @@ use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind
 use crate::id::NodeId;
 use crate::link::calls::options::Retry;
 use crate::link::channel::Channel;
-use crate::outlined::Outlined;
 use crate::quorum::tally::Quorum;
+use crate::util::outlined::Outlined;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options {

@@ -11,8 +11,8 @@ use crate::link::calls::entry::{Entry, Mode};
 use crate::link::channel::quorum_queue_delay;
 use crate::link::ids::Target;
 use crate::link::pool::Pool;
-use crate::outlined::Outlined;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
+use crate::util::outlined::Outlined;
 
 impl Flight {
     /// Registers the call in the table of calls, unless the nodes are overloaded or the table is full. `init_entry`

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | replied or skipped | nothing | nothing |
 //! | failed, undelivered, refused, or held for a retry | counted as missed | nothing |
-//! | queued | moves to the node's [ledger](crate::link::node::ledger), and is detached | withdrawn |
+//! | queued | moves to the node's [ledger](crate::link::endpoint::ledger), and is detached | withdrawn |
 //! | sent | moves to the ledger; the rest of an upload is detached | cancelled |
 //!
 //! Staged calls need not reach every node: they count nothing, and withdraw what is queued. Streaming calls are always cancelled.
@@ -18,9 +18,9 @@ use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Progress, RawReply, Record, Records};
-use crate::link::calls::handling;
+use crate::link::endpoint::ledger::Straggler;
+use crate::link::handling;
 use crate::link::ids::Target;
-use crate::link::node::ledger::Straggler;
 use crate::link::queue::{Awaits, UnsentRequest};
 use crate::observe::CallOutcome;
 

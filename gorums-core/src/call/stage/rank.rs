@@ -1,4 +1,4 @@
-//! The order in which staged calls and failovers prefer their nodes, and the [trials](crate::link::node::latency) by which staged calls renew it.
+//! The order in which staged calls and failovers prefer their nodes, and the [trials](crate::link::endpoint::latency) by which staged calls renew it.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use tokio::time::Instant;
 
 use super::selection::Order;
 use crate::error::NodeErrorKind;
+use crate::link::endpoint::state::NodeState;
+use crate::link::endpoint::stats::Counters;
 use crate::link::node::Node;
-use crate::link::node::state::NodeState;
-use crate::link::node::stats::Counters;
-use crate::ordered::sort_by_key;
+use crate::util::ordered::sort_by_key;
 
 /// The state and latency of a node at the start of a call.
 pub(in crate::call) struct Rank<'a> {
@@ -67,7 +67,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::link::node::state::Connectivity;
+    use crate::link::endpoint::state::Connectivity;
 
     const MS: Duration = Duration::from_millis(1);
 

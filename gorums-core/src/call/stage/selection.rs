@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use crate::error::NodeError;
 use crate::id::NodeId;
-use crate::ordered::{OrderedSet, sort_by_key};
+use crate::util::ordered::{OrderedSet, sort_by_key};
 
 /// Indices of the nodes of a call.
 pub(in crate::call) type Order = SmallVec<[usize; 8]>;

@@ -19,11 +19,11 @@ pub(crate) use self::staged::{Staging, StartTimes};
 pub use self::streamed::MailboxOverflow;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
+use crate::link::endpoint::Endpoint;
+use crate::link::endpoint::roster::{Roster, TargetChannel};
 use crate::link::ids::{Epoch, Ordinal, Target};
-use crate::link::node::endpoint::Endpoint;
-use crate::link::node::roster::{Roster, TargetChannel};
 use crate::quorum::tally::{Outcome, Tally};
-use crate::task::register_waker;
+use crate::util::task::register_waker;
 
 /// An entry keeps room for up to this many replies for its next call.
 const MAX_KEPT_REPLY_CAPACITY: usize = 16;

@@ -23,11 +23,11 @@ pub(crate) use self::sent::SentCalls;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
 use crate::link::calls::entry::{Entry, EntryUpdate, Incoming, RawReply, StartTimes};
+use crate::link::endpoint::stats::RequestStart;
 use crate::link::ids::{Epoch, Ordinal, Target};
-use crate::link::node::stats::RequestStart;
-use crate::ordered::OrderedMap;
-use crate::sync::{AtomicU64, CachePadded, MappedMutexGuard, Mutex, map_to_whole};
-use crate::task::wake;
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::{AtomicU64, CachePadded, MappedMutexGuard, Mutex, map_to_whole};
+use crate::util::task::wake;
 
 const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;

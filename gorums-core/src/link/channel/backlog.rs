@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::Channel;
 use crate::backlog::timer::{Check, Owner};
 use crate::backlog::{Detach, wake_all};
-use crate::link::node::state::Connectivity;
+use crate::link::endpoint::state::Connectivity;
 use crate::link::queue::{Queue, UnsentRequest};
 
 impl Channel {

@@ -9,8 +9,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Channel, wake};
 use crate::error::{NodeErrorKind, Source};
+use crate::link::endpoint::state::Connectivity;
 use crate::link::ids::Epoch;
-use crate::link::node::state::Connectivity;
 use crate::link::queue::Queue;
 
 /// A delay that stands for "never", but can be added to an `Instant` without overflow.

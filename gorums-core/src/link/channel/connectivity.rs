@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Channel;
 use crate::error::{NodeErrorKind, Source};
-use crate::link::node::state::{Connectivity, NodeState};
+use crate::link::endpoint::state::{Connectivity, NodeState};
 use crate::link::queue::Queue;
 
 /// A node counts as responsive for this long, plus a round trip, after data has arrived from it.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::link::channel::Channel;
-use crate::link::node::state::Connectivity;
-use crate::sync::watch;
+use crate::link::endpoint::state::Connectivity;
+use crate::util::sync::watch;
 
 /// Drops are logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);

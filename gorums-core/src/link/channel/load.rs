@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::Channel;
 use crate::error::Source;
-use crate::one_line::OneLine;
-use crate::ordered::sort_by_key;
-use crate::sync::Mutex;
+use crate::util::one_line::OneLine;
+use crate::util::ordered::sort_by_key;
+use crate::util::sync::Mutex;
 use crate::wire::LoadReport;
 
 /// The latest load report that the node has sent on the channel's current stream.

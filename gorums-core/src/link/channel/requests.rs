@@ -1,7 +1,7 @@
 //! The way of a request through its channel: it is offered, sent and answered, or it is withdrawn or fails.
 //!
 //! Each step updates the record of the request. That record is in the entry of its call or, if the call has already succeeded,
-//! in the [ledger](crate::link::node::ledger) of the node. Always look in this order, because records move from the first to the second.
+//! in the [ledger](crate::link::endpoint::ledger) of the node. Always look in this order, because records move from the first to the second.
 
 use std::cell::LazyCell;
 use std::fmt::Display;
@@ -18,8 +18,8 @@ use crate::id::MessageId;
 use crate::link::calls::entry::Incoming;
 use crate::link::calls::pending::{LateAnswer, SentCalls};
 use crate::link::ids::{Epoch, Place};
+use crate::link::outbox::Outbox;
 use crate::link::queue::{Awaits, Holder, Outgoing, Push};
-use crate::link::stream::outbox::Outbox;
 use crate::wire::signal::Signal;
 
 impl Channel {

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 use self::index::ServerIndex;
 use crate::link::calls::entry::Entry;
 use crate::link::channel::Channel;
+use crate::link::endpoint::Endpoint;
+use crate::link::endpoint::state::NodeState;
 use crate::link::ids::Ordinal;
-use crate::link::node::endpoint::Endpoint;
-use crate::link::node::state::NodeState;
-use crate::ordered::OrderedMap;
 use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, differ};
-use crate::sync::{Mutex, watch};
 use crate::transport::WrongServer;
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::{Mutex, watch};
 
 /// How many past servers are remembered for each node's address, because calls in flight may still hold their replies.
 const MAX_REMEMBERED_SERVERS: usize = 8;

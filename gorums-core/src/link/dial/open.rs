@@ -13,16 +13,16 @@ use crate::link::dial::claims::Listing;
 use crate::link::dial::connection::{Connection, MainConnection, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
 use crate::link::router::MessageRouter;
+use crate::link::router::serving::Handling;
 use crate::link::stream::driver::Driver;
 use crate::link::stream::network::Network;
-use crate::link::stream::serving::Handling;
 use crate::peer::access::Permit;
 use crate::peer::identity::{NodeName, ServerIdentity, Token, set_header};
-use crate::sync::watch;
-use crate::task::boxed;
 use crate::transport::{
     self, Connected, Duplex, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
 };
+use crate::util::sync::watch;
+use crate::util::task::boxed;
 use crate::wire;
 
 /// The state that all channels to one dialled node share.

@@ -18,13 +18,13 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::link::calls::entry::Entry;
 use crate::link::dial::connection::{Connection, SharedConnectionState};
+use crate::link::router::serving::Handling;
 use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
-use crate::link::stream::serving::Handling;
 use crate::peer::access::Permit;
 use crate::peer::identity::NodeName;
-use crate::task::boxed;
 use crate::transport::TransportError;
+use crate::util::task::boxed;
 
 pub(super) struct DialledStream {
     pub(super) driver: Driver<Network>,

@@ -3,7 +3,7 @@
 //! When such a call ends, the record of its request moves here from the call's [entry](crate::link::calls::entry). It leaves exactly once:
 //! the node confirms the request, or the request counts as missed.
 //!
-//! Pure: no lock and no clock. The [endpoint](crate::link::node::endpoint) keeps it behind a lock.
+//! Pure: no lock and no clock. The [endpoint](crate::link::endpoint) keeps it behind a lock.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::id::MessageId;
 use crate::link::ids::{Epoch, Ordinal};
-use crate::ordered::sort_by_key;
+use crate::util::ordered::sort_by_key;
 
 /// How long after its deadline the reply to a sent request may still arrive. The node measures the timeout from the
 /// arrival of the request, and its handler may finish a little late.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use crate::link::endpoint::Endpoint;
 use crate::link::ids::{Ordinal, Target};
-use crate::link::node::endpoint::Endpoint;
-use crate::ordered::sort_by_key;
 use crate::overload::admission::{Candidate, GateCache, Gates, Ticket};
+use crate::util::ordered::sort_by_key;
 
 /// One channel that a call uses.
 #[derive(Clone, Debug)]

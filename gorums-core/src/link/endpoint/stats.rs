@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use crate::backlog::functions::EachStragglers;
 use crate::error::NodeErrorKind;
-use crate::link::node::latency::Latency;
+use crate::link::endpoint::latency::Latency;
 use crate::link::queue::QueueCounts;
 #[cfg(feature = "_metrics")]
 use crate::observe::metrics::facade::Histogram;
-use crate::sync::{CachePadded, Mutex};
+use crate::util::sync::{CachePadded, Mutex};
 
 /// A snapshot of the counters of a node.
 ///

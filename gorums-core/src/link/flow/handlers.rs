@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 use super::{Credit, Window};
-use crate::ordered::OrderedMap;
-use crate::sync::Mutex;
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::Mutex;
 use crate::wire::signal::{REPLY_CREDIT, Signal, cost};
 
 /// The initial flow-control window of an upload, in bytes.

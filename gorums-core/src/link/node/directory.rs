@@ -5,13 +5,13 @@ use std::sync::{Arc, Weak};
 use crate::id::NodeId;
 use crate::link::channel::Channel;
 use crate::link::dial::claims::{Claims, IdSource, Listing};
-use crate::link::dial::{self, DialSettings};
+use crate::link::dial::{self, ChannelTaskFactory, DialSettings};
 use crate::link::ids::Ordinal;
-use crate::link::node::{ChannelTaskFactory, Handle, Node};
+use crate::link::node::{Handle, Node};
 use crate::link::pool::Pool;
-use crate::ordered::OrderedMap;
 use crate::peer::identity::ClusterId;
-use crate::sync::{Mutex, MutexGuard};
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::{Mutex, MutexGuard};
 
 pub(crate) struct Directory {
     pub(crate) pool: Arc<Pool>,

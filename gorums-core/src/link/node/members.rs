@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use crate::id::NodeId;
 use crate::link::calls::options::CallOptions;
+use crate::link::endpoint::roster::Roster;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
-use crate::link::node::roster::Roster;
 use crate::link::pool::Pool;
-use crate::ordered::OrderedMap;
-use crate::sync::Mutex;
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::Mutex;
 
 /// The nodes of a configuration, with their pool and default call options.
 ///

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::link::stream::delay::MAX_DELAY;
+/// How long a batch may wait for other tasks. After this time its replies are overdue, and the driver begins no further round of
+/// waiting for more messages: on a busy runtime, rounds are long.
+pub(crate) const MAX_DELAY: Duration = Duration::from_micros(500);
 
 /// How long handlers give way to one batch, all of them together. Even on a busy machine, the driver gets its turn sooner, unless
 /// its thread is blocked.

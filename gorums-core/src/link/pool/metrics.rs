@@ -6,18 +6,18 @@ use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
 use crate::link::calls::pending::PendingTable;
+use crate::link::endpoint::Endpoint;
+use crate::link::endpoint::state::NodeState;
+use crate::link::endpoint::stats::NodeStats;
 use crate::link::ids::Ordinal;
-use crate::link::node::endpoint::Endpoint;
-use crate::link::node::state::NodeState;
-use crate::link::node::stats::NodeStats;
 use crate::method::CallType;
 use crate::method::cache::MethodCache;
 use crate::observe::metrics::describe;
 use crate::observe::metrics::facade::{Counter, Histogram, SharedString, counter, histogram};
 use crate::observe::metrics::gauges::{Gauges, Labels};
 use crate::observe::{CallOutcome, type_label};
-use crate::ordered::OrderedMap;
-use crate::sync::Mutex;
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::Mutex;
 
 /// The metrics of a configuration and of all configurations derived from it.
 pub(crate) struct Metrics {

@@ -16,21 +16,21 @@ pub(crate) const WAITING_HANDLER_WEIGHT: usize = 8;
 
 /// Since when messages have been waiting for the next portion.
 #[derive(Default)]
-pub(super) struct Portions(Option<Instant>);
+pub(crate) struct Portions(Option<Instant>);
 
 impl Portions {
     /// Whether the last portion was full, so that messages may be left.
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.0.is_some()
     }
 
-    pub(super) fn pause(&mut self, now: Instant) {
+    pub(crate) fn pause(&mut self, now: Instant) {
         self.0 = Some(now);
     }
 
     /// The weight that may be routed before the next pause. On a busy runtime, pauses are long. So that messages do not
     /// pile up there, each millisecond of the last one adds a portion.
-    pub(super) fn next(&mut self, now: impl FnOnce() -> Instant) -> usize {
+    pub(crate) fn next(&mut self, now: impl FnOnce() -> Instant) -> usize {
         let paused = self.0.take().map_or(0, |since| (now() - since).as_millis() as usize);
         PORTION_WEIGHT.saturating_mul(paused.saturating_add(1))
     }

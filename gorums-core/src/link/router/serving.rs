@@ -12,8 +12,8 @@ use tonic::Status;
 
 use crate::id::MessageId;
 use crate::link::channel::Channel;
+use crate::link::outbox::Outbox;
 use crate::link::queue::LocalRequest;
-use crate::link::stream::outbox::Outbox;
 use crate::peer::access::Permit;
 use crate::transport::PeerCertificates;
 use crate::wire::{self, Message};

@@ -3,7 +3,7 @@
 use super::MessageRouter;
 use crate::id::{Initiator, MessageId};
 use crate::link::calls::entry::Entry;
-use crate::link::stream::serving::MAX_REPLY_BYTES;
+use crate::link::router::serving::MAX_REPLY_BYTES;
 use crate::wire::signal::Signal;
 use crate::wire::{self, Message};
 

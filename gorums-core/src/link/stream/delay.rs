@@ -5,20 +5,20 @@
 //! take microseconds.
 //!
 //! Replies wait in the same way for handlers that are about to finish, but only while each round adds a reply. So they do not wait
-//! for a slow handler. Handlers end a round that takes [too long](super::overdue). And replies wait only on a stream that writes them
+//! for a slow handler. Handlers end a round that takes [too long](crate::link::outbox::overdue). And replies wait only on a stream that writes them
 //! in quick succession: on any other, a write more costs little, and the running handlers may be idle.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::link::outbox::overdue::MAX_DELAY;
+
 /// With no more calls than this in flight, nothing waits.
 const FEW_CALLS: usize = 8;
 /// A batch of this length is worth its write.
 const ENOUGH: usize = 64 << 10;
 const MAX_ROUNDS: u8 = 5;
-/// No further round begins after this time: on a busy runtime, rounds are long.
-pub(super) const MAX_DELAY: Duration = Duration::from_micros(500);
 /// Replies wait only after this many writes of replies in a row. A burst of a few calls stays below it.
 const MIN_STREAK: u8 = 8;
 /// A longer pause between two writes ends the streak. So does a round that a busy runtime has made as long.

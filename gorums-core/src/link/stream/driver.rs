@@ -14,16 +14,16 @@ use futures_util::FutureExt;
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::alarm::Alarm;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
 use crate::link::queue::Queue;
 use crate::link::router::MessageRouter;
+use crate::link::router::serving::Dispatch;
 use crate::link::stream::resend::{self, Unanswered};
-use crate::link::stream::serving::Dispatch;
-use crate::parts::{Part, Parts};
 use crate::transport::TransportError;
+use crate::util::alarm::Alarm;
+use crate::util::parts::{Part, Parts};
 
 /// How many rounds of receiving and sending the driver makes before it yields to other tasks.
 const MAX_PASSES_BEFORE_YIELD: usize = 16;

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::queue::{Body, Outgoing, wake_all};
 use crate::link::router::MessageRouter;
+use crate::link::router::serving::{Content, Handling, Request};
 use crate::link::stream::driver::{Driver, End, NextPass, Transport};
 use crate::link::stream::resend::Unanswered;
-use crate::link::stream::serving::{Content, Handling, Request};
 use crate::transport::TransportError;
 use crate::wire::{Message, Messages};
 

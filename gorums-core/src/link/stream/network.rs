@@ -13,15 +13,15 @@ use tokio::time::Instant;
 
 use crate::link::channel::Channel;
 use crate::link::router::MessageRouter;
+use crate::link::router::portion::Portions;
 use crate::link::stream::batch::Batch;
 use crate::link::stream::delay::Delay;
 use crate::link::stream::driver::{End, NextPass, Transport};
-use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
 use crate::link::stream::resend::Unanswered;
-use crate::outlined::Outlined;
 use crate::peer::access::{Permit, Throttle};
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
+use crate::util::outlined::Outlined;
 use crate::wire::{self, Cut, DecodeError, Messages};
 
 /// The part of the stream's window that requests leave free for replies, in bytes, if the peer lacks the feature `backlog`.

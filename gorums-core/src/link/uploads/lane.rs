@@ -11,7 +11,7 @@ use super::{Chunk, READ_AHEAD, UPLOAD_OVERHEAD_BYTES};
 use crate::id::MessageId;
 use crate::link::flow::Credit;
 use crate::link::flow::handlers::UPLOAD_WINDOW;
-use crate::link::stream::outbox::Outbox;
+use crate::link::outbox::Outbox;
 use crate::wire::signal::Signal;
 
 /// How many bytes of one upload are written before other calls have their turn.

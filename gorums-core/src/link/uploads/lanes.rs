@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::READ_AHEAD;
 use super::lane::{Lane, LaneState};
 use crate::id::MessageId;
-use crate::link::stream::outbox::Outbox;
-use crate::ordered::{OrderedMap, OrderedSet};
+use crate::link::outbox::Outbox;
+use crate::util::ordered::{OrderedMap, OrderedSet};
 
 #[derive(Default)]
 pub(super) struct Lanes {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock, Weak};
 
 use crate::observe::metrics::facade::{SharedString, for_each_version};
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 pub(crate) type Labels = Vec<(&'static str, SharedString)>;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::ordered::sort_by_key;
+use crate::util::ordered::sort_by_key;
 
 /// The moving averages span at least this many requests, so that a few unlucky ones do not start an overload.
 const MIN_SAMPLES: f64 = 12.0;

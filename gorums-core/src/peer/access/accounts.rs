@@ -9,11 +9,11 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::id::NodeId;
-use crate::ordered::OrderedMap;
 use crate::peer::access::holders::{Holders, Holding};
 use crate::peer::access::rates::Rates;
 use crate::peer::access::{ConnectionId, Counts, Limits, MemoryHolder, PeerId};
 use crate::transport::Revocation;
+use crate::util::ordered::OrderedMap;
 
 /// To make room for one peer's request, another peer is evicted only if it holds this many times as much memory.
 /// Otherwise the request is refused, which fails no call in flight.

@@ -14,7 +14,6 @@ use http::HeaderMap;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::parts::{Part, Parts};
 use crate::peer::access::ConnectionId;
 use crate::server::accept::handshake::{self, Accepted, Refused};
 use crate::server::accept::incoming::Incoming;
@@ -27,6 +26,7 @@ use crate::server::refusal;
 use crate::server::serving::{MAX_CALLS_LIKE_TONIC, Serving};
 use crate::server::tasks::Counted;
 use crate::transport::{Duplex, LeanStream, Opened, ServerConnection, TransportError};
+use crate::util::parts::{Part, Parts};
 use crate::wire;
 
 /// The parts of the task of a connection, in order.

@@ -21,7 +21,7 @@ use crate::server::peers::refusal_log::Refusals;
 use crate::server::peers::registry::Registry;
 use crate::server::serving::{Serving, Shared};
 use crate::server::tasks::Tasks;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 impl ServerBuilder {
     /// Binds to an address, without serving yet. With port 0, the operating system picks a free port, which

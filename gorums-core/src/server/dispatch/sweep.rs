@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::alarm::{Alarm, earlier};
 use crate::error::never_started;
 use crate::server::dispatch::turn_queue::TurnQueue;
 use crate::server::dispatch::watches::Watches;
@@ -18,6 +17,7 @@ use crate::server::overload::reporter::Reporter;
 use crate::server::peers::fence::ExpiredRequests;
 use crate::server::session::Session;
 use crate::server::session::delay::Delay;
+use crate::util::alarm::{Alarm, earlier};
 
 /// A handler that keeps requests waiting for this long after its deadline is taken to hang. It is the default timeout of calls.
 const OVERDUE: Duration = Duration::from_secs(5);

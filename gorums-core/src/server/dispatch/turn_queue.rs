@@ -6,9 +6,9 @@ use std::mem;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::alarm::earlier;
 use crate::id::MessageId;
-use crate::link::stream::serving::{Content, Request};
+use crate::link::router::serving::{Content, Request};
+use crate::util::alarm::earlier;
 
 /// With this many waiting requests, the queue counts as crowded.
 const CROWD: usize = 1024;

@@ -9,14 +9,14 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use crate::link::calls::handling::run_with_current_request;
-use crate::link::stream::overdue::{GiveWay, GivenWay};
+use crate::link::handling::run_with_current_request;
+use crate::link::outbox::overdue::{GiveWay, GivenWay};
 use crate::peer::access::Charge;
 use crate::server::handler::active::{Active, RequestSlot};
 use crate::server::handler::memory::{HandlerMemory, Running};
 use crate::server::overload::load::Measurement;
 use crate::server::tasks::Counted;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// The most idle workers that a stream keeps: as many as the default of `max_concurrent_requests` can need.
 const MAX_IDLE: usize = 1024;

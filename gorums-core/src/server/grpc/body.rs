@@ -9,7 +9,7 @@ use h2::RecvStream;
 use http_body::{Body, Frame};
 use tonic::Status;
 
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// The body of a request. As the service reads it, the client may send more.
 ///

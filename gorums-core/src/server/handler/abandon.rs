@@ -12,7 +12,7 @@ use std::task::Poll;
 
 use tonic::Status;
 
-use crate::link::calls::handling::CurrentRequest;
+use crate::link::handling::CurrentRequest;
 use crate::server::handler::Handler;
 use crate::server::handler::active::Active;
 use crate::server::handler::interceptor::chain::AnyInterceptor;

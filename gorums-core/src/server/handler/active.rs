@@ -12,12 +12,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::id::MessageId;
-use crate::link::calls::handling::CurrentRequest;
 use crate::link::channel::Channel;
+use crate::link::handling::CurrentRequest;
 use crate::method::CallType;
 use crate::server::handler::memory::HandlerMemory;
 use crate::server::session::Session;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 use crate::wire::{self, Message};
 
 /// A request that is being handled.

@@ -13,9 +13,8 @@ use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataMap;
 
 use crate::configuration::Configuration;
-use crate::cooperation::cooperate;
 use crate::id::NodeId;
-use crate::link::calls::handling::CurrentRequest;
+use crate::link::handling::CurrentRequest;
 use crate::link::node::Node;
 use crate::peer::access::PeerId;
 use crate::server::handler::active::Active;
@@ -23,6 +22,7 @@ use crate::server::peers::registry::Group;
 use crate::server::session::Session;
 use crate::server::tasks::Counted;
 use crate::transport::PeerCertificates;
+use crate::util::cooperation::cooperate;
 
 /// What a handler knows about its request: who sent it, its deadline, and its metadata.
 ///

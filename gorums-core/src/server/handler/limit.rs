@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::codec::payload::Payload;
 use crate::error::never_started;
-use crate::link::calls::handling::NestedCallGuard;
+use crate::link::handling::NestedCallGuard;
 use crate::peer::access::REQUEST_OVERHEAD;
 use crate::server::handler::abandon::abandoned;
 use crate::server::handler::active::{Active, Metadata};

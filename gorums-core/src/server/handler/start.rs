@@ -34,7 +34,7 @@ pub(crate) struct Handler {
     pub(crate) load: Option<Arc<MethodLoad>>,
     /// Its `max_concurrent_handlers`.
     pub(crate) limit: Option<Arc<Limit>>,
-    /// To be called [while](crate::link::calls::handling::run_with_current_request) the request is handled.
+    /// To be called [while](crate::link::handling::run_with_current_request) the request is handled.
     pub(crate) start: Start,
 }
 

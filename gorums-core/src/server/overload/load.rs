@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::alarm::earlier;
-use crate::link::stream::outbox::Outbox;
-use crate::ordered::OrderedMap;
+use crate::link::outbox::Outbox;
 use crate::overload::admission::meter::{Meter, Outcome, Sample};
 use crate::server::session::cancellations::EndedAttempt;
-use crate::sync::Mutex;
+use crate::util::alarm::earlier;
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::Mutex;
 use crate::wire::LoadReport;
 
 /// The methods of a process that are overloaded, and the streams that have to report them.

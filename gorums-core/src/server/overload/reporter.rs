@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::alarm::earlier;
-use crate::link::stream::serving::Request;
+use crate::link::router::serving::Request;
 use crate::overload::admission::meter::{Meter, Outcome, SLOW_ANSWER_SHARE, Sample};
 use crate::server::overload::load::Overloads;
 use crate::server::session::Session;
 use crate::server::session::delay::Delay;
+use crate::util::alarm::earlier;
 use crate::wire::LoadReport;
 
 /// Reports in a timeout during an overload. At twice the capacity, the wait grows by this share of the timeout between two.

@@ -24,7 +24,7 @@ use self::expired::ExpiredIds;
 pub(crate) use self::expired::ExpiredRequests;
 pub(crate) use self::refused::RefusedRequests;
 use crate::server::peers::registry::{Caller, Claim, Registration};
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 use crate::wire;
 
 /// A client does not need a longer name.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::one_line::OneLine;
-use crate::sync::Mutex;
+use crate::util::one_line::OneLine;
+use crate::util::sync::Mutex;
 
 /// So many lines at the most in each window.
 const LINES: u32 = 20;

@@ -13,10 +13,10 @@ use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::pool::Pool;
-use crate::ordered::{OrderedMap, OrderedSet};
 use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, Token};
-use crate::sync::{Mutex, watch};
 use crate::transport::WrongServer;
+use crate::util::ordered::{OrderedMap, OrderedSet};
+use crate::util::sync::{Mutex, watch};
 use crate::wire;
 
 /// Clients are numbered from here up, as by Go Gorums.

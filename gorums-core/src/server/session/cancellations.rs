@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
 use crate::id::MessageId;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 #[derive(Default)]
 pub(crate) struct Cancellations {

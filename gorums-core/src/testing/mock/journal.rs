@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::id::NodeId;
 use crate::server::handler::replier::panic_text;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// How long a test waits for a request.
 const PATIENCE: Duration = Duration::from_secs(60);

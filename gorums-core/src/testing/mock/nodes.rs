@@ -11,13 +11,13 @@ use crate::configuration::{Configuration, ConfigurationBuilder};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
 use crate::link::channel::Channel;
+use crate::link::endpoint::state::Connectivity;
 use crate::link::node::directory::Directory;
-use crate::link::node::state::Connectivity;
 use crate::server::handler::Service;
 use crate::server::{Server, ServerBuilder, ServerHandle};
-use crate::sync::Mutex;
 use crate::testing::mock::journal::Journal;
 use crate::testing::{Faults, Network};
+use crate::util::sync::Mutex;
 
 /// Fake nodes of one service, with the ids 1, 2, .., on an in-memory network. Configurations call them like
 /// real nodes, and the test decides what they answer.

@@ -10,8 +10,8 @@ use tonic::Status;
 
 use crate::probe::show::DebugRequests;
 use crate::server::handler::context::ServerContext;
-use crate::sync::Mutex;
 use crate::testing::mock::journal::{Journal, Recorded};
+use crate::util::sync::Mutex;
 
 /// The answers that a test has set for a fake method, and the requests that have arrived.
 pub(super) struct Script<Req, Out> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::payload::shortened;
 use super::trace::{Event, EventKind, HostId, Message, OperationId, Trace};
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 
 /// The events up to the failure that the page shows at once.
 const RECENT_EVENTS: usize = 160;

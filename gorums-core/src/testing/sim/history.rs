@@ -17,7 +17,7 @@ use super::script::Sim;
 use super::trace::EventKind;
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, count};
 use crate::error::{NodeError, QuorumError};
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 
 /// The operations of all clients, to be checked for linearizability against a [`Model`]. Clones are the same history.
 /// Feature `linearizability`.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::payload::Printers;
 use super::variant::{Variant, Variants};
-use crate::one_line::OneLine;
+use crate::util::one_line::OneLine;
 
 /// Bounds the memory of a long run to about 100 MB, or 600 MB if all messages are long. Older events are dropped.
 const MAX_EVENTS: usize = 500_000;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tonic::Status;
 
 use crate::id::{AsNodeId, NodeId};
-use crate::sync::Mutex;
 use crate::transport::Revocation;
 use crate::transport::tls::{PublicKey, TlsError};
+use crate::util::sync::Mutex;
 
 /// The public keys of the nodes, for mutual TLS without a CA and without host names. Clones share the keys.
 ///

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::sync::Mutex;
 use crate::transport::tls::TlsError;
 use crate::transport::tls::material::Chain;
+use crate::util::sync::Mutex;
 
 /// Builds a configuration, and returns the certificates that it shows, too.
 type Build<M, T> = fn(&M) -> Result<(T, Option<Chain>), TlsError>;

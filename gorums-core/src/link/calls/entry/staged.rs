@@ -5,8 +5,8 @@ use tonic::Code;
 
 use super::{AmbiguityCause, Entry, EntryUpdate, Progress};
 use crate::error::{Fault, NodeErrorKind};
+use crate::link::endpoint::stats::RequestStart;
 use crate::link::ids::{Ordinal, Target};
-use crate::link::node::stats::RequestStart;
 
 /// When a call started and when it asked each later node, for measuring the nodes' latencies.
 #[derive(Clone, Debug)]

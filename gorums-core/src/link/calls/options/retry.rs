@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::link::dial::redial::Backoff;
+use crate::link::backoff::Backoff;
 
 /// Which nodes a call asks again after a failure, how often, and when.
 ///

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use super::{MAX_SLOTS, PERMANENT_SLOTS, Slot};
-use crate::sync::{MappedMutexGuard, Mutex, map_guard};
+use crate::util::sync::{MappedMutexGuard, Mutex, map_guard};
 
 /// The slots that share a lock and an allocation. With this many, the empty pages for a million calls take 160 KiB.
 const PAGE_SLOTS: u32 = 256;

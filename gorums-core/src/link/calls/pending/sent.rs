@@ -3,7 +3,7 @@
 use super::PendingTable;
 use crate::id::MessageId;
 use crate::link::ids::{Epoch, Ordinal};
-use crate::ordered::sort_by_key;
+use crate::util::ordered::sort_by_key;
 
 /// How many answered calls may pile up before they are removed. They take 8 KiB, and make a removal cheap for each call.
 const PRUNE_SLACK: usize = 2048;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::codec::payload::Payload;
 use crate::link::calls::entry::Mode;
-use crate::sync::AtomicUsize;
+use crate::util::sync::AtomicUsize;
 
 fn register(table: &PendingTable) -> MessageId {
     register_with(table, Mode::Each)

@@ -1,8 +1,8 @@
 //! Finds the nodes of a pool by the servers that they have led to, so that checking one server scans no others. Pure.
 
 use crate::link::ids::Ordinal;
-use crate::ordered::{OrderedSet, sort_by_key};
 use crate::peer::identity::{ClusterId, ServerIdentity, differ};
+use crate::util::ordered::{OrderedSet, sort_by_key};
 
 #[derive(Default)]
 pub(super) struct ServerIndex {

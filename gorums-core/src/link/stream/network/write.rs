@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use super::{Backpressure, Network};
 use crate::link::router::MessageRouter;
+use crate::link::router::serving::Dispatch;
 use crate::link::stream::batch::MAX_EXTRA_TIMEOUT_DIGITS;
 use crate::link::stream::delay::{Load, Outlook, Round};
 use crate::link::stream::driver::NextPass;
 use crate::link::stream::precedence::ReplyPrecedence;
-use crate::link::stream::serving::Dispatch;
 use crate::transport::TransportError;
 
 /// The window that is requested from the stream for one batch, in bytes.

@@ -14,15 +14,15 @@ use tonic::metadata::MetadataMap;
 use super::compression;
 use super::requests::RequestReader;
 use crate::id::{Initiator, MessageId};
-use crate::link::calls::handling::CurrentRequest;
-use crate::link::stream::outbox::Outbox;
+use crate::link::handling::CurrentRequest;
+use crate::link::outbox::Outbox;
 use crate::peer::access::{Charge, MemoryHolder, Permit};
 use crate::server::handler::active::Active;
 use crate::server::handler::context::ServerContext;
 use crate::server::serving::TonicOptions;
 use crate::server::session::{PlainGrpcCall, PlainUpload};
-use crate::sync::Mutex;
 use crate::transport::prepare_headers;
+use crate::util::sync::Mutex;
 use crate::wire::{self, ACCEPT_ENCODING, ENCODING};
 
 /// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.

@@ -14,7 +14,7 @@ use super::context::GrpcContext;
 use super::places::Place;
 use crate::codec::payload::Payload;
 use crate::error::of_nested_call;
-use crate::link::calls::handling::{CurrentRequest, run_with_current_request};
+use crate::link::handling::{CurrentRequest, run_with_current_request};
 use crate::peer::access::Charge;
 use crate::server::grpc::cutoff::{deadline_passed, shut_out, until};
 use crate::server::handler::Handler;

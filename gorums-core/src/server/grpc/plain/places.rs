@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::peer::access::ConnectionId;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// The free places of each connection that has calls. Those that a host does not tell apart count as one.
 #[derive(Default)]

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use crate::id::MessageId;
-use crate::ordered::OrderedSet;
-use crate::sync::Mutex;
+use crate::util::ordered::OrderedSet;
+use crate::util::sync::Mutex;
 
 /// The ids of the requests that expired after their stream had ended. They are at most as many as were waiting then.
 pub(super) type ExpiredIds = Arc<Mutex<OrderedSet<MessageId>>>;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::{Generator, Shared};
-use crate::one_line::OneLine;
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::history::{Access, Model, OperationError};
 use crate::testing::sim::host::{Host, Result};
 use crate::testing::sim::world::{chance, random};
+use crate::util::one_line::OneLine;
 
 /// Writers soon get stuck at a node that has lost its quorum, so it takes a pure reader to see that node's stale answers.
 /// Clients that pause for long keep outdated knowledge, such as the old leader.

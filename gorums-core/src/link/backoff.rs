@@ -1,0 +1,40 @@
+//! Exponential back-off with full jitter ("Exponential Backoff And Jitter", AWS Architecture Blog, 2015). Pure.
+
+use std::time::Duration;
+
+/// The pauses between attempts: to reconnect to a node, or to [retry](crate::Retry) a call.
+///
+/// Each pause is random, between zero and a limit. The limit starts at `initial`, and doubles with each attempt up
+/// to `max`.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
+/// use std::time::Duration;
+///
+/// use gorums::{Backoff, Configuration};
+///
+/// let backoff = Backoff { max: Duration::from_secs(1), ..Backoff::default() };
+/// let nodes = Configuration::builder().nodes(["10.0.0.1:8080"]).backoff(backoff).connect_lazy()?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    /// The limit for the first pause; 100 ms by default.
+    pub initial: Duration,
+    /// The highest limit; 5 s by default.
+    pub max: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self { initial: Duration::from_millis(100), max: Duration::from_secs(5) }
+    }
+}
+
+impl Backoff {
+    /// The wait after this many failures in a row, from 1 up. `jitter` is evenly distributed from 0 to 1.
+    pub(crate) fn jittered_delay(&self, failures: u32, jitter: f64) -> Duration {
+        let doublings = failures.saturating_sub(1).min(20);
+        self.initial.saturating_mul(1 << doublings).min(self.max).mul_f64(jitter.clamp(0.0, 1.0))
+    }
+}

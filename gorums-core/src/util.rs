@@ -1,0 +1,13 @@
+//! Helpers for tasks, timers, locks, maps and text. They know nothing of gorums, and import no other module of this crate.
+
+#[macro_use]
+mod debug;
+
+pub(crate) mod alarm;
+pub(crate) mod cooperation;
+pub(crate) mod one_line;
+pub(crate) mod ordered;
+pub(crate) mod outlined;
+pub(crate) mod parts;
+pub(crate) mod sync;
+pub(crate) mod task;
