@@ -1,7 +1,7 @@
 //! Routes the signals of [flow control](crate::link::flow).
 
 use super::MessageRouter;
-use crate::id::{Initiator, MessageId};
+use crate::id::MessageId;
 use crate::link::calls::entry::Entry;
 use crate::link::router::serving::MAX_REPLY_BYTES;
 use crate::wire::signal::Signal;
@@ -34,7 +34,7 @@ impl MessageRouter {
                 }
             }
             Signal::DataStop => channel.uploads().remove(id),
-            Signal::BacklogCredit(credit) => self.request_credit.add(credit),
+            Signal::BacklogCredit(credit) => self.credit.granted.add(credit),
             signal => {
                 if let Some(flow) = self.outbox.flows().get(call) {
                     flow.receive(signal);
@@ -42,23 +42,5 @@ impl MessageRouter {
             }
         }
         true
-    }
-
-    /// Whether this end has dialled the stream and must keep it open, to send upload chunks or credit for streamed
-    /// replies.
-    pub(super) fn is_needed_by_streaming_calls(&self) -> bool {
-        let (channel, epoch) = (&self.channel, self.outbox.epoch());
-        let has_replies = || {
-            channel.pool().pending().any_unexpired_call(&|entry| {
-                entry.is_streaming() && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
-            })
-        };
-        // The stream of an order key other than 0 can be in use before the node's features are known. Until then,
-        // assume that the node needs credit.
-        let may_need_credit = self.outbox.supports_credit() || !channel.is_main() && !self.has_peer_headers;
-        self.local_end == Initiator::Client
-            && !channel.is_local()
-            && (channel.uploads().needs_stream(&self.outbox, !self.is_retired)
-                || may_need_credit && has_replies())
     }
 }

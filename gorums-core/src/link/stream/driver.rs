@@ -117,17 +117,17 @@ impl<T: Transport> Driver<T> {
     }
 
     pub(crate) fn peer_can_retire(&self) -> bool {
-        self.router.peer_can_retire
+        self.router.retirement.peer_can_retire
     }
 
     /// Cancelled when the peer has retired the stream, and all of its requests have arrived.
     pub(crate) fn peer_retired_token(&self) -> CancellationToken {
-        self.router.peer_retired_token.clone()
+        self.router.retirement.peer_retired_token.clone()
     }
 
     /// Cancelled when the peer shuts down.
     pub(crate) fn peer_shutdown_token(&self) -> CancellationToken {
-        self.router.go_away.received_token.clone()
+        self.router.retirement.go_away.received_token.clone()
     }
 
     /// Allows the channel's next stream to start, while this retired one still receives replies.
@@ -202,7 +202,7 @@ impl<T: Transport> Driver<T> {
     /// that, because running handlers may still call the client back.
     #[cold]
     fn shut_down(&mut self) {
-        if self.channel().pool().is_inbound() && self.router.peer_can_retire {
+        if self.channel().pool().is_inbound() && self.router.retirement.peer_can_retire {
             self.router.send_go_away();
         } else {
             self.channel().close();

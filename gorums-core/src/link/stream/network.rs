@@ -265,7 +265,7 @@ impl Transport for Network {
     }
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {
-        let goes_away = router.go_away.is_sent | router.go_away.is_received;
+        let goes_away = router.retirement.go_away.is_sent | router.retirement.go_away.is_received;
         (goes_away | self.has_input_ended | self.closes_when_idle || self.channel.is_closed())
             && self.advance_shutdown(router)
     }

@@ -40,10 +40,11 @@ impl Network {
         }
         // Retire the stream of a departing client only once it is idle, because running handlers may still call that
         // client back.
-        if router.go_away.is_received && !is_held && router.is_idle() {
+        if router.retirement.go_away.is_received && !is_held && router.is_idle() {
             router.retire();
         }
-        let has_last_request = router.go_away.is_sent && router.peer_retired_token.is_cancelled();
+        let has_last_request =
+            router.retirement.go_away.is_sent && router.retirement.peer_retired_token.is_cancelled();
         self.has_input_ended || (is_closed || has_last_request) && !is_held
     }
 
@@ -52,14 +53,14 @@ impl Network {
     fn advance_client_shutdown(&self, router: &mut MessageRouter) -> bool {
         let is_closed = self.channel.is_closed() && !self.channel.is_kept_open();
         let may_be_called = router.dispatcher.is_some()
-            && router.peer_can_retire
-            && !router.peer_retired_token.is_cancelled();
+            && router.retirement.peer_can_retire
+            && !router.retirement.peer_retired_token.is_cancelled();
         if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
             router.send_go_away();
         }
         // A Go server drops its replies as soon as the client closes its side.
         let would_lose_replies =
-            || !router.peer_can_retire && self.channel.awaits_replies_on(router.outbox().epoch());
+            || !router.retirement.peer_can_retire && self.channel.awaits_replies_on(router.outbox().epoch());
         self.closes_when_idle || is_closed && !may_be_called && !would_lose_replies()
     }
 }

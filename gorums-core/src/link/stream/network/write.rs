@@ -72,7 +72,7 @@ impl Network {
                     let before = self.outgoing_batch.len();
                     let max_bytes = (room - self.reply_reserve_bytes).min(self.request_credit(router));
                     self.outgoing_batch.fill_from_queue(&self.channel, max_bytes);
-                    router.request_credit.spend(self.outgoing_batch.len() - before);
+                    router.credit.granted.spend(self.outgoing_batch.len() - before);
                     self.reply_precedence = ReplyPrecedence::default();
                 } else if load.requests > 0 {
                     self.reply_precedence.record_overtaking_replies(self.outgoing_batch.len());
@@ -132,7 +132,7 @@ impl Network {
     /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
     fn request_credit(&self, router: &MessageRouter) -> usize {
         let peer_grants_credit = self.backpressure != Backpressure::HoldsWindow;
-        if peer_grants_credit { router.request_credit.remaining_bytes() } else { usize::MAX }
+        if peer_grants_credit { router.credit.granted.remaining_bytes() } else { usize::MAX }
     }
 
     /// Returns flow-control window and credit to the peer for all received data, except requests that still wait for a

@@ -1,0 +1,106 @@
+//! How a stream goes out of use without losing a request.
+//!
+//! An end *retires* the stream when it sends no more requests on it, and says so with [`wire::RETIRE`]. Replies still travel in
+//! both directions. An end that shuts down asks its peer to retire, with [`wire::GO_AWAY`].
+
+use std::mem;
+
+use tokio_util::sync::CancellationToken;
+
+use super::MessageRouter;
+use crate::id::{Initiator, MessageId};
+use crate::wire::{self, LoadReport};
+
+/// Which ends have retired the stream, or asked the other end to.
+#[derive(Default)]
+pub(crate) struct Retirement {
+    /// This end sends no more requests on the stream.
+    is_retired: bool,
+    /// The peer understands [`wire::RETIRE`].
+    pub(crate) peer_can_retire: bool,
+    /// Cancelled when the peer announces that it will send no more requests on this stream.
+    pub(crate) peer_retired_token: CancellationToken,
+    pub(crate) go_away: GoAway,
+}
+
+/// Which ends have sent [`wire::GO_AWAY`].
+#[derive(Default)]
+pub(crate) struct GoAway {
+    pub(crate) is_sent: bool,
+    pub(crate) is_received: bool,
+    /// Cancelled when the peer's `GO_AWAY` arrives. `is_received` mirrors this token, because checking a token takes a
+    /// lock.
+    pub(crate) received_token: CancellationToken,
+}
+
+impl GoAway {
+    pub(super) fn record_received(&mut self) {
+        self.is_received = true;
+        self.received_token.cancel();
+    }
+}
+
+impl MessageRouter {
+    /// Stops sending requests on this stream, and tells the peer so. Queued requests wait for the next stream.
+    pub(crate) fn retire(&mut self) {
+        self.clear_load_report();
+        if !mem::replace(&mut self.retirement.is_retired, true) && self.retirement.peer_can_retire {
+            self.outbox.push_control(MessageId::new(self.local_end, 0), wire::RETIRE);
+        }
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.retirement.is_retired
+    }
+
+    /// Asks the peer to retire the stream. The peer's requests are still handled until it does so.
+    pub(crate) fn send_go_away(&mut self) {
+        if !mem::replace(&mut self.retirement.go_away.is_sent, true) {
+            self.outbox.push_control(MessageId::new(self.local_end, 0), wire::GO_AWAY);
+        }
+    }
+
+    /// Clears the peer's load report, unless this stream is retired: the report then belongs to the stream that
+    /// replaces it.
+    pub(crate) fn clear_load_report(&self) {
+        if !self.retirement.is_retired {
+            self.channel.set_load_report(LoadReport::default());
+        }
+    }
+
+    /// Records whether the peer has announced the protocol feature `retire`.
+    pub(super) fn set_peer_can_retire(&mut self, can_retire: bool) {
+        self.retirement.peer_can_retire = can_retire;
+        if mem::take(&mut self.retirement.is_retired) {
+            // The stream was retired before the peer's features were known. Retire it again, so that the peer is now
+            // told.
+            self.retire();
+        }
+    }
+
+    /// Whether the stream has no work left: no request waits or runs, and nothing remains to be sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
+            && self.outbox.len() == 0
+            && (self.retirement.is_retired || self.channel.with_queue(|queue| queue.is_empty()))
+            && !self.is_needed_by_streaming_calls()
+    }
+
+    /// Whether this end has dialled the stream and must keep it open, to send upload chunks or credit for streamed
+    /// replies.
+    fn is_needed_by_streaming_calls(&self) -> bool {
+        let (channel, epoch) = (&self.channel, self.outbox.epoch());
+        let has_replies = || {
+            channel.pool().pending().any_unexpired_call(&|entry| {
+                entry.is_streaming() && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
+            })
+        };
+        // The stream of an order key other than 0 can be in use before the node's features are known. Until then,
+        // assume that the node needs credit.
+        let may_need_credit = self.outbox.supports_credit() || !channel.is_main() && !self.has_peer_headers;
+        self.local_end == Initiator::Client
+            && !channel.is_local()
+            && (channel.uploads().needs_stream(&self.outbox, !self.retirement.is_retired)
+                || may_need_credit && has_replies())
+    }
+}
