@@ -10,7 +10,7 @@ use futures_util::Stream;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::bound::BoundSystem;
-use self::bound::Parts;
+use self::bound::SystemParts;
 pub use self::builder::SystemBuilder;
 use crate::configuration::{Committee, Configuration};
 use crate::error::{ConfigError, SystemError};
@@ -46,7 +46,7 @@ use crate::server::{ServerHandle, TcpIncoming};
 /// Dropping it ends the server at once, and closes the connections of its configuration in the background.
 #[must_use = "dropping it ends the system"]
 pub struct System {
-    parts: Parts,
+    parts: SystemParts,
     serving: AbortOnDropHandle<()>,
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use crate::call::decoder::Decoder;
 use crate::call::intercept::{CallInterceptor, Chain, Interceptors};
 use crate::call::replies::Replies;
-use crate::call::request::Requests;
+use crate::call::request::CallRequests;
 use crate::call::start::{Setup, Start};
 use crate::codec::message::Typed;
 use crate::link::node::members::Targets;
@@ -51,11 +51,11 @@ impl<Req, Resp> Description<Req, Resp> {
     /// interceptors of replies along.
     ///
     /// Must be called before the call is registered, because interceptors are code of the user.
-    pub(super) fn prepare(&mut self) -> (&mut Setup, Requests<'_>, Decoder<Resp>) {
+    pub(super) fn prepare(&mut self) -> (&mut Setup, CallRequests<'_>, Decoder<Resp>) {
         self.setup.prepare();
         let (requests, interceptors) = match self.interceptors.take() {
             Some(chain) => chain.intercept_requests(&self.setup, &self.request),
-            None => (Requests::same_for_all(&self.request), None),
+            None => (CallRequests::same_for_all(&self.request), None),
         };
         let decoder = Decoder { decode: self.method.response.open, interceptors, set_aside: Vec::new() };
         (&mut self.setup, requests, decoder)

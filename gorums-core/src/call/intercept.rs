@@ -7,7 +7,7 @@ use sync_wrapper::SyncWrapper;
 use tonic::metadata::MetadataMap;
 
 use crate::call::reader::{Answer, with_reply};
-use crate::call::request::{Override, Requests};
+use crate::call::request::{CallRequests, Override};
 use crate::call::start::Setup;
 use crate::codec::message::Typed;
 use crate::error::{Fault, NodeError, NodeErrorKind};
@@ -132,7 +132,7 @@ pub(crate) trait Interceptors<Req, Resp>: Send + Sync {
         self: Box<Self>,
         setup: &Setup,
         shared: &'a Typed<Req>,
-    ) -> (Requests<'a>, Option<Box<dyn ReplyChain<Resp>>>);
+    ) -> (CallRequests<'a>, Option<Box<dyn ReplyChain<Resp>>>);
 }
 
 impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
@@ -145,7 +145,7 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
         mut self: Box<Self>,
         setup: &Setup,
         shared: &'a Typed<Req>,
-    ) -> (Requests<'a>, Option<Box<dyn ReplyChain<Resp>>>) {
+    ) -> (CallRequests<'a>, Option<Box<dyn ReplyChain<Resp>>>) {
         let Setup { targets, options, .. } = setup;
         let mut overrides = Vec::with_capacity(targets.len());
         for node in targets.iter() {
@@ -160,7 +160,7 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
             let message = message.map(|message| Box::new(Typed { message, codec: shared.codec }) as _);
             overrides.push(Override { message, metadata, skipped });
         }
-        let requests = Requests { shared, overrides, are_replies_intercepted: self.intercepts_replies };
+        let requests = CallRequests { shared, overrides, are_replies_intercepted: self.intercepts_replies };
         (requests, if self.intercepts_replies { Some(self) } else { None })
     }
 }

@@ -13,7 +13,7 @@ use crate::call::flight::{Kind, Places};
 use crate::call::intercept::request_interceptors;
 use crate::call::reader::Reader;
 use crate::call::replies::Replies;
-use crate::call::request::{Requests, Timing};
+use crate::call::request::{CallRequests, Timing};
 use crate::call::stage::NO_RULE;
 use crate::call::start::{Recipients, Setup};
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
@@ -75,7 +75,7 @@ impl<Req> Description<Req, ()> {
 
 impl Setup {
     /// Offers the message to every node, without registering a call.
-    fn offer_unregistered(&self, requests: &Requests<'_>) -> OfferedMessage {
+    fn offer_unregistered(&self, requests: &CallRequests<'_>) -> OfferedMessage {
         let now = Instant::now();
         let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
         let id = self.targets.pool().map(|pool| pool.pending().next_one_way_id());
@@ -108,7 +108,7 @@ impl Setup {
     }
 
     /// Returns the call, and how many nodes it needs; `None` if it has succeeded already, because it skips all nodes.
-    fn start_handover(&mut self, quorum: Quorum, requests: &Requests<'_>) -> Option<(Reader, usize)> {
+    fn start_handover(&mut self, quorum: Quorum, requests: &CallRequests<'_>) -> Option<(Reader, usize)> {
         let skipped = requests.overrides.iter().filter(|node_override| node_override.skipped).count();
         let needed = self.needed_nodes(quorum, skipped);
         if needed == 0 {

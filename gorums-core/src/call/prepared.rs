@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
 use crate::call::flight::{Flight, Places};
-use crate::call::request::{Override, Requests, Template, Timing, offer};
+use crate::call::request::{CallRequests, Override, Template, Timing, offer};
 use crate::codec::MessageError;
 use crate::codec::message::AnyMessage;
 use crate::codec::payload::Payload;
@@ -33,7 +33,7 @@ impl PreparedRequests {
     /// Encodes the requests for all nodes. `has_local` says whether one of the nodes is in this process.
     pub(super) fn new(
         template: Template,
-        requests: &Requests<'_>,
+        requests: &CallRequests<'_>,
         metadata: Option<Box<MetadataMap>>,
         has_local: bool,
     ) -> Self {

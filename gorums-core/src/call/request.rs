@@ -17,7 +17,7 @@ use crate::link::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
 use crate::wire;
 
 /// The requests of a call to its nodes, whatever their type.
-pub(crate) struct Requests<'a> {
+pub(crate) struct CallRequests<'a> {
     pub(super) shared: &'a dyn AnyMessage,
     /// One for each node; none if the call has no interceptors.
     pub(super) overrides: Vec<Override>,
@@ -37,7 +37,7 @@ impl Override {
     }
 }
 
-impl<'a> Requests<'a> {
+impl<'a> CallRequests<'a> {
     pub(super) fn same_for_all(shared: &'a dyn AnyMessage) -> Self {
         Self { shared, overrides: Vec::new(), are_replies_intercepted: false }
     }

@@ -11,7 +11,7 @@ use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
 use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::prepared::PreparedRequests;
 use crate::call::reader::Reader;
-use crate::call::request::{Requests, Template, Timing, offer};
+use crate::call::request::{CallRequests, Template, Timing, offer};
 use crate::call::schedule::{Attempts, Schedule};
 use crate::call::scheduler::Scheduler;
 use crate::call::stage::{NO_RULE, Rank, Stage, WouldDecide};
@@ -76,7 +76,7 @@ impl Setup {
 
     /// Starts a [prepared](Self::prepare) call that has replies.
     #[expect(clippy::needless_pass_by_value, reason = "the typed caller then needs no code to drop them")]
-    pub(super) fn start_call(&mut self, how: Start<'_>, requests: Requests<'_>) -> Reader {
+    pub(super) fn start_call(&mut self, how: Start<'_>, requests: CallRequests<'_>) -> Reader {
         let would_decide;
         let (quorum, wakes_once, rule): (_, _, WouldDecide<'_>) = match how {
             Start::Streaming => {
@@ -105,7 +105,7 @@ impl Setup {
     #[inline(never)]
     fn start_with_stages_or_retries(
         &mut self,
-        requests: &Requests<'_>,
+        requests: &CallRequests<'_>,
         quorum: Option<Quorum>,
         rule: WouldDecide<'_>,
     ) -> Option<Reader> {
@@ -139,7 +139,7 @@ impl Setup {
     }
 
     /// Registers a [prepared](Self::prepare) call, and offers its request to its nodes.
-    pub(super) fn start(&mut self, kind: Kind, mode: Mode, requests: &Requests<'_>) -> Reader {
+    pub(super) fn start(&mut self, kind: Kind, mode: Mode, requests: &CallRequests<'_>) -> Reader {
         let (now, timeout) = (Instant::now(), self.timeout());
         let omitted = match &mode {
             Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), requests, now),
@@ -169,7 +169,7 @@ impl Setup {
     fn lagging_nodes_to_skip(
         &self,
         needed: usize,
-        requests: &Requests<'_>,
+        requests: &CallRequests<'_>,
         now: Instant,
     ) -> SmallVec<[Target; 2]> {
         let (mut lagging, mut responsive) = (SmallVec::new(), 0);
@@ -204,7 +204,12 @@ impl Setup {
 
     /// Creates the call, which takes the targets. It has yet to be [registered](Self::register).
     #[inline(always)]
-    pub(super) fn unregistered_call(&mut self, kind: Kind, requests: &Requests<'_>, now: Instant) -> Reader {
+    pub(super) fn unregistered_call(
+        &mut self,
+        kind: Kind,
+        requests: &CallRequests<'_>,
+        now: Instant,
+    ) -> Reader {
         let expiry = Expiry::new(self.deadline_from_options(now), kind != Kind::OneWay);
         let (targets, telemetry) = (mem::take(&mut self.targets), self.telemetry.take());
         let flight = Flight::new(kind, targets, self.method.name, now, expiry, telemetry);
@@ -218,7 +223,11 @@ impl Setup {
     }
 
     /// Encodes the requests for all nodes, for a call that sends some of them later. They take the call's metadata along.
-    pub(super) fn prepare_requests(&mut self, has_local: bool, requests: &Requests<'_>) -> PreparedRequests {
+    pub(super) fn prepare_requests(
+        &mut self,
+        has_local: bool,
+        requests: &CallRequests<'_>,
+    ) -> PreparedRequests {
         PreparedRequests::new(self.request_template(), requests, self.options.metadata.take(), has_local)
     }
 
@@ -291,7 +300,7 @@ impl Setup {
 /// The nodes to which a request is offered.
 pub(super) struct Recipients<'a> {
     pub(super) targets: &'a Targets,
-    pub(super) requests: &'a Requests<'a>,
+    pub(super) requests: &'a CallRequests<'a>,
     /// Targets that get no request because they lag.
     pub(super) lagging_targets: &'a [Target],
 }

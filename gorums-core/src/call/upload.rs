@@ -15,7 +15,7 @@ use crate::call::flight::Kind;
 use crate::call::future::{Lazy, QuorumFuture};
 use crate::call::reader::Reader;
 use crate::call::replies::Replies;
-use crate::call::request::Requests;
+use crate::call::request::CallRequests;
 use crate::call::rpc::RpcFuture;
 use crate::call::schedule::Schedule;
 use crate::call::start::Setup;
@@ -203,7 +203,7 @@ impl<Resp> IntoFuture for QuorumUpload<Resp, Decided> {
 /// Opens a lane to each node, and sends the request that starts its handler.
 fn start_upload(
     setup: &mut Setup,
-    opening: &Requests<'_>,
+    opening: &CallRequests<'_>,
     chunks: Option<Chunks>,
     patience: Option<Duration>,
 ) -> Reader {

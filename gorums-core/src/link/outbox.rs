@@ -30,7 +30,7 @@ const MAX_DEFERRED_CANCELLATIONS: usize = 16_384;
 pub(crate) struct Outbox {
     /// The number of the stream among those of its channel.
     epoch: Epoch,
-    state: Mutex<State>,
+    state: Mutex<OutboxState>,
     /// The bytes of messages in `state`. This copy can be read without the lock before each request starts.
     queued_bytes: AtomicUsize,
     /// Notified when messages were taken out, and when the driver gets its turn at overdue ones.
@@ -47,7 +47,7 @@ pub(crate) struct Outbox {
 }
 
 #[derive(Default)]
-struct State {
+struct OutboxState {
     /// The encoded replies and control messages, back to back. They are written ahead of queued requests.
     messages: Buffer,
     age: BatchAge,
@@ -274,7 +274,7 @@ impl Outbox {
     /// Marks the stream as ended: discards its unsent and future messages, and fails its handlers' streaming calls
     /// and uploads.
     pub(crate) fn end(&self) {
-        *self.state.lock() = State { has_ended: true, ..State::default() };
+        *self.state.lock() = OutboxState { has_ended: true, ..OutboxState::default() };
         self.flows.fail_all();
         self.queued_bytes.store(0, Relaxed);
         self.room_freed.notify_waiters();

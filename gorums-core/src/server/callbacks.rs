@@ -84,12 +84,17 @@ impl Callbacks for Offered {
     }
 
     fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling> {
-        Arc::new(Requests { offered: self.clone(), channel, tasks: Tasks::default(), last: Mutex::default() })
+        Arc::new(ChannelHandling {
+            offered: self.clone(),
+            channel,
+            tasks: Tasks::default(),
+            last: Mutex::default(),
+        })
     }
 }
 
 /// The requests that come over one channel.
-struct Requests {
+struct ChannelHandling {
     offered: Offered,
     channel: Arc<Channel>,
     tasks: Tasks,
@@ -97,7 +102,7 @@ struct Requests {
     last: Mutex<Option<CancellationToken>>,
 }
 
-impl Handling for Requests {
+impl Handling for ChannelHandling {
     fn dispatcher(
         &self,
         outbox: Arc<Outbox>,

@@ -25,7 +25,7 @@ use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::handling;
 use crate::link::queue::LocalRequest;
-use crate::link::router::serving::{Content, Dispatch, Request};
+use crate::link::router::serving::{Dispatch, Request, RequestContent};
 use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
 use crate::server::dispatch::metered::Metering;
 use crate::server::dispatch::sweep::{Sweeper, Swept, expired};
@@ -176,7 +176,7 @@ impl Dispatcher {
     #[cold]
     fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
         if self.session.is_congested() {
-            request.content = Content::Refused(Box::new(status));
+            request.content = RequestContent::Refused(Box::new(status));
             self.start_or_queue(request, cx);
         } else {
             self.session.reply_status(request.id, request.content.method(), &status);
@@ -194,12 +194,12 @@ impl Dispatcher {
     fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
         let Request { id, content, received_at: received, deadline, .. } = request;
         match content {
-            Content::Received(message) => {
+            RequestContent::Received(message) => {
                 if let Ok(message) = Message::parse(&message) {
                     self.start_handler(Opened::of(&message, received, deadline), now, cx);
                 }
             }
-            Content::Local(request) => {
+            RequestContent::Local(request) => {
                 let LocalRequest { method, payload, metadata, len: size, .. } = *request;
                 let metadata = metadata.map_or(Metadata::None, Metadata::Local);
                 self.start_handler(
@@ -208,8 +208,8 @@ impl Dispatcher {
                     cx,
                 );
             }
-            Content::Refused(status) => self.session.reply_status(id, "", &status),
-            Content::Cancelled => {}
+            RequestContent::Refused(status) => self.session.reply_status(id, "", &status),
+            RequestContent::Cancelled => {}
         }
     }
 

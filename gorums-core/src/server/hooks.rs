@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use crate::id::NodeId;
 use crate::server::handler::replier::panic_text;
-use crate::server::peers::registry::Claim;
+use crate::server::peers::registry::ClientClaim;
 use crate::transport::PeerCertificates;
 
 /// A client that wants to open a stream, as the hooks of
@@ -36,7 +36,7 @@ use crate::transport::PeerCertificates;
 pub struct ConnectRequest {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) metadata: MetadataMap,
-    pub(crate) claim: Claim,
+    pub(crate) claim: ClientClaim,
     pub(crate) certificates: Option<PeerCertificates>,
     #[cfg(feature = "grpc")]
     pub(crate) grpc_path: Option<Arc<str>>,
@@ -63,8 +63,8 @@ impl ConnectRequest {
     /// Without mutual TLS, nothing proves the id.
     pub fn claimed_id(&self) -> Option<NodeId> {
         match self.claim {
-            Claim::Peer(id) => Some(id),
-            Claim::Plain | Claim::Anonymous => None,
+            ClientClaim::Peer(id) => Some(id),
+            ClientClaim::Plain | ClientClaim::Anonymous => None,
         }
     }
 

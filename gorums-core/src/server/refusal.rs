@@ -16,7 +16,7 @@ use crate::peer::access::{PeerId, Permit};
 use crate::peer::identity::NodeName;
 use crate::server::hooks::ConnectRequest;
 use crate::server::peers::origin::Origin;
-use crate::server::peers::registry::{Caller, Claim};
+use crate::server::peers::registry::{Caller, ClientClaim};
 use crate::server::serving::{Serving, Shared};
 use crate::transport::PeerCertificates;
 use crate::wire;
@@ -27,7 +27,7 @@ const MAX_LOGGED_REASON: usize = 1 << 10;
 /// A client that was not refused.
 pub(crate) struct Admitted {
     /// Its claim, as far as that is believed.
-    pub(crate) claim: Claim,
+    pub(crate) claim: ClientClaim,
     pub(crate) certificates: Option<PeerCertificates>,
     pub(crate) permit: Arc<Permit>,
     /// Who has opened the main stream, if this stream is for another order key.
@@ -49,11 +49,11 @@ pub(crate) async fn admit(
         let is_stream = grpc_path.is_none();
         // 1. The stream of an order key needs its main stream. A client may lack that because it was shut out. Then it
         //    should learn so, and lose its connection.
-        let explain = |error| authenticate(server, Claim::Plain, origin).err().unwrap_or(error);
+        let explain = |error| authenticate(server, ClientClaim::Plain, origin).err().unwrap_or(error);
         let main =
             if is_stream { main_stream(server, headers, origin).await.map_err(explain)? } else { None };
         // 2. Its key or certificate, then its ban, the committee, and its limit of connections.
-        let claim = main.as_ref().map_or_else(|| Claim::of(headers), |main| main.claim);
+        let claim = main.as_ref().map_or_else(|| ClientClaim::of(headers), |main| main.claim);
         let client = authenticate(server, claim, origin)?;
         // 3. A gRPC call counts as a request. Those on a stream are counted one by one, in `dispatch/metered.rs`.
         if !is_stream && client.permit.is_metered() {
@@ -115,14 +115,14 @@ async fn main_stream(
 }
 
 /// Finds out which peer a client is, and gets a permit from that peer's [account](crate::peer::access).
-fn authenticate(server: &Shared, claim: Claim, origin: &Origin) -> Result<Admitted, Status> {
+fn authenticate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<Admitted, Status> {
     let Proof { claim, certificates, pin } = Proof::of(server, claim, origin)?;
     let named = certificates.as_ref().map(PeerCertificates::node_ids).unwrap_or_default();
     // A node must not escape its ban or its limits by making no claim, or by claiming an id that is no member's.
     let (node, aliases) = match claim {
-        Claim::Peer(id) if server.registry.is_member(id) => (Some(id), &[][..]),
-        Claim::Peer(id) => (Some(id), named),
-        Claim::Plain | Claim::Anonymous => {
+        ClientClaim::Peer(id) if server.registry.is_member(id) => (Some(id), &[][..]),
+        ClientClaim::Peer(id) => (Some(id), named),
+        ClientClaim::Plain | ClientClaim::Anonymous => {
             (named.iter().find(|id| server.registry.is_member(**id)).or(named.first()).copied(), named)
         }
     };

@@ -21,7 +21,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 type OnStop = BoxFuture<'static, Result<(), BoxError>>;
 
 /// The parts of a member, serving or not. Dropping them closes the configuration and drops the services.
-pub(crate) struct Parts {
+pub(crate) struct SystemParts {
     pub(crate) id: NodeId,
     pub(crate) address: String,
     pub(crate) local_addr: Option<SocketAddr>,
@@ -30,7 +30,7 @@ pub(crate) struct Parts {
     pub(crate) on_stop: Vec<OnStop>,
 }
 
-impl Parts {
+impl SystemParts {
     /// To be called when the server no longer runs.
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
         self.configuration.get().close().await;
@@ -42,7 +42,7 @@ impl Parts {
     }
 }
 
-impl Drop for Parts {
+impl Drop for SystemParts {
     fn drop(&mut self) {
         self.configuration.get().begin_close();
     }
@@ -73,7 +73,7 @@ impl Drop for Parts {
 /// Dropping it releases the listener and closes the configuration.
 #[must_use = "it has to be served"]
 pub struct BoundSystem {
-    pub(crate) parts: Parts,
+    pub(crate) parts: SystemParts,
     pub(crate) bound: BoundServer<BoxStream<'static, io::Result<Incoming>>>,
     pub(crate) methods: Methods,
 }

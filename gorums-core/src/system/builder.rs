@@ -11,7 +11,7 @@ use crate::id::AsNodeId;
 use crate::link::dial::claims::IdSource;
 use crate::server::peers::registry::member;
 use crate::server::{BoundServer, Incoming, Server, ServerBuilder, TcpIncoming};
-use crate::system::bound::{BoundSystem, Parts};
+use crate::system::bound::{BoundSystem, SystemParts};
 use crate::system::current::Current;
 #[cfg(feature = "testing")]
 use crate::transport::Connector;
@@ -259,7 +259,7 @@ impl SystemBuilder {
         shared.registry.manage(&configuration.newest);
         let bound = BoundServer::new(acceptor, incoming);
         let server = bound.handle();
-        let parts = Parts { id, address, local_addr: None, configuration, server, on_stop: Vec::new() };
+        let parts = SystemParts { id, address, local_addr: None, configuration, server, on_stop: Vec::new() };
         Ok(BoundSystem { parts, bound, methods })
     }
 }

@@ -46,11 +46,11 @@ impl<T> From<Poll<T>> for Part<T> {
 
 /// The parts of a task. All of them are polled once; then those that are woken.
 pub(crate) struct Parts<const N: usize> {
-    shared: Arc<Shared>,
+    shared: Arc<WakeState>,
     wakers: [Waker; N],
 }
 
-struct Shared {
+struct WakeState {
     /// A bit for each part that was woken, and [`POLLING`].
     due: AtomicUsize,
     task: Mutex<Option<Waker>>,
@@ -59,7 +59,7 @@ struct Shared {
 impl<const N: usize> Parts<N> {
     pub(crate) fn new() -> Self {
         const { assert!(N <= 8, "no bits for more parts") }
-        let shared = Arc::new(Shared { due: AtomicUsize::new((1 << N) - 1), task: Mutex::default() });
+        let shared = Arc::new(WakeState { due: AtomicUsize::new((1 << N) - 1), task: Mutex::default() });
         let waker = |part: usize| Arc::new(PartWaker { shared: shared.clone(), bit: 1 << part }).into();
         Self { wakers: std::array::from_fn(waker), shared }
     }
@@ -107,7 +107,7 @@ impl<const N: usize> Parts<N> {
     }
 }
 
-impl Shared {
+impl WakeState {
     /// Ends the polling, with these parts still due.
     fn stop_polling(&self, still_due: usize) {
         self.due.fetch_or(still_due, SeqCst);
@@ -116,7 +116,7 @@ impl Shared {
 }
 
 struct PartWaker {
-    shared: Arc<Shared>,
+    shared: Arc<WakeState>,
     bit: usize,
 }
 

@@ -1,6 +1,6 @@
 //! Which server each node of a pool leads to. Keeps one server from counting twice, and two clusters from mixing.
 //!
-//! A stream carries no request before its node holds a [`Claim`] on the server that accepted it.
+//! A stream carries no request before its node holds a [`ServerClaim`] on the server that accepted it.
 
 mod index;
 
@@ -81,7 +81,7 @@ pub(crate) struct Listing {
 }
 
 /// Reserves a server for one node, so that a call cannot count that server twice through two addresses.
-pub(crate) struct Claim {
+pub(crate) struct ServerClaim {
     listing: Arc<Listing>,
     server: ServerIdentity,
 }
@@ -137,7 +137,7 @@ impl Listing {
         self: &Arc<Self>,
         server: Option<ServerIdentity>,
         is_id_certified: bool,
-    ) -> Result<Option<Claim>, WrongServer> {
+    ) -> Result<Option<ServerClaim>, WrongServer> {
         let (mut state, channel) = (self.claims.state.lock(), &self.main_channel);
         state.update(channel, |node| node.last_seen_server = server);
         let Some(server) = server else { return Ok(None) };
@@ -155,7 +155,7 @@ impl Listing {
         if concerns_others {
             self.claims.recheck_signal.send_replace(());
         }
-        verdict.map(|()| Some(Claim { listing: self.clone(), server }))
+        verdict.map(|()| Some(ServerClaim { listing: self.clone(), server }))
     }
 }
 
@@ -334,7 +334,7 @@ impl NodeRecord {
     }
 }
 
-impl Claim {
+impl ServerClaim {
     /// Resolves when the stream that was opened with `expected_name` has to end. Returns an error if its server has
     /// turned out to be wrong, and `Ok` if a new stream is needed to check the server's cluster.
     pub(super) async fn wait_until_outdated(&self, expected_name: NodeName) -> Result<(), WrongServer> {
@@ -351,7 +351,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for ServerClaim {
     fn drop(&mut self) {
         self.listing.claims.state.lock().update(&self.listing.main_channel, |node| {
             for used in node.server_uses.iter_mut().filter(|used| used.server == self.server) {

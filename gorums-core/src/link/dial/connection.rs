@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::Source;
 use crate::link::channel::RefusedMetadata;
-use crate::link::dial::claims::Claim;
+use crate::link::dial::claims::ServerClaim;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
 /// The state of the main channel's connection, on which the channels of other order keys open their streams.
@@ -40,7 +40,7 @@ pub(super) struct SharedConnectionState {
     pub(super) failure: OnceLock<Source>,
     /// Reserves this connection's server for the node, so that no call counts the server twice. Released when the last
     /// stream has ended.
-    pub(super) server_claim: SetOnce<Claim>,
+    pub(super) server_claim: SetOnce<ServerClaim>,
     pub(super) certificates: Option<PeerCertificates>,
 }
 

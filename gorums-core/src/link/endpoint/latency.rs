@@ -14,7 +14,7 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The least number of calls that pass a node over between two trials. Otherwise, every call of a slow caller would be a trial.
 const CALLS_BETWEEN_TRIALS: u8 = 4;
 
-pub(crate) struct Latency {
+pub(crate) struct LatencyAverage {
     /// In nanoseconds, or 0 before the first reply.
     average: AtomicU64,
     /// Whether the next reply replaces a higher average. Smoothing would need dozens of trials to forget a past fault.
@@ -28,7 +28,7 @@ pub(crate) struct Latency {
     has_ignored_failover: AtomicBool,
 }
 
-impl Default for Latency {
+impl Default for LatencyAverage {
     fn default() -> Self {
         let (average, is_on_trial, last_trial_millis, times_passed_over, has_ignored_failover) =
             Default::default();
@@ -43,7 +43,7 @@ impl Default for Latency {
     }
 }
 
-impl Latency {
+impl LatencyAverage {
     pub(crate) fn average(&self) -> Option<Duration> {
         Some(self.average.load(Relaxed)).filter(|nanos| *nanos > 0).map(Duration::from_nanos)
     }
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn the_reply_to_a_trial_replaces_only_a_higher_average() {
         for (reply, average) in [(8 * MS, 8 * MS), (160 * MS, 90 * MS)] {
-            let latency = Latency::default();
+            let latency = LatencyAverage::default();
             latency.record(80 * MS);
             latency.begin_trial(Instant::now());
             latency.record_success(reply);

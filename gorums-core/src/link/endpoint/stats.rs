@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::backlog::functions::EachStragglers;
 use crate::error::NodeErrorKind;
-use crate::link::endpoint::latency::Latency;
+use crate::link::endpoint::latency::LatencyAverage;
 use crate::link::queue::QueueCounts;
 #[cfg(feature = "_metrics")]
 use crate::observe::metrics::facade::Histogram;
@@ -86,7 +86,7 @@ pub(crate) struct Counters {
     granted_window_bytes: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
     min_ping_nanos: AtomicU64,
-    pub(crate) latency: Latency,
+    pub(crate) latency: LatencyAverage,
     /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
     last_ping_nanos: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,

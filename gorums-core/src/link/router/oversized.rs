@@ -9,7 +9,7 @@ use tonic::Status;
 use super::MessageRouter;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::router::serving::{Content, Request};
+use crate::link::router::serving::{Request, RequestContent};
 use crate::wire::{self, FrameError, Message, signal};
 
 /// The events of all parts of the router have one target, which users' filters may name.
@@ -74,7 +74,7 @@ impl MessageRouter {
             flow.fail(Status::data_loss(reason));
             return self.record_non_request_bytes(size);
         }
-        let content = Content::Refused(Box::new(Status::out_of_range(reason)));
+        let content = RequestContent::Refused(Box::new(Status::out_of_range(reason)));
         self.route_request(Request { id, content, size, received_at: now, deadline: None }, cx);
     }
 }

@@ -25,7 +25,7 @@ pub(crate) const MAX_REPLY_BYTES: usize = 1 << 20;
 /// A request as it arrived.
 pub(crate) struct Request {
     pub(crate) id: MessageId,
-    pub(crate) content: Content,
+    pub(crate) content: RequestContent,
     /// The length of the request on the wire, in bytes.
     pub(crate) size: usize,
     pub(crate) received_at: Instant,
@@ -35,7 +35,7 @@ pub(crate) struct Request {
 impl Request {
     /// Creates an owned request from a received message, so that it can wait for its turn.
     pub(crate) fn from_message(message: &Message<'_>, received: Instant) -> Self {
-        let content = Content::Received(message.to_bytes());
+        let content = RequestContent::Received(message.to_bytes());
         let deadline = message.deadline(received);
         Self {
             id: MessageId::from_wire(message.id()),
@@ -48,7 +48,7 @@ impl Request {
 }
 
 /// The message of a request.
-pub(crate) enum Content {
+pub(crate) enum RequestContent {
     /// A valid [`Message`].
     Received(Bytes),
     /// An unencoded request from a caller in this process.
@@ -60,7 +60,7 @@ pub(crate) enum Content {
     Cancelled,
 }
 
-impl Content {
+impl RequestContent {
     pub(crate) fn method(&self) -> &str {
         match self {
             Self::Received(message) => Message::parse(message).map_or("", |message| message.method()),

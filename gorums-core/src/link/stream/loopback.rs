@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::queue::{Body, Outgoing, wake_all};
 use crate::link::router::MessageRouter;
-use crate::link::router::serving::{Content, Handling, Request};
+use crate::link::router::serving::{Handling, Request, RequestContent};
 use crate::link::stream::driver::{Driver, End, NextPass, Transport};
 use crate::link::stream::resend::Unanswered;
 use crate::transport::TransportError;
@@ -51,7 +51,7 @@ impl Transport for Loopback {
             let (id, size) = (request.id, request.len());
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {
                 let Body::Local(request) = request.body else { unreachable!("it is the own node's queue") };
-                let (deadline, content) = (request.deadline, Content::Local(request));
+                let (deadline, content) = (request.deadline, RequestContent::Local(request));
                 router.route_request(Request { id, content, size, received_at: now, deadline }, cx);
             }
         }

@@ -20,7 +20,7 @@ use crate::server::accept::opening;
 use crate::server::dispatch::Dispatcher;
 use crate::server::peers::fence::{Fence, Handover};
 use crate::server::peers::origin::Origin;
-use crate::server::peers::registry::{Caller, Claim, Registration};
+use crate::server::peers::registry::{Caller, ClientClaim, Registration};
 use crate::server::refusal::Admitted;
 use crate::server::serving::{Serving, Shared};
 use crate::server::session::{Peer, Session};
@@ -36,7 +36,7 @@ pub(crate) struct NodeStream {
     expected: NodeName,
     /// The compression that the client has announced.
     compression: Option<http::HeaderValue>,
-    claim: Claim,
+    claim: ClientClaim,
     /// Keeps the main stream open during a shutdown, for the calls back of this stream's handlers.
     hold: Option<KeepOpenGuard>,
     permit: Arc<Permit>,
@@ -61,7 +61,7 @@ impl NodeStream {
         } else {
             let address = origin.address.map_or_else(|| "unknown".into(), |address| address.to_string());
             // Only the main stream carries calls back.
-            let claim = if main.is_some() { Claim::Plain } else { claim };
+            let claim = if main.is_some() { ClientClaim::Plain } else { claim };
             (server.registry.enter(claim, fence.has_name(), &address), None)
         };
         let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().keep_open());

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::id::MessageId;
-use crate::link::router::serving::{Content, Request};
+use crate::link::router::serving::{Request, RequestContent};
 use crate::util::alarm::earlier;
 
 /// With this many waiting requests, the queue counts as crowded.
@@ -58,7 +58,7 @@ impl TurnQueue {
 
     /// The size of the newest request.
     pub(crate) fn newest_bytes(&self) -> usize {
-        let is_live = |request: &&Request| !matches!(request.content, Content::Cancelled);
+        let is_live = |request: &&Request| !matches!(request.content, RequestContent::Cancelled);
         self.requests.iter().rfind(is_live).map_or(0, |request| request.size)
     }
 
@@ -99,7 +99,7 @@ impl TurnQueue {
             self.left += 1;
             self.bytes -= request.size;
             self.owned = self.owned.saturating_sub(1);
-            let cancelled = matches!(request.content, Content::Cancelled);
+            let cancelled = matches!(request.content, RequestContent::Cancelled);
             self.cancelled -= usize::from(cancelled);
             if let Some(index) = &mut self.index
                 && index.get(&request.id) == Some(&(self.left - 1))
@@ -123,7 +123,7 @@ impl TurnQueue {
     pub(crate) fn cancel(&mut self, id: MessageId, show: impl FnOnce(&Request)) -> bool {
         let Some(position) = self.position(id) else { return false };
         let request = &mut self.requests[position];
-        if matches!(request.content, Content::Cancelled) {
+        if matches!(request.content, RequestContent::Cancelled) {
             return false;
         }
         show(request);
@@ -166,11 +166,11 @@ impl TurnQueue {
     /// little.
     fn tidy_up(&mut self) {
         for request in self.requests.iter_mut().skip(self.owned) {
-            if let Content::Received(message) = &mut request.content {
+            if let RequestContent::Received(message) = &mut request.content {
                 *message = Bytes::copy_from_slice(message);
             }
         }
-        self.requests.retain(|request| !matches!(request.content, Content::Cancelled));
+        self.requests.retain(|request| !matches!(request.content, RequestContent::Cancelled));
         (self.owned, self.cancelled, self.wasted, self.index) = (self.requests.len(), 0, 0, None);
         debug_assert_eq!(self.bytes, self.requests.iter().map(|request| request.size).sum::<usize>());
     }
@@ -178,7 +178,7 @@ impl TurnQueue {
     /// Forgets what is behind the last request of a kind.
     pub(crate) fn drop_behind_last(&mut self, of_kind: impl Fn(&str) -> bool) {
         let is_of_kind = |request: &Request| {
-            !matches!(request.content, Content::Cancelled) && of_kind(request.content.method())
+            !matches!(request.content, RequestContent::Cancelled) && of_kind(request.content.method())
         };
         let kept = self.requests.iter().rposition(is_of_kind).map_or(0, |last| last + 1);
         for request in self.requests.iter_mut().skip(kept) {
@@ -210,7 +210,7 @@ fn half_time(request: &Request) -> Option<Instant> {
 
 /// Drops the content of a request, which keeps its place for now. Returns the bytes that it counted for.
 fn vacate(request: &mut Request) -> usize {
-    (request.content, request.deadline) = (Content::Cancelled, None);
+    (request.content, request.deadline) = (RequestContent::Cancelled, None);
     mem::take(&mut request.size)
 }
 
@@ -228,7 +228,7 @@ mod tests {
     }
 
     fn request(number: u64) -> Request {
-        let content = Content::Received(Bytes::new());
+        let content = RequestContent::Received(Bytes::new());
         Request {
             id: id(number),
             content,
@@ -272,7 +272,7 @@ mod tests {
         let piece = Bytes::from([8, 1].repeat(1 << 19));
         let mut waiting = TurnQueue::default();
         for number in 0..10 {
-            let content = Content::Received(piece.slice(..10));
+            let content = RequestContent::Received(piece.slice(..10));
             waiting.push(Request { content, ..request(number) });
         }
         assert!(!piece.is_unique());

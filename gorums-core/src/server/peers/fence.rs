@@ -23,7 +23,7 @@ use self::departed::{Departed, DepartedRefusals, RefusedIds};
 use self::expired::ExpiredIds;
 pub(crate) use self::expired::ExpiredRequests;
 pub(crate) use self::refused::RefusedRequests;
-use crate::server::peers::registry::{Caller, Claim, Registration};
+use crate::server::peers::registry::{Caller, ClientClaim, Registration};
 use crate::util::sync::Mutex;
 use crate::wire;
 
@@ -77,7 +77,7 @@ pub(crate) struct Handover {
 }
 
 /// When a stream may be served.
-enum Turn {
+enum StreamStart {
     Now,
     After(Arc<Marks>),
     /// There is a newer one.
@@ -175,7 +175,7 @@ impl Fence {
     }
 
     /// Takes the place of the stream before this one, if that has retired and has the same claim.
-    pub(crate) fn take_over(&self, claim: Claim) -> Option<Handover> {
+    pub(crate) fn take_over(&self, claim: ClientClaim) -> Option<Handover> {
         let older = self.draining.as_ref()?;
         older.caller.get().filter(|caller| caller.claim == claim)?;
         let StreamName { fences, client, .. } = self.name.as_ref()?;
@@ -213,9 +213,9 @@ impl Fence {
     async fn turn(&self) -> bool {
         loop {
             match self.try_start() {
-                Turn::Now => return true,
-                Turn::Never => return false,
-                Turn::After(served) => tokio::select! {
+                StreamStart::Now => return true,
+                StreamStart::Never => return false,
+                StreamStart::After(served) => tokio::select! {
                     biased;
                     () = self.own.superseded.cancelled() => {}
                     () = served.ended.cancelled() => {}
@@ -225,22 +225,22 @@ impl Fence {
     }
 
     /// Makes this stream the one that is served, if it may be.
-    fn try_start(&self) -> Turn {
-        let Some(StreamName { fences, client, .. }) = &self.name else { return Turn::Now };
+    fn try_start(&self) -> StreamStart {
+        let Some(StreamName { fences, client, .. }) = &self.name else { return StreamStart::Now };
         let mut clients = fences.0.lock();
         let is_own = |marks: &Arc<Marks>| Arc::ptr_eq(marks, &self.own);
         let Some(streams) =
             clients.connected.get_mut(client).filter(|streams| streams.newest.as_ref().is_some_and(is_own))
         else {
-            return Turn::Never;
+            return StreamStart::Never;
         };
         match &streams.served {
             Some(served) if !is_own(served) && !streams.followed_by.as_ref().is_some_and(is_own) => {
-                Turn::After(served.clone())
+                StreamStart::After(served.clone())
             }
             _ => {
                 streams.served = Some(self.own.clone());
-                Turn::Now
+                StreamStart::Now
             }
         }
     }

@@ -36,7 +36,7 @@ pub(crate) fn member(number: u32) -> Option<NodeId> {
 
 /// What a client says of itself when it opens a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum ClientClaim {
     /// It cannot be called back.
     Plain,
     /// It offers services, and has no id of its own.
@@ -48,12 +48,12 @@ pub(crate) enum Claim {
 /// Who has opened a stream.
 #[derive(Clone)]
 pub(crate) struct Caller {
-    pub(crate) claim: Claim,
+    pub(crate) claim: ClientClaim,
     /// Absent if it cannot be called back.
     pub(crate) node: Option<Node>,
 }
 
-impl Claim {
+impl ClientClaim {
     /// Reads the claim from the headers. An invalid id counts as anonymous, as in Go Gorums.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         let claimed = headers.get(&wire::header::NODE_ID).filter(|_| !headers.contains_key(wire::ORDER_KEY));
@@ -127,15 +127,15 @@ impl Registry {
     }
 
     /// Fails if a client means another server. A client outside the cluster may use ids that no member has as mere labels.
-    pub(crate) fn check(&self, mut expected: NodeName, claim: Claim) -> Result<(), WrongServer> {
-        if self.own.is_some() && expected.cluster.is_none() && !matches!(claim, Claim::Peer(_)) {
+    pub(crate) fn check(&self, mut expected: NodeName, claim: ClientClaim) -> Result<(), WrongServer> {
+        if self.own.is_some() && expected.cluster.is_none() && !matches!(claim, ClientClaim::Peer(_)) {
             expected.node.take_if(|id| !self.is_member(*id));
         }
         expected.check(self.identity())
     }
 
     /// Resolves when this server gets an id that fails the [check](Self::check).
-    pub(crate) async fn contradicts(&self, expected: NodeName, claim: Claim) -> WrongServer {
+    pub(crate) async fn contradicts(&self, expected: NodeName, claim: ClientClaim) -> WrongServer {
         let mut identity = self.identity.subscribe();
         loop {
             if let Err(wrong) = self.check(expected, claim) {
@@ -269,10 +269,10 @@ impl Registry {
 
     /// Gives a new stream its place, and a channel to `address`. If the client has a name, its
     /// [fence](crate::server::peers::fence) ends its older stream. Otherwise, the older stream of the same member ends here.
-    pub(crate) fn enter(self: &Arc<Self>, claim: Claim, has_name: bool, address: &str) -> Registration {
+    pub(crate) fn enter(self: &Arc<Self>, claim: ClientClaim, has_name: bool, address: &str) -> Registration {
         let peer = match claim {
-            Claim::Peer(id) => member(id.get()).filter(|id| self.own.is_some_and(|own| own != *id)),
-            Claim::Plain | Claim::Anonymous => None,
+            ClientClaim::Peer(id) => member(id.get()).filter(|id| self.own.is_some_and(|own| own != *id)),
+            ClientClaim::Plain | ClientClaim::Anonymous => None,
         };
         let member = peer.filter(|id| self.is_member(*id)).inspect(|id| self.redial(*id));
         let mut state = self.state.lock();
@@ -283,8 +283,8 @@ impl Registry {
         }
         let channel =
             Channel::new(self.pool.clone(), peer.unwrap_or_else(|| state.next_client()), address.into());
-        let node =
-            (peer.is_some() || claim == Claim::Anonymous).then(|| Node::borrowing_channel(channel.clone()));
+        let node = (peer.is_some() || claim == ClientClaim::Anonymous)
+            .then(|| Node::borrowing_channel(channel.clone()));
         if let Some(node) = &node {
             self.add_stream(&mut state, node.clone());
         }
@@ -372,8 +372,8 @@ mod tests {
         registry
     }
 
-    fn peer(id: u32) -> Claim {
-        Claim::Peer(NodeId::new(id).unwrap())
+    fn peer(id: u32) -> ClientClaim {
+        ClientClaim::Peer(NodeId::new(id).unwrap())
     }
 
     fn ids(registry: &Registry, group: Group) -> Vec<u32> {
@@ -385,14 +385,14 @@ mod tests {
         let claim = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(wire::NODE_ID, value.parse().unwrap());
-            Claim::of(&headers)
+            ClientClaim::of(&headers)
         };
-        assert_eq!(Claim::of(&HeaderMap::new()), Claim::Plain);
+        assert_eq!(ClientClaim::of(&HeaderMap::new()), ClientClaim::Plain);
         for (value, expected) in [
-            ("0", Claim::Anonymous),
+            ("0", ClientClaim::Anonymous),
             ("2", peer(2)),
-            ("x", Claim::Anonymous),
-            ("4294967296", Claim::Anonymous),
+            ("x", ClientClaim::Anonymous),
+            ("4294967296", ClientClaim::Anonymous),
         ] {
             assert_eq!(claim(value), expected, "{value}");
         }
@@ -450,14 +450,14 @@ mod tests {
     #[test]
     fn clients_get_ids_of_their_own() {
         let registry = registry();
-        let plain = registry.enter(Claim::Plain, false, ADDRESS);
-        let first = registry.enter(Claim::Anonymous, false, ADDRESS);
-        let second = registry.enter(Claim::Anonymous, false, ADDRESS);
+        let plain = registry.enter(ClientClaim::Plain, false, ADDRESS);
+        let first = registry.enter(ClientClaim::Anonymous, false, ADDRESS);
+        let second = registry.enter(ClientClaim::Anonymous, false, ADDRESS);
         assert!(plain.node().is_none());
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 1, FIRST_CLIENT + 2]);
         drop(first);
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2]);
-        let third = registry.enter(Claim::Anonymous, false, ADDRESS);
+        let third = registry.enter(ClientClaim::Anonymous, false, ADDRESS);
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2, FIRST_CLIENT + 3]);
         drop((second, third));
     }

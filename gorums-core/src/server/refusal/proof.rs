@@ -4,7 +4,7 @@ use tonic::Status;
 
 use crate::id::NodeId;
 use crate::server::peers::origin::Origin;
-use crate::server::peers::registry::Claim;
+use crate::server::peers::registry::ClientClaim;
 use crate::server::serving::Shared;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::PinnedKeys;
@@ -13,14 +13,14 @@ use crate::transport::{PeerCertificates, Revocation};
 /// The evidence for who a client is.
 pub(super) struct Proof {
     /// Its claim, as far as that is believed.
-    pub(super) claim: Claim,
+    pub(super) claim: ClientClaim,
     pub(super) certificates: Option<PeerCertificates>,
     /// Signals when its key is pinned or unpinned.
     pub(super) pin: Option<Revocation>,
 }
 
 impl Proof {
-    pub(super) fn of(server: &Shared, claim: Claim, origin: &Origin) -> Result<Self, Status> {
+    pub(super) fn of(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<Self, Status> {
         match server.security.pins() {
             #[cfg(feature = "_tls")]
             Some(keys) => by_key(server, keys, claim, origin).inspect_err(|_| origin.hang_up()),
@@ -29,28 +29,28 @@ impl Proof {
     }
 }
 
-fn by_certificate(server: &Shared, claim: Claim, origin: &Origin) -> Result<Proof, Status> {
+fn by_certificate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<Proof, Status> {
     let (certificates, is_member) = (origin.certificates.clone(), |id| server.registry.is_member(id));
     let lacks_proof = certificates.is_none() && origin.needs_proof && !server.options.trusts_claimed_ids;
     let claim = match claim {
-        Claim::Peer(id) if lacks_proof && is_member(id) => {
+        ClientClaim::Peer(id) if lacks_proof && is_member(id) => {
             return Err(Status::permission_denied(format!(
                 "the client claims to be node {id}, but has shown no certificate; if the server checks this claim in \
                  another way, set `trust_claimed_ids` on it"
             )));
         }
-        Claim::Peer(_) if lacks_proof => Claim::Plain,
+        ClientClaim::Peer(_) if lacks_proof => ClientClaim::Plain,
         claim => check(claim, certificates.as_ref(), is_member)?,
     };
     Ok(Proof { claim, certificates, pin: None })
 }
 
 #[cfg(feature = "_tls")]
-fn by_key(server: &Shared, keys: &PinnedKeys, claim: Claim, origin: &Origin) -> Result<Proof, Status> {
+fn by_key(server: &Shared, keys: &PinnedKeys, claim: ClientClaim, origin: &Origin) -> Result<Proof, Status> {
     let key = origin.certificates.as_ref().and_then(PeerCertificates::public_key);
     let (node, pin) = match claim {
-        Claim::Peer(id) => (Some(id), Some(keys.verify(id, key.as_ref())?)),
-        Claim::Plain | Claim::Anonymous => {
+        ClientClaim::Peer(id) => (Some(id), Some(keys.verify(id, key.as_ref())?)),
+        ClientClaim::Plain | ClientClaim::Anonymous => {
             let (node, pin) = key.as_ref().map(|key| keys.identify(key)).unzip();
             (node.flatten(), pin)
         }
@@ -70,16 +70,16 @@ fn by_key(server: &Shared, keys: &PinnedKeys, claim: Claim, origin: &Origin) -> 
 /// this member. If a certificate names nodes, the client can only claim to be one of them. Returns what to believe: a
 /// certificate that names no node does not help a client that may become a member later.
 fn check(
-    claim: Claim,
+    claim: ClientClaim,
     certificates: Option<&PeerCertificates>,
     is_member: impl Fn(NodeId) -> bool,
-) -> Result<Claim, Status> {
-    let (Claim::Peer(id), Some(certificates)) = (claim, certificates) else { return Ok(claim) };
+) -> Result<ClientClaim, Status> {
+    let (ClientClaim::Peer(id), Some(certificates)) = (claim, certificates) else { return Ok(claim) };
     if certificates.node_ids().contains(&id) {
         return Ok(claim);
     }
     if !is_member(id) && !certificates.is_of_node() {
-        return Ok(Claim::Plain);
+        return Ok(ClientClaim::Plain);
     }
     Err(Status::permission_denied(format!(
         "the client claims to be node {id}, but its certificate does not have the name gorums://node/{id}, only: \
@@ -100,26 +100,26 @@ mod tests {
         };
         let members = |id: NodeId| id.get() <= 3;
         for (claim, uri, ok) in [
-            (Claim::Peer(node(2)), "gorums://node/2", true),
-            (Claim::Peer(node(2)), "gorums://node/3", false),
-            (Claim::Peer(node(2)), "gorums://node/02", false),
-            (Claim::Peer(node(2)), "spiffe://node/2", false),
-            (Claim::Peer(node(2)), "", false),
+            (ClientClaim::Peer(node(2)), "gorums://node/2", true),
+            (ClientClaim::Peer(node(2)), "gorums://node/3", false),
+            (ClientClaim::Peer(node(2)), "gorums://node/02", false),
+            (ClientClaim::Peer(node(2)), "spiffe://node/2", false),
+            (ClientClaim::Peer(node(2)), "", false),
             // Who is no member is not believed anyway, but must not lie.
-            (Claim::Peer(node(9)), "", true),
-            (Claim::Peer(node(9)), "gorums://node/9", true),
-            (Claim::Peer(node(9)), "gorums://node/2", false),
-            (Claim::Anonymous, "gorums://node/2", true),
-            (Claim::Plain, "", true),
+            (ClientClaim::Peer(node(9)), "", true),
+            (ClientClaim::Peer(node(9)), "gorums://node/9", true),
+            (ClientClaim::Peer(node(9)), "gorums://node/2", false),
+            (ClientClaim::Anonymous, "gorums://node/2", true),
+            (ClientClaim::Plain, "", true),
         ] {
             assert_eq!(check(claim, Some(&shown(uri)), members).is_ok(), ok, "{claim:?} {uri}");
             assert!(check(claim, None, members).is_ok(), "without certificates, as before");
         }
-        let unnamed = check(Claim::Peer(node(9)), Some(&shown("")), members);
-        assert_eq!(unnamed.ok(), Some(Claim::Plain), "it may be a member later");
+        let unnamed = check(ClientClaim::Peer(node(9)), Some(&shown("")), members);
+        assert_eq!(unnamed.ok(), Some(ClientClaim::Plain), "it may be a member later");
         let found = shown("").identified(Some(node(2)));
-        assert!(check(Claim::Peer(node(2)), Some(&found), members).is_ok());
+        assert!(check(ClientClaim::Peer(node(2)), Some(&found), members).is_ok());
         let found = shown("gorums://node/2").identified(None);
-        assert!(check(Claim::Peer(node(2)), Some(&found), members).is_err(), "the function decides");
+        assert!(check(ClientClaim::Peer(node(2)), Some(&found), members).is_err(), "the function decides");
     }
 }

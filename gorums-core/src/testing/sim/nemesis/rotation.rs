@@ -45,11 +45,11 @@ const RESTARTS: [(u32, Option<Restart>); 4] =
     [(5, None), (3, Some(Restart::Staying)), (1, Some(Restart::StayingAtWork)), (1, Some(Restart::Leaving))];
 
 pub(super) struct Rotation {
-    turns: Vec<Turn>,
+    turns: Vec<RotationTurn>,
     nodes: Vec<Host>,
 }
 
-struct Turn {
+struct RotationTurn {
     /// The event that begins it, and ends the previous one.
     onset: Onset,
     /// One for each node of a largest minority.
@@ -96,7 +96,7 @@ impl Rotation {
         let turn = |_| {
             let (absence, restart) =
                 (*weighted(rng, &kinds), weighted(rng, &RESTARTS).zip(find(FaultKind::Crash)));
-            Turn {
+            RotationTurn {
                 onset: *weighted(rng, &ONSETS),
                 absences: (0..((nodes.len() - 1) / 2).max(1)).map(|_| fault(rng, absence, longest)).collect(),
                 restart: restart.map(|(restart, crash)| (restart, fault(rng, crash, Duration::ZERO))),
@@ -150,7 +150,7 @@ impl Rotation {
     }
 }
 
-impl Turn {
+impl RotationTurn {
     /// Chooses the nodes that are `away` from now on, and returns the faults with their victims.
     fn assign(
         mut self,
