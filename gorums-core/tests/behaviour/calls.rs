@@ -350,3 +350,11 @@ async fn a_server_whose_task_is_aborted_is_gone() {
     let error = within("gone", hanging).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
 }
+
+#[tokio::test]
+async fn empty_configuration() {
+    let cluster = Cluster::start(1).await;
+    let none = cluster.configuration().take(0);
+    assert!(none.multicast(&NOTE, text("x")).all().await.is_err());
+    assert!(none.multicast(&NOTE, text("x")).send().is_err(), "send() on no nodes is a success");
+}

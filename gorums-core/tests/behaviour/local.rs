@@ -1,8 +1,10 @@
 //! Calls to the own node: nothing is encoded, and yet the handler cannot tell the difference.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
-use crate::common::{OnNode, spawn_tcp};
+use crate::common::{ECHO, MS, OnNode, SECOND, Test, eventually, spawn_tcp, text};
 use bytes::{Buf, BufMut};
 use gorums_core::{CallType, Code, Configuration, Method, NodeErrorKind, Server, ServerContext, Status};
 use prost::encoding::{DecodeContext, WireType};
@@ -107,4 +109,31 @@ async fn calls_to_the_own_node_are_not_encoded() {
     }
     // A client that was generated elsewhere has types of its own.
     assert_eq!(here.rpc(&OTHER_ECHO, "text".to_owned()).await.unwrap(), "text");
+}
+
+#[tokio::test]
+async fn a_local_handler_hears_that_its_caller_has_gone() {
+    let test = Test::new(1);
+    let configuration = Configuration::builder().local_node(1_u32, test.clone()).connect_lazy().unwrap();
+    let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(3600)).send();
+    eventually("seen", || test.seen.texts.lock().unwrap().len() == 1).await;
+    drop(call);
+    eventually("the handler is told", || test.seen.cancelled.load(SeqCst) == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropping_a_local_node_ends_its_handlers() {
+    let test = Test::new(1);
+    let seen = Arc::downgrade(&test.seen);
+    let configuration = Configuration::builder()
+        .drain_timeout(50 * MS)
+        .local_node(1_u32, test.clone())
+        .connect_lazy()
+        .unwrap();
+    let _ = configuration.nodes()[0].rpc(&ECHO, text("sleep:3600000")).timeout(50 * MS).send().await;
+    assert_eq!(test.seen.texts.lock().unwrap().len(), 1);
+    drop(test);
+    drop(configuration);
+    tokio::time::sleep(3 * SECOND).await;
+    assert_eq!(seen.strong_count(), 0, "the service is still in use");
 }

@@ -138,6 +138,13 @@ fn recorded_entries_are_metadata() {
 }
 
 #[test]
+fn many_metadata_entries() {
+    let entries: Vec<Entry> =
+        (0..40_000).map(|n| Entry { key: format!("k{n}").into(), value: "v".into() }).collect();
+    let _ = Envelope::metadata(&entries);
+}
+
+#[test]
 fn ids_tell_who_called() {
     for vector in recorded() {
         let back = vector.seq >= 1 << 63;

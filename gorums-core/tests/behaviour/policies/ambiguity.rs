@@ -4,7 +4,7 @@ use gorums_core::{Backoff, Code, NodeError, NodeErrorKind, Retry, Status};
 use tokio::time::sleep;
 
 use super::*;
-use crate::common::{OnConfiguration, OnNode, spawn, text};
+use crate::common::{OnConfiguration, OnNode, Transport, faulty, spawn, text};
 
 /// Breaks the connection to node 1 when a request has reached its handler. The request is sent again, and then refused.
 async fn lose_then_refuse(cluster: &Cluster, node: &Flaky, refusal: Status) {
@@ -106,4 +106,24 @@ async fn a_deadline_between_attempts_forgets_nothing() {
         drop((configuration, node));
         finish(cluster, &nodes).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_sent_once_stays_ambiguous() {
+    let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
+    let often = Backoff { initial: 5 * MS, max: 5 * MS };
+    let configuration = cluster.configure(|builder| builder.backoff(often)).unwrap();
+    let node = &configuration.nodes()[0];
+    let fails = node.rpc(&SAFE, text("sleep:100000")).send();
+    let waits = node.rpc(&SAFE, text("x")).wait_for_ready(true).timeout(1000 * MS).send();
+    sleep(100 * MS).await;
+    assert_eq!(nodes[0].seen.texts.lock().unwrap().len(), 1);
+    cluster.kill(1).await;
+    let (fails, waits) = (fails.await.unwrap_err(), waits.await.unwrap_err());
+    assert!(
+        fails.is_ambiguous() && waits.is_ambiguous(),
+        "its handler ran, but: {fails:?} ambiguous={} / {waits:?} ambiguous={}",
+        fails.is_ambiguous(),
+        waits.is_ambiguous()
+    );
 }

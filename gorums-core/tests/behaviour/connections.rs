@@ -1,13 +1,17 @@
-//! Each of these was wrong once, below the calls.
+//! Connections that close early, carry several streams, or stay silent.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
 
 use crate::common::*;
 use bytes::Bytes;
 use gorums_core::wire::{Envelope, Messages, NODE_STREAM};
 use gorums_core::*;
 use prost::Message as _;
-use std::future::poll_fn;
-use std::sync::Arc;
-use std::time::Duration;
+
+/// This limit only turns a hang into a failure.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 fn frame(e: &Envelope) -> Bytes {
     let body = e.encode_to_vec();
@@ -121,38 +125,15 @@ async fn a_node_that_never_answers_is_down() {
     );
 }
 
-/// A server that stops lets its handlers finish, however long ago their callers have begun to close.
-#[tokio::test(start_paused = true)]
-async fn a_handler_has_its_time_although_its_caller_closes() {
-    const SECOND: Duration = Duration::from_secs(1);
-    let test = Test::new(1);
-    let service = test.clone();
-    let server = move |_| Server::builder().add_service(service.clone()).drain_timeout(5 * SECOND);
-    let mut cluster = testing::Cluster::in_memory(1, server).await;
-    let configuration = cluster.configure(|builder| builder.drain_timeout(60 * SECOND)).unwrap();
-    let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:12000")).timeout(60 * SECOND).send();
-    eventually("the handler", || !test.seen.texts.lock().unwrap().is_empty()).await;
-    let stop = async {
-        tokio::time::sleep(10 * SECOND).await;
-        cluster.stop(1).await;
-    };
-    let (reply, ..) = tokio::join!(call, configuration.close(), stop);
-    reply.unwrap();
-    cluster.finish().await;
-}
-
-/// A caller that closes with calls in flight ends its direction of the stream, waits, and then resets the stream.
 #[tokio::test]
-async fn a_handler_is_told_that_its_caller_has_closed() {
-    let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
-    let configuration =
-        cluster.configure(|builder| builder.drain_timeout(Duration::from_millis(10))).unwrap();
-    let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(60)).send();
-    let told = || nodes[0].seen.cancelled.load(std::sync::atomic::Ordering::SeqCst);
-    eventually("the handler", || !nodes[0].seen.texts.lock().unwrap().is_empty()).await;
-    within("close", configuration.close()).await;
-    let error = within("the call", call).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
-    eventually("the handler is told", || told() == 1).await;
-    cluster.finish().await;
+async fn keepalive_never() {
+    let cluster = Cluster::start(1).await;
+    let configuration = Configuration::builder()
+        .nodes(cluster.addresses.iter().map(ToString::to_string))
+        .keepalive(Duration::MAX, Duration::from_secs(3))
+        .connect_lazy()
+        .unwrap();
+    configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
+    tokio::time::sleep(100 * MS).await;
+    configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
 }

@@ -1,0 +1,87 @@
+//! A reply that its node cannot send, because it is too long or panics while it is encoded, hurts no other call.
+
+use std::time::Duration;
+
+use crate::common::*;
+use gorums_core::*;
+
+/// This limit only turns a hang into a failure.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+const BIG: Method<Text, Text> = Method::prost("test.Big.Big", CallType::Rpc);
+
+fn big_replies() -> impl Service {
+    answering(&BIG, (), |_, _ctx, request: Text| async move {
+        if request.text == "status" {
+            return Err(Status::internal("x".repeat(request.number as usize)));
+        }
+        Ok(Text { text: "x".repeat(request.number as usize), number: 0 })
+    })
+}
+
+async fn big(request: Text) -> (Result<Text, NodeError>, Result<Text, NodeError>) {
+    let test = Test::new(1);
+    let (address, _) =
+        spawn_tcp(Server::builder().add_service(big_replies()).add_service(test.clone())).await;
+    let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
+    let node = &configuration.nodes()[0];
+    let other = node.rpc(&ECHO, text("release-sleep:500")).send();
+    soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
+    let big = node.rpc(&BIG, request).send().await;
+    (big, other.await)
+}
+
+#[tokio::test]
+async fn a_reply_near_the_limit_fails_alone() {
+    let (big, other) = big(Text { text: String::new(), number: (4 << 20) - 10 }).await;
+    assert!(other.is_ok(), "another call was hurt: {:?}; the big one: {:?}", other.err(), big.err());
+}
+
+#[tokio::test]
+async fn a_long_status_fails_alone() {
+    let (big, other) = big(Text { text: "status".into(), number: 5 << 20 }).await;
+    assert!(other.is_ok(), "another call was hurt: {:?}; the big one: {:?}", other.err(), big.err());
+}
+
+#[derive(Debug, Default, Clone, PartialEq)]
+struct Bomb;
+
+impl prost::Message for Bomb {
+    fn encode_raw(&self, _: &mut impl bytes::BufMut) {
+        panic!("cannot encode")
+    }
+    fn merge_field(
+        &mut self,
+        _: u32,
+        _: prost::encoding::WireType,
+        _: &mut impl bytes::Buf,
+        _: prost::encoding::DecodeContext,
+    ) -> Result<(), prost::DecodeError> {
+        Ok(())
+    }
+    fn encoded_len(&self) -> usize {
+        10
+    }
+    fn clear(&mut self) {}
+}
+
+const BOMB: Method<Text, Bomb> = Method::prost("test.Bomb.Bomb", CallType::Rpc);
+
+fn bomb_service() -> impl Service {
+    answering(&BOMB, (), |_, _ctx, _request: Text| async move { Ok(Bomb) })
+}
+
+#[tokio::test]
+async fn a_reply_that_panics_while_it_is_encoded_hurts_nobody_else() {
+    let test = Test::new(1);
+    let (address, _) =
+        spawn_tcp(Server::builder().add_service(bomb_service()).add_service(test.clone())).await;
+    let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
+    let node = &configuration.nodes()[0];
+    let other = node.rpc(&ECHO, text("release-sleep:300")).send();
+    soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
+    let bomb = node.rpc(&BOMB, text("")).send().await.unwrap_err();
+    let other = other.await;
+    assert!(other.is_ok(), "{:?} (bomb: {bomb:?})", other.err());
+    assert!(matches!(bomb.kind(), NodeErrorKind::Status(s) if s.code() == Code::Internal), "{bomb:?}");
+}
