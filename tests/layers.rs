@@ -7,7 +7,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `gorums-core` within which every folder has layers, too.
-const LAYERED: [&str; 1] = ["server"];
+const LAYERED: [&str; 3] = ["link", "server", "util"];
+
+/// The modules within those whose types span several files. The files in such a module's folder may import from the module itself,
+/// but still form layers among themselves.
+const SPLIT_MODULES: [&str; 8] = [
+    "link::calls::entry",
+    "link::calls::pending",
+    "link::channel",
+    "link::dial",
+    "link::node",
+    "link::queue",
+    "link::router",
+    "link::uploads",
+];
 
 /// The imports that may close a loop within those: from, to, and why.
 const LOOPS: [(&str, &str, &str); 1] = [(
@@ -216,8 +229,10 @@ fn modules_within_folders_import_one_another_in_one_direction() {
         let mut imports = Imports::new();
         for (module, others) in &imported {
             let Some(part) = part_of(folder, module) else { continue };
+            let is_allowed =
+                |other: &str| other == part || other == *folder && SPLIT_MODULES.contains(folder);
             let others =
-                others.iter().filter_map(|other| part_of(folder, other)).filter(|other| *other != part);
+                others.iter().filter_map(|other| part_of(folder, other)).filter(|other| !is_allowed(other));
             let file = &modules.0[*module].0;
             imports.entry(part.clone()).or_default().extend(others.map(|other| (other, file.clone())));
         }
