@@ -122,7 +122,7 @@ impl Setup {
             let later = selection.first_and_later_stages().1.iter().copied().map(Target::at);
             let staging = if hedge.is_failover() { Staging::Failover } else { Staging::Quorum };
             self.register(&mut call.flight, Mode::Each, &|entry| {
-                entry.hold_for_later_stage(staging, later.clone())
+                entry.hold_for_later_stage(staging, later.clone());
             });
             let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
             let mut attempts = Attempts::new(scheduler, prepared, &call.flight);
