@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use crate::backlog::functions::EachStragglers;
 use crate::error::NodeErrorKind;
-use crate::link::node::latency::Latency;
+use crate::link::endpoint::latency::LatencyAverage;
 use crate::link::queue::QueueCounts;
 #[cfg(feature = "_metrics")]
 use crate::observe::metrics::facade::Histogram;
-use crate::sync::{CachePadded, Mutex};
+use crate::util::sync::{CachePadded, Mutex};
 
 /// A snapshot of the counters of a node.
 ///
@@ -86,7 +86,7 @@ pub(crate) struct Counters {
     granted_window_bytes: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
     min_ping_nanos: AtomicU64,
-    pub(crate) latency: Latency,
+    pub(crate) latency: LatencyAverage,
     /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
     last_ping_nanos: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
