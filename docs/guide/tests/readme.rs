@@ -1,0 +1,41 @@
+//! The README and the front page of the reference show the project in `examples/protoc` as it is. That project is compiled and run.
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+use std::fs;
+use std::path::Path;
+
+fn read(path: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The blocks of code in this language.
+fn blocks(page: &str, language: &str) -> Vec<String> {
+    let text = read(page);
+    let all = text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    all.filter(|(label, _)| *label == language).map(|(_, code)| code.to_owned()).collect()
+}
+
+#[test]
+fn the_pages_show_the_files_of_the_example() {
+    for (page, language, file) in [
+        ("README.md", "proto", "proto/greeter.proto"),
+        ("README.md", "yaml", "buf.gen.yaml"),
+        // As a block of `rust`, it would be a doctest, which cannot find the stubs.
+        ("README.md", "rs", "src/main.rs"),
+        ("docs/crate.md", "proto", "proto/greeter.proto"),
+    ] {
+        assert_eq!(blocks(page, language), [read(&format!("examples/protoc/{file}"))], "{page}: {file}");
+    }
+}
+
+#[test]
+fn the_pages_show_the_commands_of_the_example() {
+    let script = read("examples/protoc/generate.sh");
+    let (_preamble, commands) = script.split_once("\n\n").unwrap();
+    assert!(commands.contains("--gorums_out"), "{commands}");
+    for page in ["README.md", "docs/crate.md"] {
+        let is_shown = blocks(page, "sh").iter().any(|block| block.ends_with(commands));
+        assert!(is_shown, "{page} lacks these commands:\n{commands}");
+    }
+}
