@@ -142,7 +142,7 @@ fn mistakes_of_all_kinds_are_told_at_once() {
             "a service has only methods; move this out of the trait",
             "a method of a service must be `async`; write `async fn`",
             "a method must take `&self`, because calls run concurrently",
-            "an rpc replies; return a `Result<ReadResponse, Status>`",
+            "an rpc replies; return a `Result<(), Status>`, or use `#[unicast]` to send no reply",
         ]
     );
 }

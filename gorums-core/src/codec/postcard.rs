@@ -60,7 +60,8 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Format<T> 
     message = "`{Self}` cannot be a message of this service, because serde cannot serialize and deserialize it",
     label = "not a message",
     note = "write `#[derive(Clone, serde::Serialize, serde::Deserialize)]` on it; it must own its data, and be \
-            `Send` and `Sync`"
+            `Send` and `Sync`",
+    note = "in place of tonic's `Request<T>` or `Response<T>`, write `T`"
 )]
 pub trait SerdeMessage: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {}
 

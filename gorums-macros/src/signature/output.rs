@@ -4,7 +4,7 @@ use gorums_gen::model::CallType;
 use quote::ToTokens;
 use syn::{ReturnType, Type, parse_quote};
 
-use super::types::{check_message, is_named, is_unit, last_segment, type_arguments, unnamed};
+use super::types::{check_message, is_named, is_unit, last_segment, owned_name, type_arguments, unnamed};
 use crate::arguments::CodecChoice;
 use crate::errors::Errors;
 
@@ -38,17 +38,15 @@ pub(super) fn parse(
         }
         return Some((Output::Nothing, parse_quote!(())));
     }
-    let wanted = if streaming { "Result<(), Status>" } else { "Result<ReadResponse, Status>" };
     let Some(output) = output else {
-        errors.at(&syntax.ident, format!("{name} replies; return a `{wanted}`"));
+        errors.at(&syntax.ident, no_output_help(call_type));
         return None;
     };
     // A macro cannot look into an alias, so it goes by the name.
     let segment = last_segment(output).filter(|segment| segment.ident.to_string().ends_with("Result"));
     let arguments = segment.map(type_arguments).unwrap_or_default();
     let Some((reply, others)) = arguments.split_first() else {
-        let alias = "an alias has to end in `Result`, and take the reply as its first parameter";
-        errors.at(output, format!("the method of {name} returns a `{wanted}`; {alias}"));
+        errors.at(output, no_result_help(output, call_type));
         return None;
     };
     if let Some(error) = others.iter().find(|other| unnamed(other.to_token_stream()).is_some()) {
@@ -67,4 +65,37 @@ pub(super) fn parse(
         return None;
     }
     Some((output, reply.clone()))
+}
+
+/// What to do about a method that has to reply, but returns nothing.
+fn no_output_help(call_type: CallType) -> String {
+    let one_way = match call_type {
+        CallType::Rpc => ", or use `#[unicast]` to send no reply",
+        CallType::QuorumCall => ", or use `#[multicast]` to send no reply",
+        _ => "",
+    };
+    format!("{} replies; return a `Result<(), Status>`{one_way}", call_type.with_article())
+}
+
+/// What to do about an output that is not a `Result`. Most likely, it is the reply.
+fn no_result_help(output: &Type, call_type: CallType) -> String {
+    let reply = match output {
+        _ if call_type.is_streaming() => "()".to_owned(),
+        Type::ImplTrait(_) | Type::Never(_) => "Reply".to_owned(),
+        _ if is_named(output, "Result") => "Reply".to_owned(),
+        _ => owned_name(output),
+    };
+    let may_be_alias = last_segment(output).is_some_and(|last| {
+        let name = last.ident.to_string();
+        name.ends_with("Result") || !(last.arguments.is_none() || name == "Option" || name == "Vec")
+    });
+    let alias = if may_be_alias {
+        "; if this is an alias, its name has to end in `Result`, and its first parameter has to be the reply"
+    } else {
+        ""
+    };
+    format!(
+        "the method of {} returns a `Result`; write `Result<{reply}, Status>`{alias}",
+        call_type.with_article()
+    )
 }

@@ -13,7 +13,7 @@ pub(super) fn check_message(ty: &Type, what: &str, codec: &CodecChoice, errors: 
     let (allows_tuples, ty) = (codec.builtin() != Some(Codec::Prost), ungrouped(ty));
     match ty {
         Type::Reference(_) => {
-            errors.at(ty, format!("a {what} must own its data; remove the `&`"));
+            errors.at(ty, format!("a {what} must own its data; write `{}`", owned_name(ty)));
         }
         Type::Path(_) | Type::Tuple(_) | Type::Array(_)
             if allows_tuples || matches!(ty, Type::Path(_)) || is_unit(ty) =>
@@ -22,7 +22,7 @@ pub(super) fn check_message(ty: &Type, what: &str, codec: &CodecChoice, errors: 
                 None => return Some(ty.clone()),
                 Some(Unnamed::SelfType) => errors.at(ty, format!("a {what} has no `Self`; name the type")),
                 Some(Unnamed::Lifetime) => {
-                    let help = "must own its data; use a type without lifetimes";
+                    let help = "must own its data; use types without lifetimes, such as `String` for `&str`";
                     errors.at(ty, format!("a {what} {help}"));
                 }
                 Some(Unnamed::Opaque) => {
@@ -33,6 +33,31 @@ pub(super) fn check_message(ty: &Type, what: &str, codec: &CodecChoice, errors: 
         _ => errors.at(ty, format!("a {what} is a message; name its type")),
     }
     None
+}
+
+/// The type to suggest in place of this one: `String` for `&str`, `Vec<T>` for `&[T]`, and `T` for `&T`.
+pub(super) fn owned_name(ty: &Type) -> String {
+    match ungrouped(ty) {
+        Type::Reference(reference) => owned_name(&reference.elem),
+        Type::Slice(slice) => format!("Vec<{}>", owned_name(&slice.elem)),
+        other => match source_text(other).as_str() {
+            "str" => "String".to_owned(),
+            "Path" | "std::path::Path" => "std::path::PathBuf".to_owned(),
+            name => name.to_owned(),
+        },
+    }
+}
+
+/// The type as people write it. Printed tokens have a space on each side of their punctuation.
+fn source_text(ty: &Type) -> String {
+    let mut text = ty.to_token_stream().to_string();
+    for mark in ["::", "<", ">", ",", ";"] {
+        text = text.replace(&format!(" {mark}"), mark);
+    }
+    for mark in ["::", "<", "&"] {
+        text = text.replace(&format!("{mark} "), mark);
+    }
+    text
 }
 
 /// What the type of a message cannot have in it.
