@@ -20,16 +20,18 @@ pub(crate) fn is_grpc_stream(method: &MethodDescriptor) -> bool {
         && method.parent_file().services().any(|service| has_marked_method(&service))
 }
 
-/// The reason why a whole service counts as ordinary gRPC, and the option that would change that.
+/// The reason why a whole service counts as ordinary gRPC, and the edit that would change that.
 pub(crate) fn grpc_reason(service: &ServiceDescriptor) -> Option<(&'static str, &'static str)> {
     if has_marked_method(service) {
         None
+    } else if service.methods().any(|method| method.is_client_streaming() && method.is_server_streaming()) {
+        Some(("has streams in both directions", "add `option (gorums.rpc) = true;` to its other methods"))
     } else if service.methods().any(|method| method.is_client_streaming()) {
-        Some(("takes a stream of requests", "rpc"))
+        Some(("takes a stream of requests", "add `option (gorums.rpc) = true;`"))
     } else {
-        service
-            .methods()
-            .any(|method| is_grpc_stream(&method))
-            .then_some(("replies with a stream", "quorumcall"))
+        service.methods().any(|method| is_grpc_stream(&method)).then_some((
+            "replies with a stream",
+            "add `option (gorums.rpc) = true;` or `option (gorums.quorumcall) = true;`",
+        ))
     }
 }

@@ -1,5 +1,6 @@
 //! The front end for build scripts.
 
+mod overwrite;
 mod setters;
 
 use std::collections::BTreeMap;
@@ -10,10 +11,12 @@ use std::path::{Path, PathBuf};
 
 use prost_build::{Config, ServiceGenerator};
 
+use self::overwrite::EarlierFiles;
 use crate::compat;
 use crate::emit::Options;
 use crate::error::{Error, ErrorKind};
 use crate::generate::{self, Descriptors};
+use crate::paths;
 use crate::resolver::resolver;
 use crate::settings::Settings;
 
@@ -51,6 +54,8 @@ pub fn configure() -> Builder {
         setters: Vec::new(),
         btree_map: Vec::new(),
         bytes: Vec::new(),
+        skip_debug: Vec::new(),
+        type_names: false,
         grpc_generator: None,
         settings: Settings {
             options: Options::default(),
@@ -62,6 +67,10 @@ pub fn configure() -> Builder {
             codecs: Vec::new(),
             concurrent: Vec::new(),
             method_names: BTreeMap::new(),
+            service_names: BTreeMap::new(),
+            message_paths: Vec::new(),
+            extern_paths: Vec::new(),
+            compiles_well_known_types: false,
         },
         file_descriptor_set_path: None,
         emit_rerun_if_changed: env::var_os("CARGO").is_some(),
@@ -78,6 +87,8 @@ pub struct Builder {
     setters: Vec<Setter>,
     btree_map: Vec<String>,
     bytes: Vec<String>,
+    skip_debug: Vec<String>,
+    type_names: bool,
     grpc_generator: Option<Box<dyn ServiceGenerator>>,
     settings: Settings,
     file_descriptor_set_path: Option<PathBuf>,
@@ -91,24 +102,35 @@ impl Builder {
     /// Generates code for `.proto` files and the files that they import.
     ///
     /// This needs no `protoc`. The files have to be in one of the folders in `includes`, which are also
-    /// searched for imports. `gorums.proto` and Google's well-known files are always found.
+    /// searched for imports. Without any, that is the current folder. `gorums.proto` and Google's well-known files are
+    /// always found.
+    ///
+    /// Each package's file is written anew, also that of an imported package. So pass all files of a package in one call,
+    /// and let tonic take part through [`grpc_generator`](Self::grpc_generator).
     ///
     /// Two kinds of files with an edition need `protoc`, whose output goes to [`compile_fds`](Self::compile_fds): those
     /// with `DELIMITED` messages, and those with both `IMPLICIT` fields and an enum that does not start at 0. Whether
     /// repeated enums are packed may differ from what the file says; every implementation of protobuf reads both.
+    ///
+    /// So do three rare forms: reserved names that are not identifiers, surrogate pairs in `\u` escapes, and numbers of
+    /// a `MessageSet` above the limit for fields.
     pub fn compile_protos(
         self,
         protos: &[impl AsRef<Path>],
         includes: &[impl AsRef<Path>],
     ) -> Result<(), Error> {
-        let includes: Vec<_> = includes.iter().map(|folder| folder.as_ref().to_owned()).collect();
+        let mut includes: Vec<_> = includes.iter().map(|folder| folder.as_ref().to_owned()).collect();
+        if includes.is_empty() {
+            includes.push(PathBuf::from("."));
+        }
         let mut compiler = protox::Compiler::with_file_resolver(resolver(&includes));
         compiler.include_imports(true).include_source_info(true);
         let opened = compiler.open_files(protos.iter().map(AsRef::as_ref)).map(|_| ());
         if self.emit_rerun_if_changed {
-            let imported = compiler.files().filter_map(|file| find(&includes, file.name()));
+            let found = compiler.files().filter_map(|file| find(&includes, file.name()));
             let named = protos.iter().map(|proto| proto.as_ref().to_owned());
-            rerun_if_changed(named.chain(imported));
+            // Cargo counts a missing path as changed. A name may be relative to an include folder, and is then found above.
+            rerun_if_changed(named.filter(|path| opened.is_err() || path.exists()).chain(found));
         }
         // Its `Debug` has the line and the column.
         opened.map_err(|error| Error::new(ErrorKind::Proto, format!("{error:?}")).with_source(error))?;
@@ -146,16 +168,25 @@ impl Builder {
             self = self.set(|config| config.default_package_filename(name));
         }
         let (mut config, settings) = self.into_parts();
-        descriptors.check_names(&settings)?;
+        paths::check_service_settings(&descriptors.pool, &settings)?;
         let generated = descriptors.services(&mut config, &settings, |_| true)?;
         if emit_warnings {
-            generated.warnings.iter().for_each(|warning| warn(warning));
+            let unmatched = paths::warnings(&descriptors.pool, &settings, |_| true);
+            generated.warnings.iter().chain(&unmatched).for_each(|warning| warn(warning));
         }
+        let earlier =
+            out_dir.as_ref().map(|folder| EarlierFiles::read(folder, &descriptors, without_package));
         config.service_generator(generated.appender(grpc_generator));
         generate::guarded(|| config.compile_fds(descriptors.to_set())).map_err(|error| {
             // It has generated all this before, without writing it.
             Error::new(ErrorKind::Output, format!("cannot write the code: {error}")).with_source(error)
         })?;
+        let losses = earlier.map(EarlierFiles::record_overwrite).unwrap_or_default();
+        if emit_warnings {
+            for warning in &losses {
+                warn(warning);
+            }
+        }
         let out_dir = out_dir.filter(|_| descriptors.files.iter().any(|file| file.package().is_empty()));
         out_dir.map_or(Ok(()), |folder| compat::write_forward(&folder, without_package))
     }
@@ -163,6 +194,11 @@ impl Builder {
     /// What prost is to do, and what the emitter.
     pub(crate) fn into_parts(self) -> (Config, Settings) {
         let mut config = self.base.unwrap_or_default();
+        // As tonic does: users cannot mend what clippy finds in generated messages.
+        config.type_attribute(".", "#[allow(clippy::all)]");
+        if self.type_names {
+            config.enable_type_names();
+        }
         for setter in self.setters {
             setter(&mut config);
         }
@@ -172,6 +208,9 @@ impl Builder {
         }
         if !self.bytes.is_empty() {
             config.bytes(&self.bytes);
+        }
+        if !self.skip_debug.is_empty() {
+            config.skip_debug(&self.skip_debug);
         }
         if !self.settings.disable_comments.is_empty() {
             config.disable_comments(&self.settings.disable_comments);

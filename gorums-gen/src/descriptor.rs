@@ -41,7 +41,7 @@ impl Services {
         let full_name = full_name(prost);
         // prost read the same descriptors, so the service is there.
         let Some(descriptor) = context.pool.get_service_by_name(&full_name) else { return };
-        let (ident, problem) = ident(&prost.name);
+        let (ident, problem) = ident(context.settings.service_names.get(&full_name).unwrap_or(&prost.name));
         let mut service = Service {
             ident,
             proto_name: prost.proto_name.clone(),
@@ -70,11 +70,13 @@ impl Services {
         if is_mixed && !adoption::has_marked_method(&descriptor) {
             return;
         }
-        if let Some((reason, option)) = adoption::grpc_reason(&descriptor) {
+        if let Some((reason, edit)) = adoption::grpc_reason(&descriptor) {
             self.warnings.push(Mistake::of_service(
                 &service,
-                format!("it {reason} and has no option of gorums.proto, so it counts as an ordinary gRPC service"),
-                format!("set `grpc_service` to `{full_name}` if it is one, or else add `option (gorums.{option}) = true;`"),
+                format!(
+                    "it {reason} and has no option of gorums.proto, so it counts as an ordinary gRPC service"
+                ),
+                format!("set `grpc_service` to `{full_name}` if it is one, or else {edit}"),
             ));
             return;
         }
@@ -92,7 +94,7 @@ impl Services {
                 format!("streams without an option of gorums.proto are left to ordinary gRPC: `{}`", streams.join("`, `")),
                 format!(
                     "set `mixed_service` to `{full_name}` to leave all methods without an option to it, or add \
-                     `option (gorums.quorumcall) = true;` to a stream of replies"
+                     `option (gorums.rpc) = true;` or `option (gorums.quorumcall) = true;` to a stream of replies"
                 ),
             ));
         }
@@ -148,6 +150,13 @@ impl Services {
             place: place(&descriptor.parent_file(), descriptor.path(), full_name),
         };
         for (problem, help) in problems {
+            let mut help = help.to_owned();
+            if !adoption::is_marked(descriptor) {
+                let service = descriptor.parent_service().full_name();
+                help = format!(
+                    "{help}; if the service is ordinary gRPC, set `grpc_service` to `{service}` instead"
+                );
+            }
             self.mistakes.push(Mistake::of_method(&method, problem, help));
         }
         if let Some(problem) = problem {
@@ -217,6 +226,11 @@ pub(crate) fn types(pool: &DescriptorPool, package: &str) -> BTreeMap<String, St
         }
     }
     types
+}
+
+/// Completes the advice to rename a service with the setting that needs no edit of the file.
+pub(crate) fn rename_help(service: &Service, help: &str) -> String {
+    format!("{help}, or set `service_name` of `{}` to give it another name in Rust only", service.full_name())
 }
 
 const RENAME: &str = "rename it";

@@ -283,7 +283,10 @@ fn add_oneof(message: &mut DynamicMessage, name: String) {
 }
 
 /// The messages of a repeated field.
-fn messages<'a>(parent: &'a mut DynamicMessage, field: &str) -> impl Iterator<Item = &'a mut DynamicMessage> {
+pub(crate) fn messages<'a>(
+    parent: &'a mut DynamicMessage,
+    field: &str,
+) -> impl Iterator<Item = &'a mut DynamicMessage> {
     let list = match parent.get_field_by_name_mut(field) {
         Some(Value::List(list)) => list.as_mut_slice(),
         _ => &mut [],
@@ -291,7 +294,7 @@ fn messages<'a>(parent: &'a mut DynamicMessage, field: &str) -> impl Iterator<It
     list.iter_mut().filter_map(Value::as_message_mut)
 }
 
-fn text(message: &DynamicMessage, field: &str) -> String {
+pub(crate) fn text(message: &DynamicMessage, field: &str) -> String {
     let value = message.get_field_by_name(field);
     value.and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }

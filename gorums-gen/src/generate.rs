@@ -11,7 +11,7 @@ use proc_macro2::TokenStream;
 use prost::Message;
 use prost::bytes::Bytes;
 use prost_build::{Config, Module, ServiceGenerator};
-use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, ServiceDescriptor};
+use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage};
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 use crate::adoption;
@@ -19,8 +19,9 @@ use crate::descriptor::{self, Context, Services};
 use crate::editions;
 use crate::emit;
 use crate::error::{Error, ErrorKind};
+use crate::json_names;
 use crate::resolver::GO_FEATURES_NAME;
-use crate::settings::{Settings, path_matches};
+use crate::settings::Settings;
 use crate::validate::{self, Mistake};
 
 /// Protobuf files with all that they import, as a compiler describes them.
@@ -64,6 +65,7 @@ impl Descriptors {
                 file.clear_field_by_name("syntax");
             }
             check_syntax(&read)?;
+            json_names::make_unique(&mut file);
             if read.name() != GO_FEATURES_NAME {
                 lowered.push(read);
             }
@@ -129,7 +131,12 @@ impl Descriptors {
         for package in packages {
             let types = descriptor::types(&self.pool, &package);
             let here: Vec<_> = services.iter().filter(|s| s.package == package).cloned().collect();
-            mistakes.extend(validate::package(&here, &types, settings.options));
+            mistakes.extend(validate::package_with_help(
+                &here,
+                &types,
+                settings.options,
+                descriptor::rename_help,
+            ));
         }
         let mut warnings = texts(&warnings);
         if !mistakes.is_empty() {
@@ -154,36 +161,6 @@ impl Descriptors {
             self.only_imported.contains(service.parent_file().name())
                 && !adoption::has_marked_method(&service)
         })
-    }
-
-    /// A setting for a method or service that is not there is a slip of the pen.
-    pub(crate) fn check_names(&self, settings: &Settings) -> Result<(), Error> {
-        let services: Vec<_> = self.pool.services().collect();
-        let methods: Vec<_> = services.iter().flat_map(ServiceDescriptor::methods).collect();
-        let is_method = |path: &str| methods.iter().any(|method| path_matches(path, method.full_name()));
-        let is_service = |path: &str| services.iter().any(|service| path_matches(path, service.full_name()));
-        let mut messages = Vec::new();
-        for name in settings.method_names.keys() {
-            if !methods.iter().any(|method| method.full_name() == name) {
-                messages.push(format!("method_name: there is no method `{name}`"));
-            }
-        }
-        // `.` stands for all there are, which may be none.
-        for path in settings.concurrent.iter().filter(|path| *path != "." && !is_method(path)) {
-            messages.push(format!("concurrent: no method matches `{path}`"));
-        }
-        for path in settings.grpc_services.iter().filter(|path| *path != "." && !is_service(path)) {
-            messages.push(format!("grpc_service: no service matches `{path}`"));
-        }
-        for path in settings.mixed_services.iter().filter(|path| *path != "." && !is_service(path)) {
-            messages.push(format!("mixed_service: no service matches `{path}`"));
-        }
-        for (path, _) in settings.codecs.iter().filter(|(path, _)| path != "." && !is_method(path)) {
-            messages.push(format!(
-                "codec: no method matches `{path}`; for a whole service, write `.package.Service`"
-            ));
-        }
-        if messages.is_empty() { Ok(()) } else { Err(Error::all(ErrorKind::Setting, messages)) }
     }
 
     /// What prost makes of the services: their names and types in Rust.
@@ -294,9 +271,9 @@ fn texts(mistakes: &[Mistake]) -> Vec<String> {
 
 /// `FileDescriptorSet` with its files left encoded, as their options would be lost otherwise.
 #[derive(Clone, PartialEq, Message)]
-struct RawFileDescriptorSet {
+pub(crate) struct RawFileDescriptorSet {
     #[prost(bytes = "bytes", repeated, tag = "1")]
-    file: Vec<Bytes>,
+    pub(crate) file: Vec<Bytes>,
 }
 
 struct Recorder(Rc<RefCell<Vec<prost_build::Service>>>);

@@ -77,6 +77,10 @@ mod error;
 #[cfg(feature = "protobuf")]
 mod generate;
 #[cfg(feature = "protobuf")]
+mod json_names;
+#[cfg(feature = "protobuf")]
+mod paths;
+#[cfg(feature = "protobuf")]
 pub mod plugin;
 #[cfg(feature = "protobuf")]
 mod resolver;

@@ -5,21 +5,27 @@
 //! protoc --gorums_out=src/generated -I proto storage.proto
 //! ```
 //!
-//! Put options before the output folder, as in `--gorums_out=bytes=.,client=false:src/generated`, or into
-//! `--gorums_opt`. Separate them with commas; write `\,` for a comma within a value.
+//! Pass options as in `--gorums_opt=bytes=.,client=false`. Separate them with commas; write `\,` for a comma within a value.
+//! They may also stand before the output folder, as in `--gorums_out=bytes=.:src/generated`, but then no value can contain `::`.
 //!
 //! | option | what it does |
 //! |---|---|
 //! | `messages=false` | generates only the services, as `<package>.gorums.rs`; include this file where the messages are |
+//! | `insert_include` | generates only the services, and inserts an `include!` of them into the files of `protoc-gen-prost` |
+//! | `flat_output_dir=true`, `flat_output_dir=false`, `default_package_filename=FILE` | places and names the files as `protoc-gen-prost` does with this option |
 //! | `client=false`, `server=false` | leaves out the clients or the servers |
 //! | `mocks=true` | also generates mocks for unit tests, under `#[cfg(test)]`; `mocks_if=feature = "mocks"` sets another condition |
 //! | `out_dir=some/folder` | writes to a folder in the output folder |
 //! | `include_file=mod.rs` | also writes a file that includes all others as a tree of modules |
 //! | `method_name=storage.Storage.All=all_values` | gives a method another name in Rust |
+//! | `service_name=raft.Raft=Consensus` | gives a service, and the items generated for it, another name in Rust |
 //! | `extern_path=.acme.ids=::acme_ids` | uses existing Rust types |
 //! | `bytes=PATH`, `btree_map=PATH`, `boxed=PATH` | sets the types of fields |
 //! | `type_attribute=PATH=#[..]` | adds an attribute; also `message_attribute`, `enum_attribute`, `field_attribute` |
 //! | `compile_well_known_types=true` | generates Google's well-known types instead of taking prost-types |
+//! | `enable_type_names` | implements `prost::Name` for the messages |
+//! | `skip_debug=PATH` | does not implement `Debug` for these messages |
+//! | `file_descriptor_set` | adds the constant `FILE_DESCRIPTOR_SET` to each package's file, with the descriptors of the package and its imports |
 //! | `disable_comments=PATH` | leaves comments out |
 //! | `grpc_service=PATH` | leaves out a service that is an ordinary gRPC one |
 //! | `mixed_service=PATH` | generates only the methods of this service that have an option of `gorums.proto` |
@@ -30,12 +36,18 @@
 //! The options correspond to the setters of [`Builder`](crate::Builder), which also explain the paths.
 //!
 //! Files are named as in a build script: `<package>.rs`, or like the `.proto` file if it has no package.
-//! Generate each package in one invocation, because a second one would overwrite its file. With `buf`, use
-//! `strategy: all` if the files of a package are in several folders.
+//! Each of them ends with the insertion point `module`, for other plugins.
 //!
-//! Options may name services and methods that are in none of the files, and then have no effect: `buf` passes the same
-//! options for every folder.
+//! Generate each package in one run, because a second one would overwrite its file. Use `strategy: all` with `buf`, which
+//! otherwise makes a run for each folder. The plugin warns if the imports show that a run lacks a part of a package, or a
+//! package that `include_file` needs.
+//!
+//! It also warns about a path that matches nothing in the packages that it generates. Options may name other packages,
+//! because `buf` passes the same options to every run.
 
+mod coverage;
+mod descriptor_set;
+mod layout;
 mod parameters;
 
 use std::collections::{BTreeMap, HashSet};
@@ -46,10 +58,12 @@ use prost_build::Module;
 use prost_types::compiler::CodeGeneratorResponse;
 use prost_types::compiler::code_generator_response::{Feature, File};
 
+use self::coverage::Coverage;
+use self::layout::{HEADER, Package};
 use self::parameters::Parameters;
-use crate::compat;
 use crate::error::{Error, ErrorKind};
 use crate::generate::Descriptors;
+use crate::paths;
 
 /// What a request leads to.
 #[derive(Debug)]
@@ -107,7 +121,7 @@ fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
         Error::new(ErrorKind::Proto, format!("this is not a request from protoc: {error}"))
     })?;
     let parameters = Parameters::parse(request.parameter.as_deref().unwrap_or_default())?;
-    let descriptors = Descriptors::decode(request.proto_file)?;
+    let descriptors = Descriptors::decode(request.proto_file.iter().cloned())?;
     let wanted: HashSet<_> = request.file_to_generate.into_iter().collect();
     let known: HashSet<_> = descriptors.files.iter().map(|file| file.name().to_owned()).collect();
     if let Some(missing) = wanted.difference(&known).next() {
@@ -115,65 +129,49 @@ fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
     }
     let wanted = |name: &str| wanted.contains(name);
 
-    let Parameters { builder, messages, out_dir, include_file } = parameters;
+    let Parameters { builder, messages, layout, file_descriptor_set, out_dir, include_file } = parameters;
     let (mut config, settings) = builder.into_parts();
     let generated = descriptors.services(&mut config, &settings, wanted)?;
-    let without_package = descriptors.name_without_package(wanted);
-    let modules: BTreeMap<Module, (String, String)> = if messages {
+    let mut code: BTreeMap<Module, String> = if messages {
         config.service_generator(generated.appender(None));
-        let modules = descriptors.run(&mut config, wanted)?;
-        let named = modules.into_iter().map(|(module, code)| {
-            let name = module.to_file_name_or(without_package);
-            (module, (name, code))
-        });
-        named.collect()
+        descriptors.run(&mut config, wanted)?
     } else {
-        let services = generated.by_package()?;
-        let named = services.into_iter().map(|(package, code)| {
-            let module = Module::from_protobuf_package_name(package);
-            let name = module.to_file_name_or(without_package);
-            let name = format!("{}.gorums.rs", name.strip_suffix(".rs").unwrap_or(&name));
-            let code = format!("// This file is @generated by protoc-gen-gorums.\n{code}");
-            (module, (name, code))
-        });
-        named.collect()
+        let services = generated.by_package()?.into_iter();
+        services.map(|(package, code)| (module_of(package), format!("{HEADER}{code}"))).collect()
     };
-    let included = include_file.map(|name| (name, include_tree(&modules)));
-    let forward = compat::forward(without_package, if messages { "rs" } else { "gorums.rs" });
-    let forward = forward.filter(|_| modules.keys().any(Module::is_empty));
-    let files = modules.into_values().chain(included).chain(forward).map(|(name, code)| File {
-        name: Some(format!("{out_dir}{name}")),
-        content: Some(code),
-        ..File::default()
-    });
-    Ok((files.collect(), generated.warnings))
-}
 
-/// A tree of modules that includes each file in the module of its package.
-fn include_tree(modules: &BTreeMap<Module, (String, String)>) -> String {
-    let mut lines = vec!["// This file is @generated by protoc-gen-gorums.".to_owned()];
-    let mut open: Vec<&str> = Vec::new();
-    for (module, (file, _)) in modules {
-        let parts: Vec<_> = module.parts().collect();
-        let common = open.iter().zip(&parts).take_while(|(a, b)| a == b).count();
-        close(&mut open, common, &mut lines);
-        for part in &parts[common..] {
-            lines.push(format!("{}pub mod {part} {{", INDENT.repeat(open.len())));
-            open.push(part);
+    let wanted_files = descriptors.files.iter().filter(|file| wanted(file.name()));
+    let names: BTreeMap<_, _> =
+        wanted_files.map(|file| (module_of(file.package()), file.package())).collect();
+    let mut packages = Vec::new();
+    for (module, name) in names {
+        // protoc-gen-prost-crate includes a file for every package, even for one without code.
+        let empty = (messages && layout.follows_prost()).then(|| HEADER.to_owned());
+        let Some(mut code) = code.remove(&module).or(empty) else { continue };
+        if file_descriptor_set {
+            code.push_str(&descriptor_set::constant(&descriptors.pool, &request.proto_file, name)?);
         }
-        lines.push(format!("{}include!(\"{file}\");", INDENT.repeat(open.len())));
+        packages.push(Package { module, name, code });
     }
-    close(&mut open, 0, &mut lines);
-    lines.push(String::new());
-    lines.join("\n")
+    let mut files =
+        layout.files(packages, messages, descriptors.name_without_package(wanted), include_file.as_deref());
+    for file in &mut files {
+        file.name = Some(format!("{out_dir}{}", file.name()));
+    }
+
+    let coverage = Coverage { pool: &descriptors.pool, settings: &settings, wanted: &wanted, messages };
+    let mut warnings = generated.warnings;
+    warnings.extend(paths::warnings(&descriptors.pool, &settings, wanted));
+    warnings.extend(coverage.partial_packages());
+    warnings.extend(include_file.and_then(|name| coverage.partial_tree(&name)));
+    if !messages {
+        warnings.extend(settings.message_paths.iter().map(|(setting, _, path)| {
+            format!("{setting}: `{path}` has no effect, because this run generates no messages; give it to the plugin that does")
+        }));
+    }
+    Ok((files, warnings))
 }
 
-/// Ends modules until so many are open.
-fn close(open: &mut Vec<&str>, depth: usize, lines: &mut Vec<String>) {
-    while open.len() > depth {
-        open.pop();
-        lines.push(format!("{}}}", INDENT.repeat(open.len())));
-    }
+fn module_of(package: &str) -> Module {
+    Module::from_protobuf_package_name(package)
 }
-
-const INDENT: &str = "    ";

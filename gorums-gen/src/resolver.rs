@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use prost_reflect::ReflectMessage;
+use prost_reflect::{DynamicMessage, ReflectMessage};
 use prost_types::FileDescriptorProto;
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver, IncludeFileResolver};
 
@@ -13,6 +13,7 @@ use crate::PROTO;
 use crate::editions;
 use crate::editions::source::{as_proto2, as_proto3};
 use crate::error::{Error, ErrorKind};
+use crate::json_names;
 
 /// The include path, with the embedded files in front of it and the well-known ones behind.
 pub(crate) fn resolver(includes: &[PathBuf]) -> impl FileResolver + 'static {
@@ -22,6 +23,7 @@ pub(crate) fn resolver(includes: &[PathBuf]) -> impl FileResolver + 'static {
         chain.add(Include { folder: include.clone(), resolver: IncludeFileResolver::new(include.clone()) });
     }
     chain.add(GoogleFileResolver::new());
+    chain.add(Fallback);
     chain
 }
 
@@ -35,6 +37,21 @@ impl FileResolver for Embedded {
             "gorums.proto" => File::from_source(name, PROTO),
             // All features are taken out of the files that import it.
             GO_FEATURES_NAME => File::from_source(name, "package pb;"),
+            _ => Err(protox::Error::file_not_found(name)),
+        }
+    }
+}
+
+/// The files that the include path lacks.
+struct Fallback;
+
+impl FileResolver for Fallback {
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        match name {
+            // These come with protoc, and have only features, like the file for Go.
+            "google/protobuf/cpp_features.proto" | "google/protobuf/java_features.proto" => {
+                File::from_source(name, "package pb;")
+            }
             "gorums/gorums.proto" => Err(protox::Error::new(Error::new(
                 ErrorKind::Proto,
                 "the options of gorums must be imported as \"gorums.proto\"",
@@ -55,19 +72,38 @@ struct Include {
 
 impl FileResolver for Include {
     fn resolve_path(&self, path: &Path) -> Option<String> {
-        self.resolver.resolve_path(path)
+        // The folder `.` would claim any relative path, even one that is meant relative to another include folder.
+        self.resolver.resolve_path(path).filter(|name| path.exists() || Path::new(name) != path)
     }
 
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
-        match fs::read_to_string(self.folder.join(name)) {
-            Ok(source) => match as_proto3(&source) {
-                Some(source) => edition_file(name, &source),
-                None => self.resolver.open_file(name),
-            },
-            // The error is better told by whoever opens the file in earnest.
-            Err(_) => self.resolver.open_file(name),
+        // The error is better told by whoever opens the file in earnest.
+        let Ok(bytes) = fs::read(self.folder.join(name)) else { return self.resolver.open_file(name) };
+        let source = decode(&bytes);
+        if let Some(source) = as_proto3(&source) {
+            return edition_file(name, &source);
         }
+        // Only from its own resolver does protox learn the path, with which it notices that one file hides another.
+        let file = if source.as_bytes() == bytes {
+            self.resolver.open_file(name)
+        } else {
+            File::from_source(name, &source)
+        }?;
+        let mut descriptor = file.file_descriptor_proto().transcode_to_dynamic();
+        if json_names::make_unique(&mut descriptor) { to_file(&descriptor) } else { Ok(file) }
     }
+}
+
+/// The text of a file. Unlike protox, protoc skips a byte order mark, and takes any bytes in comments and strings.
+///
+/// A byte that is not UTF-8 becomes an escape sequence, which means that same byte in a string.
+fn decode(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }
 
 fn edition_file(name: &str, source: &str) -> Result<File, protox::Error> {
@@ -77,7 +113,11 @@ fn edition_file(name: &str, source: &str) -> Result<File, protox::Error> {
     let mut file = parsed.transcode_to_dynamic();
     file.set_field_by_name("syntax", prost_reflect::Value::String("editions".to_owned()));
     editions::lower(&mut file).map_err(protox::Error::new)?;
-    let lowered = FileDescriptorProto::decode(file.encode_to_vec().as_slice())
+    to_file(&file)
+}
+
+fn to_file(descriptor: &DynamicMessage) -> Result<File, protox::Error> {
+    let descriptor = FileDescriptorProto::decode(descriptor.encode_to_vec().as_slice())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    Ok(File::from_file_descriptor_proto(lowered))
+    Ok(File::from_file_descriptor_proto(descriptor))
 }

@@ -26,6 +26,25 @@ pub(crate) struct Settings {
     pub(crate) concurrent: Vec<String>,
     /// Names in Rust by the full names of methods.
     pub(crate) method_names: BTreeMap<String, String>,
+    /// Names in Rust by the full names of services.
+    pub(crate) service_names: BTreeMap<String, String>,
+    /// The paths of the settings that only prost reads, each after the name of its setting.
+    pub(crate) message_paths: Vec<(&'static str, Subject, String)>,
+    /// Paths of messages, each with the Rust path of their existing types.
+    pub(crate) extern_paths: Vec<(String, String)>,
+    /// Whether Google's well-known types are generated like any others.
+    pub(crate) compiles_well_known_types: bool,
+}
+
+/// What a setting applies to. Its path has to match one of these to have an effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Service,
+    Method,
+    /// A message, an enum or a oneof.
+    Type,
+    /// A field, a oneof or a value of an enum.
+    Field,
 }
 
 impl Settings {
@@ -34,6 +53,13 @@ impl Settings {
         let is_named = |paths: &[String]| paths.iter().any(|path| path != "." && path_matches(path, service));
         let is_default = self.grpc_services.iter().any(|path| path == ".");
         is_named(&self.grpc_services) || is_default && !is_named(&self.mixed_services)
+    }
+
+    /// The Rust path of the existing types that stand for a message, an enum or a service's package, if there are any.
+    pub(crate) fn extern_path_of(&self, full_name: &str) -> Option<&str> {
+        let named = self.extern_paths.iter().find(|(path, _)| path_matches(path, full_name));
+        let is_well_known = !self.compiles_well_known_types && path_matches(".google.protobuf", full_name);
+        named.map(|(_, rust_path)| rust_path.as_str()).or(is_well_known.then_some("::prost_types"))
     }
 
     /// The codecs that the user has chosen for methods of this service.

@@ -52,25 +52,37 @@ impl fmt::Display for Mistake {
 /// Checks the services that share a module with each other and with `types`: the Rust names of
 /// the messages and enums there, each with what messages call it.
 pub fn package(services: &[Service], types: &BTreeMap<String, String>, options: Options) -> Vec<Mistake> {
+    package_with_help(services, types, options, |_, help| help.to_owned())
+}
+
+/// Like [`package`]. `rename_help` completes the advice to rename a service with what the front end offers instead.
+pub(crate) fn package_with_help(
+    services: &[Service],
+    types: &BTreeMap<String, String>,
+    options: Options,
+    rename_help: RenameHelp,
+) -> Vec<Mistake> {
     let mut mistakes = Vec::new();
     for service in services {
-        type_parameter(service, &mut mistakes);
+        type_parameter(service, rename_help, &mut mistakes);
         for method in &service.methods {
             reserved_name(method, &mut mistakes);
         }
         method_clashes(service, &mut mistakes);
     }
-    item_clashes(services, types, options, &mut mistakes);
+    item_clashes(services, types, options, rename_help, &mut mistakes);
     mistakes
 }
 
+type RenameHelp = fn(&Service, &str) -> String;
+
 /// The generated code calls its type parameter `T`.
-fn type_parameter(service: &Service, mistakes: &mut Vec<Mistake>) {
+fn type_parameter(service: &Service, rename_help: RenameHelp, mistakes: &mut Vec<Mistake>) {
     if service.ident == "T" {
         mistakes.push(Mistake::of_service(
             service,
             "the generated code needs the name `T` for itself".to_owned(),
-            "rename the service",
+            rename_help(service, "rename the service"),
         ));
     }
 }
@@ -117,6 +129,7 @@ fn item_clashes(
     services: &[Service],
     types: &BTreeMap<String, String>,
     options: Options,
+    rename_help: RenameHelp,
     mistakes: &mut Vec<Mistake>,
 ) {
     let mut taken: HashMap<String, &Service> = HashMap::new();
@@ -134,7 +147,7 @@ fn item_clashes(
             mistakes.push(Mistake::of_service(
                 service,
                 format!("the generated item `{name}` would clash with {other}"),
-                "rename one of the two",
+                rename_help(service, "rename one of the two"),
             ));
         }
     }

@@ -12,7 +12,9 @@ Generates Rust code for the services in .proto files. Run it through protoc or b
 
     protoc-gen-gorums --print-proto > proto/gorums.proto
     protoc --gorums_out=src/generated -I proto proto/storage.proto
-    protoc --gorums_out=bytes=.,client=false:src/generated -I proto proto/storage.proto
+    protoc --gorums_out=src/generated --gorums_opt=include_file=mod.rs,bytes=. -I proto proto/*.proto
+
+Pass all files of a package in one run. With buf, set `strategy: all`.
 
 Options:
     --print-proto        print gorums.proto, the file with the method options
@@ -20,23 +22,34 @@ Options:
     --version            print the version
     --help               print this help
 
-Parameters, separated by commas (a comma within a value is written \\,):
+Parameters go into --gorums_opt, separated by commas (a comma within a value is written \\,).
+The form --gorums_out=PARAMETERS:DIR also works, but there no value can contain `::`.
     messages=false              generate only the services, as <package>.gorums.rs
+    insert_include              generate only the services, and include them in the files of protoc-gen-prost
+    flat_output_dir=true|false, default_package_filename=FILE
+                                place and name the files as protoc-gen-prost does with these
     client=false, server=false  leave out the clients or the servers
     mocks=true                  also generate mocks for unit tests, under #[cfg(test)]
     mocks_if=CONDITION          also generate mocks, under another condition, such as feature = \"mocks\"
     out_dir=DIR                 write to a folder in the output folder
     include_file=FILE           also write a file that includes all others
     method_name=METHOD=NAME     give a method another name in Rust
+    service_name=SERVICE=NAME   give a service and its items another name in Rust
     extern_path=.PACKAGE=PATH   use existing Rust types
     bytes=PATH, btree_map=PATH, boxed=PATH
     type_attribute=PATH=ATTRIBUTE, message_attribute=.., enum_attribute=.., field_attribute=..
+    enable_type_names=true      implement prost::Name for the messages
+    skip_debug=PATH             do not implement Debug for these messages
+    file_descriptor_set=true    add the constant FILE_DESCRIPTOR_SET to each package
     grpc_service=PATH           leave out this ordinary gRPC service
     mixed_service=PATH          generate only its methods that have an option of gorums.proto
     codec=PATH=TYPE             encode these methods with another codec
     concurrent=PATH             let handlers of these methods run concurrently
     compile_well_known_types=true, disable_comments=PATH
     gorums_path=PATH, prost_path=PATH, prost_types_path=PATH
+
+A PATH with a leading dot matches all that is in it: `.`, `.shop`, `.shop.Store`.
+Without the dot, it matches the end of a full name: `Store.Get`. METHOD and SERVICE are full names: `shop.Store.Get`.
 ";
 
 fn main() -> ExitCode {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use prost_build::{Config, ServiceGenerator};
 
 use super::Builder;
+use crate::settings::Subject;
 
 impl Builder {
     /// Whether to generate clients. Default: yes.
@@ -45,6 +46,15 @@ impl Builder {
     /// stays the same: `.method_name("storage.Storage.All", "all_values")`.
     pub fn method_name(mut self, method: impl Into<String>, name: impl Into<String>) -> Self {
         self.settings.method_names.insert(method.into(), name.into());
+        self
+    }
+
+    /// Gives a service another name in Rust, for example because an item that is generated for it clashes with a message.
+    /// The name on the wire stays the same.
+    ///
+    /// After `.service_name("raft.Raft", "Consensus")`, the items are `Consensus`, `ConsensusServer` and so on.
+    pub fn service_name(mut self, service: impl Into<String>, name: impl Into<String>) -> Self {
+        self.settings.service_names.insert(service.into(), name.into());
         self
     }
 
@@ -117,8 +127,9 @@ impl Builder {
 
     /// Uses existing Rust types for a message or a package:
     /// `.extern_path(".acme.ids", "::acme_ids")`.
-    pub fn extern_path(self, path: impl Into<String>, rust_path: impl Into<String>) -> Self {
+    pub fn extern_path(mut self, path: impl Into<String>, rust_path: impl Into<String>) -> Self {
         let (path, rust_path) = (path.into(), rust_path.into());
+        self.settings.extern_paths.push((path.clone(), rust_path.clone()));
         self.set(|config| config.extern_path(path, rust_path))
     }
 
@@ -128,42 +139,61 @@ impl Builder {
     /// ends with `b.C`.
     pub fn type_attribute(self, path: impl AsRef<str>, attribute: impl AsRef<str>) -> Self {
         let (path, attribute) = owned(path, attribute);
-        self.set(|config| config.type_attribute(path, attribute))
+        self.record_path("type_attribute", Subject::Type, &path)
+            .set(|config| config.type_attribute(path, attribute))
     }
 
     /// Adds an attribute to the messages that a path matches.
     pub fn message_attribute(self, path: impl AsRef<str>, attribute: impl AsRef<str>) -> Self {
         let (path, attribute) = owned(path, attribute);
-        self.set(|config| config.message_attribute(path, attribute))
+        self.record_path("message_attribute", Subject::Type, &path)
+            .set(|config| config.message_attribute(path, attribute))
     }
 
     /// Adds an attribute to the enums that a path matches.
     pub fn enum_attribute(self, path: impl AsRef<str>, attribute: impl AsRef<str>) -> Self {
         let (path, attribute) = owned(path, attribute);
-        self.set(|config| config.enum_attribute(path, attribute))
+        self.record_path("enum_attribute", Subject::Type, &path)
+            .set(|config| config.enum_attribute(path, attribute))
     }
 
     /// Adds an attribute to the fields that a path matches.
     pub fn field_attribute(self, path: impl AsRef<str>, attribute: impl AsRef<str>) -> Self {
         let (path, attribute) = owned(path, attribute);
-        self.set(|config| config.field_attribute(path, attribute))
+        self.record_path("field_attribute", Subject::Field, &path)
+            .set(|config| config.field_attribute(path, attribute))
     }
 
     /// Puts the fields that a path matches in a `Box`.
     pub fn boxed(self, path: impl AsRef<str>) -> Self {
         let path = path.as_ref().to_owned();
-        self.set(|config| config.boxed(path))
+        self.record_path("boxed", Subject::Field, &path).set(|config| config.boxed(path))
     }
 
     /// Uses `BTreeMap` for the map fields that a path matches.
     pub fn btree_map(mut self, path: impl Into<String>) -> Self {
-        self.btree_map.push(path.into());
-        self
+        let path = path.into();
+        self.btree_map.push(path.clone());
+        self.record_path("btree_map", Subject::Field, &path)
     }
 
     /// Uses `Bytes`, which are shared instead of copied, for the bytes fields that a path matches.
     pub fn bytes(mut self, path: impl Into<String>) -> Self {
-        self.bytes.push(path.into());
+        let path = path.into();
+        self.bytes.push(path.clone());
+        self.record_path("bytes", Subject::Field, &path)
+    }
+
+    /// Does not implement `Debug` for the messages and enums that a path matches, so that you can.
+    pub fn skip_debug(mut self, path: impl Into<String>) -> Self {
+        let path = path.into();
+        self.skip_debug.push(path.clone());
+        self.record_path("skip_debug", Subject::Type, &path)
+    }
+
+    /// Whether to implement `prost::Name` for all messages, which `Any` needs. Default: no.
+    pub fn enable_type_names(mut self, enable: bool) -> Self {
+        self.type_names = enable;
         self
     }
 
@@ -182,7 +212,8 @@ impl Builder {
     }
 
     /// Generates Google's well-known types instead of using those of prost-types.
-    pub fn compile_well_known_types(self, enable: bool) -> Self {
+    pub fn compile_well_known_types(mut self, enable: bool) -> Self {
+        self.settings.compiles_well_known_types |= enable;
         if enable { self.set(Config::compile_well_known_types) } else { self }
     }
 
@@ -209,6 +240,12 @@ impl Builder {
     /// yes.
     pub fn emit_warnings(mut self, enable: bool) -> Self {
         self.emit_warnings = enable;
+        self
+    }
+
+    /// Remembers a path for the warning that it matches nothing. prost itself does not say so.
+    fn record_path(mut self, setting: &'static str, subject: Subject, path: &str) -> Self {
+        self.settings.message_paths.push((setting, subject, path.to_owned()));
         self
     }
 

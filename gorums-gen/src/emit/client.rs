@@ -40,7 +40,7 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
         }
 
         #allow
-        impl<T: #target_trait #passed + ?Sized, #quorum> #ident #passed for T {}
+        impl<T: #target_trait #passed + ?::core::marker::Sized, #quorum> #ident #passed for T {}
     }
 }
 

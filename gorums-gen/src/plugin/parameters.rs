@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use super::layout::Layout;
 use crate::builder::{Builder, configure};
 use crate::error::{Error, ErrorKind};
 
@@ -10,6 +11,8 @@ use crate::error::{Error, ErrorKind};
 pub(super) struct Parameters {
     pub(super) builder: Builder,
     pub(super) messages: bool,
+    pub(super) layout: Layout,
+    pub(super) file_descriptor_set: bool,
     /// Empty, or with a slash at the end.
     pub(super) out_dir: String,
     pub(super) include_file: Option<String>,
@@ -18,8 +21,14 @@ pub(super) struct Parameters {
 impl Parameters {
     /// Tells about every parameter that is wrong.
     pub(super) fn parse(text: &str) -> Result<Self, Error> {
-        let mut parameters =
-            Self { builder: configure(), messages: true, out_dir: String::new(), include_file: None };
+        let mut parameters = Self {
+            builder: configure(),
+            messages: true,
+            layout: Layout::default(),
+            file_descriptor_set: false,
+            out_dir: String::new(),
+            include_file: None,
+        };
         let mut problems = Vec::new();
         for parameter in split(text) {
             // As other plugins have it, a key alone switches something on.
@@ -28,24 +37,27 @@ impl Parameters {
                 problems.push(format!("parameter `{parameter}`: {problem}"));
             }
         }
+        // The file into which the `include!` goes has the messages.
+        parameters.messages &= !parameters.layout.insert_include;
         if problems.is_empty() { Ok(parameters) } else { Err(Error::all(ErrorKind::Setting, problems)) }
     }
 
     fn read(&mut self, key: &str, value: &str) -> Result<(), String> {
         match key {
             "messages" => self.messages = flag(value)?,
+            "insert_include" => self.layout.insert_include = flag(value)?,
+            "flat_output_dir" => self.layout.flat_output_dir = Some(flag(value)?),
+            "default_package_filename" => self.layout.default_package_filename = Some(file_name(value)?),
+            "file_descriptor_set" => self.file_descriptor_set = flag(value)?,
             "out_dir" => self.out_dir = format!("{}/", relative(value)?),
-            // It includes the others by their names alone.
-            "include_file" if value.contains('/') => {
-                return Err("the value must be the name of a file; `out_dir` sets its folder".to_owned());
-            }
-            "include_file" => self.include_file = Some(relative(value)?.to_owned()),
+            "include_file" => self.include_file = Some(file_name(value)?),
             _ => {
                 let Some((_, set)) = SETTERS.iter().find(|(name, _)| *name == key) else {
                     let names: Vec<_> = SETTERS.iter().map(|(name, _)| *name).collect();
                     let names = names.join(", ");
                     return Err(format!(
-                        "unknown parameter; use one of messages, {names}, out_dir, include_file"
+                        "unknown parameter; use one of messages, {names}, out_dir, include_file, \
+                         insert_include, flat_output_dir, default_package_filename, file_descriptor_set"
                     ));
                 };
                 self.builder = set(mem::replace(&mut self.builder, configure()), value)?;
@@ -64,6 +76,7 @@ const SETTERS: &[(&str, Setter)] = &[
     ("mocks", |to, value| Ok(to.mocks(flag(value)?))),
     ("mocks_if", |to, value| Ok(to.mocks_if(value))),
     ("method_name", |to, value| pair(value).map(|(method, name)| to.method_name(method, name))),
+    ("service_name", |to, value| pair(value).map(|(service, name)| to.service_name(service, name))),
     ("extern_path", |to, value| pair(value).map(|(path, rust)| to.extern_path(path, rust))),
     ("bytes", |to, value| Ok(to.bytes(value))),
     ("btree_map", |to, value| Ok(to.btree_map(value))),
@@ -73,6 +86,8 @@ const SETTERS: &[(&str, Setter)] = &[
     ("enum_attribute", |to, value| pair(value).map(|(path, text)| to.enum_attribute(path, text))),
     ("field_attribute", |to, value| pair(value).map(|(path, text)| to.field_attribute(path, text))),
     ("compile_well_known_types", |to, value| Ok(to.compile_well_known_types(flag(value)?))),
+    ("enable_type_names", |to, value| Ok(to.enable_type_names(flag(value)?))),
+    ("skip_debug", |to, value| Ok(to.skip_debug(value))),
     ("disable_comments", |to, value| Ok(to.disable_comments(value))),
     ("grpc_service", |to, value| Ok(to.grpc_service(value))),
     ("mixed_service", |to, value| Ok(to.mixed_service(value))),
@@ -95,6 +110,14 @@ fn flag(value: &str) -> Result<bool, String> {
 fn pair(value: &str) -> Result<(&str, &str), String> {
     let pair = value.split_once('=').filter(|(path, value)| !path.is_empty() && !value.is_empty());
     pair.ok_or_else(|| "the value must be `PATH=VALUE`".to_owned())
+}
+
+/// A name without a folder, because generated files include each other by relative paths.
+fn file_name(value: &str) -> Result<String, String> {
+    if value.contains('/') {
+        return Err("the value must be the name of a file; `out_dir` sets its folder".to_owned());
+    }
+    relative(value).map(str::to_owned)
 }
 
 /// A path that stays in the output folder, which `protoc` demands.

@@ -29,15 +29,23 @@ pub fn call_type(
     }
     let call_type = match chosen.first().copied().unwrap_or(CallType::Rpc) {
         CallType::QuorumCall if server_streaming => CallType::StreamingQuorumCall,
-        CallType::Rpc if server_streaming && !chosen.is_empty() => CallType::StreamingRpc,
-        other if server_streaming => {
-            let help = if chosen.is_empty() {
-                "add `option (gorums.quorumcall) = true;`, remove `stream`, or name the service by `grpc_service` if \
-                 it is an ordinary gRPC service"
+        CallType::Rpc if server_streaming => {
+            if chosen.is_empty() {
+                mistakes.push((
+                    "a method that replies with a stream needs a call type".to_owned(),
+                    "add `option (gorums.rpc) = true;` to call one node, or `option (gorums.quorumcall) = true;` to \
+                     call all",
+                ));
+                CallType::Rpc
             } else {
-                "add `option (gorums.quorumcall) = true;`, or remove `stream`"
-            };
-            mistakes.push((format!("{} cannot reply with a stream", other.with_article()), help));
+                CallType::StreamingRpc
+            }
+        }
+        other if server_streaming => {
+            mistakes.push((
+                format!("{} cannot reply with a stream", other.with_article()),
+                "add `option (gorums.quorumcall) = true;`, or remove `stream`",
+            ));
             other
         }
         CallType::Rpc if client_streaming => CallType::Upload,

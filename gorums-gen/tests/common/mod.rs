@@ -80,6 +80,12 @@ import \"google/protobuf/empty.proto\";
 import \"gorums.proto\";
 ";
 
+/// A file of the plugin without its last line, which is all that a build script does not write.
+pub fn without_insertion_point(code: &str) -> &str {
+    code.strip_suffix("// @@protoc_insertion_point(module)\n")
+        .expect("the file ends with the insertion point")
+}
+
 /// Compares with a checked-in file; `BLESS=1 cargo test` writes it.
 pub fn assert_golden(name: &str, actual: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);

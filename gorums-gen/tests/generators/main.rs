@@ -5,8 +5,11 @@
 mod common;
 
 mod adoption;
+mod build_script;
 mod builder;
 mod golden;
 mod mistakes;
+mod pipeline;
 mod plugin;
 mod protoc;
+mod warnings;

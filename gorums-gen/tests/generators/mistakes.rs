@@ -63,9 +63,9 @@ fn a_multicast_may_be_written_as_a_stream_of_requests() {
 fn server_streaming_without_quorumcall() {
     assert_eq!(
         mistake("rpc A(M) returns (stream M);"),
-        "test.proto:6:1: test.S.A: an rpc cannot reply with a stream; \
-         add `option (gorums.quorumcall) = true;`, remove `stream`, or name the service by `grpc_service` if it is an \
-         ordinary gRPC service"
+        "test.proto:6:1: test.S.A: a method that replies with a stream needs a call type; \
+         add `option (gorums.rpc) = true;` to call one node, or `option (gorums.quorumcall) = true;` to call all; \
+         if the service is ordinary gRPC, set `grpc_service` to `test.S` instead"
     );
     assert_eq!(
         mistake("rpc A(M) returns (stream M) { option (gorums.unicast) = true; }"),
@@ -209,7 +209,8 @@ fn a_message_with_the_name_of_a_generated_item() {
     let clash = |item: &str, kind: &str| {
         format!(
             "test.proto:5:1: test.Storage: the generated item `{item}` would clash with the {kind} \
-             `test.{item}`; rename one of the two"
+             `test.{item}`; rename one of the two, \
+             or set `service_name` of `test.Storage` to give it another name in Rust only"
         )
     };
     // There is no quorum call, so nothing generated is called `StorageClient`.
@@ -231,7 +232,8 @@ fn a_message_with_the_name_of_a_mock() {
     assert_eq!(
         error.to_string(),
         "test.proto:5:1: test.S: the generated item `SMock` would clash with the message `test.SMock`; rename one \
-         of the two"
+         of the two, \
+         or set `service_name` of `test.S` to give it another name in Rust only"
     );
 }
 
@@ -244,7 +246,8 @@ fn a_message_with_the_name_of_the_service() {
     assert_eq!(
         only(project.mistakes()),
         "test.proto:1:53: p.storage: the generated item `Storage` would clash with the message \
-         `p.Storage`; rename one of the two"
+         `p.Storage`; rename one of the two, \
+         or set `service_name` of `p.storage` to give it another name in Rust only"
     );
 }
 
@@ -255,7 +258,8 @@ service StorageNode { rpc Read(M) returns (M) { option (gorums.quorumcall) = tru
     assert_eq!(
         only(Project::with_items(items).mistakes()),
         "test.proto:6:1: test.StorageNode: the generated item `StorageNodeClient` would clash with an \
-         item of the service `test.Storage`; rename one of the two"
+         item of the service `test.Storage`; rename one of the two, \
+         or set `service_name` of `test.StorageNode` to give it another name in Rust only"
     );
 }
 
@@ -263,8 +267,29 @@ service StorageNode { rpc Read(M) returns (M) { option (gorums.quorumcall) = tru
 fn a_service_named_like_the_type_parameter() {
     assert_eq!(
         only(Project::with_items("service T {}").mistakes()),
-        "test.proto:5:1: test.T: the generated code needs the name `T` for itself; rename the service"
+        "test.proto:5:1: test.T: the generated code needs the name `T` for itself; rename the service, \
+         or set `service_name` of `test.T` to give it another name in Rust only"
     );
+}
+
+#[test]
+fn another_name_of_a_service_settles_each_clash_and_stays_off_the_wire() {
+    let call = "{ rpc Get(M) returns (M) { option (gorums.quorumcall) = true; } }";
+    for (others, service) in
+        [("message RaftServer {}", "Raft"), (&format!("service Data {call}"), "DataNode"), ("", "T")]
+    {
+        let project = Project::with_items(&format!("message M {{}} {others} service {service} {call}"));
+        assert!(only(project.mistakes()).contains(&format!("set `service_name` of `test.{service}` ")));
+        project.compile(configure().service_name(format!("test.{service}"), "Other")).unwrap();
+        let code = project.output("test.rs");
+        for part in
+            ["trait Other:", "struct OtherServer<", "trait OtherClient<", &format!("\"test.{service}.Get\"")]
+        {
+            assert!(code.contains(part), "{part} in\n{code}");
+        }
+    }
+    let error = Project::with_methods("").compile(configure().service_name("S", "Other")).unwrap_err();
+    assert_eq!(error.messages(), ["service_name: there is no service `S`"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::common::Project;
+use crate::common::{Project, without_insertion_point};
 use gorums_gen::{configure, plugin};
 use proptest::prelude::*;
 use prost::Message;
@@ -11,7 +11,7 @@ use prost_types::compiler::CodeGeneratorResponse;
 
 /// A `CodeGeneratorRequest` whose files keep their options.
 #[derive(Clone, PartialEq, Message)]
-struct Request {
+pub(crate) struct Request {
     #[prost(string, repeated, tag = "1")]
     file_to_generate: Vec<String>,
     #[prost(string, optional, tag = "2")]
@@ -28,7 +28,7 @@ struct Set {
 
 impl Request {
     /// Compiles the first file; only `wanted` are to be generated.
-    fn new(files: &[(&str, &str)], wanted: &[&str], parameter: &str) -> Self {
+    pub(crate) fn new(files: &[(&str, &str)], wanted: &[&str], parameter: &str) -> Self {
         let project = Project::new(files);
         let set = project.path().join("set.bin");
         let first = [files[0].0];
@@ -41,16 +41,20 @@ impl Request {
         }
     }
 
-    fn run(&self) -> CodeGeneratorResponse {
+    pub(crate) fn run(&self) -> CodeGeneratorResponse {
         CodeGeneratorResponse::decode(plugin::run(&self.encode_to_vec()).response.as_slice()).unwrap()
     }
 
     /// The output files by name.
-    fn files(&self) -> Vec<(String, String)> {
+    pub(crate) fn files(&self) -> Vec<(String, String)> {
         let response = self.run();
         assert_eq!(response.error, None);
         let files = response.file.iter();
         files.map(|file| (file.name().to_owned(), file.content().to_owned())).collect()
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        plugin::run(&self.encode_to_vec()).warnings
     }
 
     fn error(&self) -> String {
@@ -71,7 +75,7 @@ fn the_code_is_that_of_the_builder() {
     let files = storage("").files();
     let [(name, code)] = files.as_slice() else { panic!("one file") };
     assert_eq!(name, "storage.rs");
-    assert_eq!(code, include_str!("../golden/storage.rs"));
+    assert_eq!(without_insertion_point(code), include_str!("../golden/storage.rs"));
 }
 
 #[test]
@@ -80,7 +84,7 @@ fn only_services() {
     let [(name, code)] = files.as_slice() else { panic!("one file") };
     assert_eq!(name, "storage.gorums.rs");
     assert!(!code.contains("struct ReadRequest"));
-    let services = code.split_once('\n').unwrap().1;
+    let services = without_insertion_point(code).split_once('\n').unwrap().1;
     assert!(include_str!("../golden/storage.rs").ends_with(services), "{services}");
 }
 

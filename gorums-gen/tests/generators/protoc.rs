@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::Project;
+use crate::common::{Project, without_insertion_point};
 
 /// `None`, with a message, if there is no `protoc`.
 fn protoc() -> Option<Command> {
@@ -65,7 +65,7 @@ fn protoc_gives_the_code_of_the_builder() {
     let project = Project::new(&[("test.proto", STORAGE)]);
     assert_success(&run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]));
     assert_eq!(project.outputs(), ["storage.rs"]);
-    assert_eq!(project.output("storage.rs"), include_str!("../golden/storage.rs"));
+    assert_eq!(without_insertion_point(&project.output("storage.rs")), include_str!("../golden/storage.rs"));
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn protoc_tells_the_mistakes() {
     let output = run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]);
     assert!(!output.status.success());
     let told = String::from_utf8(output.stderr).unwrap();
-    assert!(told.contains("test.S.A: an rpc cannot reply with a stream; "), "{told}");
+    assert!(told.contains("test.S.A: a method that replies with a stream needs a call type; "), "{told}");
     assert!(told.contains("test.S.Latency: `latency` would clash with "), "{told}");
     assert_eq!(project.outputs(), [""; 0]);
 }
@@ -100,6 +100,19 @@ fn descriptor_sets_of_protoc_keep_the_call_types() {
     let set = fs::read(project.path().join("set.bin")).unwrap();
     gorums_gen::configure().out_dir(project.out_dir()).compile_fds(&set).unwrap();
     assert_eq!(project.output("storage.rs"), include_str!("../golden/storage.rs"));
+}
+
+#[test]
+fn fields_of_proto2_may_share_their_name_in_json() {
+    let Some(mut protoc) = protoc() else { return };
+    let source = "syntax = \"proto2\"; package test;
+message M { message Inner { optional int32 part_1 = 1; optional int32 part1 = 2; } }";
+    let project = Project::new(&[("test.proto", source)]);
+    assert_success(&run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]));
+    let theirs = project.output("test.rs");
+    assert!(theirs.contains("pub part_1: ") && theirs.contains("pub part1: "), "{theirs}");
+    project.compile(gorums_gen::configure()).unwrap();
+    assert_eq!(project.output("test.rs"), without_insertion_point(&theirs));
 }
 
 /// Only newer versions know editions.
@@ -118,7 +131,7 @@ service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
     assert_success(&output);
     let theirs = project.output("test.rs");
     project.compile(gorums_gen::configure()).unwrap();
-    assert_eq!(theirs, project.output("test.rs"));
+    assert_eq!(without_insertion_point(&theirs), project.output("test.rs"));
     assert!(theirs.contains("trait SClient") && theirs.contains("#[prost(string, optional, tag = \"2\")]"));
 }
 
@@ -141,7 +154,7 @@ enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_
     let set = fs::read(project.path().join("set.bin")).unwrap();
     gorums_gen::configure().out_dir(project.out_dir()).compile_fds(&set).unwrap();
     assert_eq!(project.outputs(), ["test.rs"]);
-    assert_eq!(project.output("test.rs"), theirs);
+    assert_eq!(project.output("test.rs"), without_insertion_point(&theirs));
 }
 
 /// Files of editions 2023 and 2024, as Gorums for Go has them, with a copy of the options beside them. Each says what it is
@@ -186,7 +199,7 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
             .compile_protos(&files.iter().map(|file| folder.join(file)).collect::<Vec<_>>(), &[&folder])
             .unwrap();
         for (code, name) in theirs {
-            assert_eq!(code, project.output(&name), "{name}");
+            assert_eq!(without_insertion_point(&code), project.output(&name), "{name}");
         }
     }
 }

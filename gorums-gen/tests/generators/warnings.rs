@@ -1,0 +1,115 @@
+//! Slips with which the plugin still succeeds, and what it says about them.
+
+use crate::plugin::Request;
+
+const FILES: &[(&str, &str)] = &[
+    (
+        "shop.proto",
+        "syntax = \"proto3\"; package acme.shop; import \"gorums.proto\"; import \"item.proto\"; import \"id.proto\";
+         import \"google/protobuf/timestamp.proto\";
+         service Store { rpc GetAll(Order) returns (Item) { option (gorums.quorumcall) = true; } }
+         message Order { map<string, ids.Id> ids = 1; google.protobuf.Timestamp time = 2; oneof kind { bytes raw = 3; } }",
+    ),
+    ("item.proto", "syntax = \"proto3\"; package acme.shop; message Item {}"),
+    (
+        "id.proto",
+        "syntax = \"proto3\"; package ids; import \"gorums.proto\"; message Id {}
+         service Ids { rpc Next(Id) returns (Id) { option (gorums.rpc) = true; } }",
+    ),
+];
+
+const SHOP: &[&str] = &["shop.proto", "item.proto"];
+
+fn warnings(wanted: &[&str], parameter: &str) -> Vec<String> {
+    Request::new(FILES, wanted, parameter).warnings()
+}
+
+#[test]
+fn a_path_in_the_wrong_form_changes_nothing_and_gets_the_right_one() {
+    let plain = Request::new(FILES, SHOP, "").files();
+    for (setting, wrong, right, value) in [
+        ("concurrent", "acme.shop.Store", ".acme.shop.Store", ""),
+        ("concurrent", "Store", ".acme.shop.Store", ""),
+        ("concurrent", "acme", ".acme", ""),
+        ("concurrent", "true", ".", ""),
+        ("concurrent", "Store.get_all", ".acme.shop.Store.GetAll", ""),
+        ("concurrent", "/acme.shop.Store/GetAll", ".acme.shop.Store.GetAll", ""),
+        ("codec", "acme.shop.Store", ".acme.shop.Store", "=Own"),
+        ("method_name", ".acme.shop.Store.GetAll", "acme.shop.Store.GetAll", "=fetch"),
+        ("service_name", "Store", "acme.shop.Store", "=Shop"),
+        ("grpc_service", "acme.shop", ".acme.shop", ""),
+        ("mixed_service", ".Store", ".acme.shop.Store", ""),
+        ("bytes", "acme.shop.Order", ".acme.shop.Order", ""),
+        ("type_attribute", "acme.shop", ".acme.shop", "=#[own]"),
+    ] {
+        let request = Request::new(FILES, SHOP, &format!("{setting}={wrong}{value}"));
+        let [warning] = <[_; 1]>::try_from(request.warnings()).expect(wrong);
+        assert!(warning.starts_with(&format!("{setting}: ")), "{warning}");
+        assert!(
+            warning.ends_with(&format!("`{wrong}`, so the setting has no effect; write `{right}`")),
+            "{warning}"
+        );
+        assert_eq!(request.files(), plain, "{wrong}");
+    }
+    assert_eq!(
+        warnings(SHOP, "concurrent=.acme.shop.Store,bytes=.acme.shop.Order,boxed=Order.kind.raw"),
+        [""; 0]
+    );
+}
+
+#[test]
+fn a_name_that_a_generated_package_lacks() {
+    assert_eq!(
+        warnings(SHOP, "concurrent=acme.shop.Store.Put"),
+        [
+            "concurrent: no method matches `acme.shop.Store.Put`, so the setting has no effect; write the full name of a \
+          method as in the .proto file"
+        ]
+    );
+}
+
+#[test]
+fn names_of_other_packages_are_left_to_their_runs() {
+    let others =
+        "concurrent=ids.Ids,concurrent=.acme.shop.admin.Admin,grpc_service=acme.bank.Store,bytes=.other";
+    assert_eq!(warnings(SHOP, others), [""; 0]);
+}
+
+#[test]
+fn a_setting_for_messages_in_a_run_without_them() {
+    assert_eq!(
+        warnings(SHOP, "insert_include,bytes=.,extern_path=.ids=::ids"),
+        ["bytes: `.` has no effect, because this run generates no messages; give it to the plugin that does"]
+    );
+}
+
+#[test]
+fn a_run_on_a_part_of_a_package() {
+    assert_eq!(
+        warnings(&["shop.proto"], ""),
+        [
+            "item.proto: this run generates the package `acme.shop` without this file, so the output is incomplete; pass \
+          all files in one run (with buf, set `strategy: all` and leave out `--path`)"
+        ]
+    );
+    for complete in ["messages=false", "extern_path=.acme.shop.Item=::items::Item"] {
+        assert_eq!(warnings(&["shop.proto"], complete), [""; 0], "{complete}");
+    }
+}
+
+#[test]
+fn an_include_file_that_lacks_an_imported_package() {
+    for incomplete in
+        ["include_file=mod.rs", "include_file=mod.rs,messages=false,extern_path=.ids=crate::ids"]
+    {
+        let [warning] = <[_; 1]>::try_from(warnings(SHOP, incomplete)).expect(incomplete);
+        assert!(
+            warning.contains("does not generate: `ids`; ") && warning.contains("`strategy: all`"),
+            "{warning}"
+        );
+        assert_eq!(warnings(&["shop.proto", "item.proto", "id.proto"], incomplete), [""; 0]);
+    }
+    assert_eq!(warnings(SHOP, "include_file=mod.rs,extern_path=.ids=::ids"), [""; 0]);
+    let well_known = warnings(SHOP, "include_file=mod.rs,extern_path=.ids=::ids,compile_well_known_types");
+    assert!(well_known[0].contains("does not generate: `google.protobuf`; "), "{well_known:?}");
+}
