@@ -121,13 +121,13 @@ impl Outbox {
         if state.is_driver_running { None } else { state.age.next_step(given, now) }
     }
 
-    /// Waits until the driver gets its turn at the overdue replies, or handlers have given way to them for long enough.
+    /// Waits until the driver gets its turn at the overdue replies, or handlers have slept for them long enough.
     pub(crate) async fn wait_for_overdue_batch(&self) {
         let driver_runs = self.room_freed.notified();
         let deadline = {
             let state = self.state.lock();
             let is_driver_queued = !state.is_driver_running && state.driver_waker.is_none();
-            state.age.give_way_deadline().filter(|_| is_driver_queued && self.is_overdue())
+            state.age.sleep_deadline.filter(|_| is_driver_queued && self.is_overdue())
         };
         if let Some(deadline) = deadline {
             let _ = timeout_at(deadline, driver_runs).await;

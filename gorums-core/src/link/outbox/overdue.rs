@@ -12,9 +12,9 @@ use tokio::time::Instant;
 /// waiting for more messages: on a busy runtime, rounds are long.
 pub(crate) const MAX_DELAY: Duration = Duration::from_micros(500);
 
-/// How long handlers give way to one batch, all of them together. Even on a busy machine, the driver gets its turn sooner, unless
+/// How long handlers sleep for one batch, all of them together. Even on a busy machine, the driver gets its turn sooner, unless
 /// its thread is blocked.
-const MAX_GIVE_WAY: Duration = Duration::from_millis(50);
+const MAX_SLEEP: Duration = Duration::from_millis(50);
 
 /// How a handler lets the driver go first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub(super) struct BatchAge {
     number: u64,
     /// [`MAX_DELAY`] after the first handler ran ahead of it.
     overdue_at: Option<Instant>,
+    /// [`MAX_SLEEP`] after the first handler began to sleep for it.
+    pub(super) sleep_deadline: Option<Instant>,
 }
 
 /// The batch to which a handler last gave way, and how.
@@ -44,25 +46,21 @@ impl BatchAge {
         now >= *self.overdue_at.get_or_insert_with(|| now + MAX_DELAY)
     }
 
-    /// When handlers stop giving way to the batch.
-    pub(super) fn give_way_deadline(&self) -> Option<Instant> {
-        self.overdue_at.map(|overdue_at| overdue_at + MAX_GIVE_WAY)
-    }
-
     /// How a handler has to give way to the overdue batch; `None` if it may run.
-    pub(super) fn next_step(&self, given: &mut GivenWay, now: Instant) -> Option<GiveWay> {
-        self.give_way_deadline().filter(|deadline| now < *deadline)?;
+    pub(super) fn next_step(&mut self, given: &mut GivenWay, now: Instant) -> Option<GiveWay> {
         let step = match given.0.filter(|(batch, _)| *batch == self.number) {
             None => GiveWay::Yield,
-            Some((_, GiveWay::Yield)) => GiveWay::Sleep,
-            Some((_, GiveWay::Sleep)) => return None,
+            Some((_, GiveWay::Yield)) if now < *self.sleep_deadline.get_or_insert(now + MAX_SLEEP) => {
+                GiveWay::Sleep
+            }
+            Some(_) => return None,
         };
         given.0 = Some((self.number, step));
         Some(step)
     }
 
     pub(super) fn begin_next_batch(&mut self) {
-        *self = Self { number: self.number + 1, overdue_at: None };
+        *self = Self { number: self.number + 1, ..Self::default() };
     }
 }
 
@@ -83,10 +81,15 @@ mod tests {
     }
 
     #[test]
-    fn all_handlers_share_one_deadline_for_a_batch() {
+    fn all_handlers_share_one_deadline_from_the_first_sleep_on() {
         let (mut age, start) = (BatchAge::default(), Instant::now());
+        // The handler that overtakes the batch may run for longer than the others would sleep.
         age.record_overtaking(start);
-        let step_of_new_handler = |after| age.next_step(&mut GivenWay::default(), start + MAX_DELAY + after);
-        assert_eq!([MAX_GIVE_WAY / 2, MAX_GIVE_WAY].map(step_of_new_handler), [Some(GiveWay::Yield), None]);
+        let mut new_handler_sleeps = |after| {
+            let (mut given, now) = (GivenWay::default(), start + after);
+            assert_eq!(age.next_step(&mut given, now), Some(GiveWay::Yield));
+            age.next_step(&mut given, now) == Some(GiveWay::Sleep)
+        };
+        assert_eq!([4, 5, 6].map(|halves| new_handler_sleeps(halves * MAX_SLEEP / 2)), [true, true, false]);
     }
 }
