@@ -1,40 +1,63 @@
 //! Lets other tasks run now and then, in a loop whose futures are all ready at once.
 
 use std::future::poll_fn;
-use std::mem;
+use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::{has_budget_remaining, poll_proceed};
+use tokio::task::yield_now;
 
 /// Spends one unit of Tokio's cooperative budget before a future returns, unless that future has had to wait anyway.
 ///
-/// It yields at most once. So the future gets on even if another one in its task always uses up the budget.
-#[derive(Default)]
-pub(crate) struct Cooperation {
-    is_done: bool,
+/// Without a budget, it yields in two steps. Tokio's own yield lets the runtime poll its timers and sockets, but its wake-up comes only
+/// after the task has returned, which never happens inside a `block_on`. So the first step wakes the future at once. If the budget is
+/// then renewed, the task does return, and Tokio's yield follows.
+///
+/// After that, the future gets on even if another one in its task always uses up the budget.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum Cooperation {
+    #[default]
+    Unspent,
+    /// The first step has woken the waker at this address. With another one, the future may have moved into a `block_on`.
+    Woken(usize),
+    Done,
 }
 
 impl Cooperation {
-    /// Records that the future has returned `Pending`, so that other tasks have had their turn.
+    /// Records that the future has returned `Pending`, so that other tasks have had their turn. A yield that has begun goes on.
     pub(crate) fn record_wait(&mut self) {
-        self.is_done = true;
+        if *self == Self::Unspent {
+            *self = Self::Done;
+        }
     }
 
     #[inline]
     pub(crate) fn poll_spend(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if mem::replace(&mut self.is_done, true) || try_spend(cx) {
+        if *self == Self::Done || *self == Self::Unspent && try_spend(cx) {
+            *self = Self::Done;
             return Poll::Ready(());
         }
-        // Tokio would put this wake-up off until the task has returned, which it never does while it waits in a `block_on`.
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        self.poll_yield(cx)
+    }
+
+    #[cold]
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let woken = Self::Woken(cx.waker().data().addr());
+        if *self == Self::Unspent {
+            *self = woken;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let has_task_returned = *self == woken && try_spend(cx);
+        *self = Self::Done;
+        if has_task_returned { pin!(yield_now()).poll(cx) } else { Poll::Ready(()) }
     }
 
     /// Like [`poll_spend`](Self::poll_spend), for a stream: the next item costs a unit again.
     #[inline]
     pub(crate) fn poll_spend_for_item(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.poll_spend(cx));
-        self.is_done = false;
+        *self = Self::Unspent;
         Poll::Ready(())
     }
 }

@@ -132,6 +132,29 @@ async fn awaiting_what_is_settled_gives_way() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_runtime_polls_its_timers_and_sockets_when_a_loop_gives_way() {
+    let (_cluster, nodes) = serve().await;
+    for is_stream in [false, true] {
+        let (none, mut replies) = (nodes.take(0), answered(FeedClient::count(&nodes).send()).await);
+        let looping = spawn(async move {
+            // Tokio resumes this task when it has polled them.
+            let (polled, mut rounds) = (spawn(tokio::task::yield_now()), 0);
+            while !polled.is_finished() {
+                if is_stream {
+                    drop(replies.next().await)
+                } else {
+                    drop(none.note().queued().await)
+                }
+                rounds += 1;
+            }
+            rounds
+        });
+        let rounds = looping.await.unwrap();
+        assert!(rounds < ROUNDS, "{is_stream}: {rounds}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
     let (_cluster, nodes) = serve().await;
     let mut replies = answered(FeedClient::count(&nodes).send()).await;
