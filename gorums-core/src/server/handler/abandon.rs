@@ -8,7 +8,7 @@ use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use tonic::Status;
 
@@ -93,11 +93,19 @@ impl Interceptor for Droppable {
         next.was_run = Some(has_passed_on.clone());
         let mut intercepting = self.inner.intercept_boxed(call, next);
         let mut abandoned = pin!(abandoned(&request, self.policy.outlives_stream));
-        poll_fn(|cx| match intercepting.as_mut().poll(cx) {
-            Poll::Pending if !has_passed_on.load(Relaxed) => {
-                abandoned.as_mut().poll(cx).map(|()| Err(dropped(&request)))
+        let mut is_abandoned = false;
+        poll_fn(|cx| {
+            loop {
+                let polled = intercepting.as_mut().poll(cx);
+                if polled.is_ready() || has_passed_on.load(Relaxed) {
+                    return polled;
+                } else if is_abandoned {
+                    return Poll::Ready(Err(dropped(&request)));
+                }
+                // One more poll follows, so that an interceptor that awaits its cancellation gets to see it.
+                ready!(abandoned.as_mut().poll(cx));
+                is_abandoned = true;
             }
-            polled => polled,
         })
         .await
     }
