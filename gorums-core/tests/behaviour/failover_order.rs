@@ -93,3 +93,65 @@ async fn a_node_gets_its_place_back_when_it_replies_to_a_failover() {
     assert_eq!(append_from(NEAR, &nodes).await.unwrap(), NEAR);
     assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), NEAR);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_node_that_hangs_now_goes_behind_one_that_has_hung_before() {
+    // Which nodes get staged reads, and whether all get plain ones.
+    let reads: [(&[u32], bool); 4] = [(&[], false), (&[1, 2, 3], false), (&[1, 2, 3], true), (&[1, 2], true)];
+    for ((staged, has_plain_reads), [before, now]) in
+        reads.into_iter().flat_map(|reads| [[NEAR, FAR], [FAR, NEAR]].map(|hung| (reads, hung)))
+    {
+        let (_cluster, nodes, hung) = start().await;
+        let read_and_pause = async || {
+            for _ in 0..15 {
+                if !staged.is_empty() {
+                    nodes
+                        .only(staged.iter().copied())
+                        .read()
+                        .staged(Stage::adaptive())
+                        .first()
+                        .await
+                        .unwrap();
+                }
+                if has_plain_reads {
+                    nodes.read().all().await.unwrap();
+                }
+                sleep(SECOND).await;
+            }
+        };
+        read_and_pause().await;
+        // A long wait leaves this node with an average that the other never reaches.
+        hung.store(before, SeqCst);
+        append_from(FOLLOWER, &nodes.only([FOLLOWER, before])).await.unwrap_err();
+        hung.store(now, SeqCst);
+        let mut lost = 0;
+        for _ in 0..10 {
+            let write = nodes.node(FOLLOWER).unwrap().append().timeout(100 * MS).failover(&nodes);
+            lost += u32::from(write.await.is_err());
+            read_and_pause().await;
+        }
+        assert_eq!(lost, 1, "{staged:?}, {has_plain_reads}, {before} and then {now}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn plain_calls_or_a_new_connection_give_a_node_its_place_back() {
+    for has_staged_reads in [false, true] {
+        let (cluster, nodes, hung) = start().await;
+        hung.store(NEAR, SeqCst);
+        append_from(FOLLOWER, &nodes).await.unwrap_err();
+        hung.store(0, SeqCst);
+        for _ in 0..60 {
+            if has_staged_reads {
+                nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
+            }
+            nodes.read().all().await.unwrap();
+            sleep(SECOND).await;
+        }
+        if has_staged_reads {
+            cluster.faults(NEAR).reset();
+            sleep(SECOND).await;
+        }
+        assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), NEAR, "{has_staged_reads}");
+    }
+}

@@ -52,7 +52,7 @@ impl Attempts {
         let (target, fault) = (reply.target, reply.result.as_ref().err());
         self.scheduler.end_attempt(target.index());
         if fault.is_none() && self.scheduler.is_failover() {
-            flight.node(target).counters().latency.set_has_ignored_failover(false);
+            flight.node(target).counters().latency.forget_unanswered_failover();
         }
         self.may_have_run[target.index()] = fault.is_none_or(Fault::is_ambiguous);
         fault.is_some_and(|fault| {

@@ -21,7 +21,7 @@ pub(in crate::call) struct Rank<'a> {
 
 impl<'a> Rank<'a> {
     pub(in crate::call) fn of(node: &'a Node) -> Self {
-        Self::new(matches!(node.state(), NodeState::Idle | NodeState::Connected), node.counters())
+        Self::new(is_usable(node), node.counters())
     }
 
     pub(in crate::call) fn new(is_usable: bool, counters: &'a Counters) -> Self {
@@ -50,16 +50,23 @@ impl<'a> Rank<'a> {
 
 /// The indices of the nodes other than `first`, in the order in which a failover asks them.
 ///
-/// A failover makes no trials. It asks one node at a time, so a trial of a node that still hangs would cost the whole call (G2).
+/// A failover makes no trials. It asks one node at a time, so a trial of a node that still hangs would cost the whole call (G2). For the same
+/// reason, nodes that have left a failover unanswered come after the others, the most recent one last.
 pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
     let mut order: Order = (0..nodes.len()).collect();
     order.retain(|index| nodes[*index] != *first);
+    sort_by_key(&mut order, |index| Rank::of(&nodes[*index]).key());
+    // A node whose disk hangs passes each trial of a staged call with a read, and would then cost a write each time.
+    let trusts_averages = !nodes.iter().any(|node| node.counters().latency.has_had_trial());
     sort_by_key(&mut order, |index| {
-        let mut rank = Rank::of(&nodes[*index]);
-        rank.has_failed_without_reply |= rank.counters.latency.misleads_failovers();
-        rank.key()
+        let node = &nodes[*index];
+        (!is_usable(node), node.counters().latency.unanswered_failover(trusts_averages))
     });
     order
+}
+
+fn is_usable(node: &Node) -> bool {
+    matches!(node.state(), NodeState::Idle | NodeState::Connected)
 }
 
 #[cfg(test)]

@@ -14,6 +14,9 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The least number of calls that pass a node over between two trials. Otherwise, every call of a slow caller would be a trial.
 const CALLS_BETWEEN_TRIALS: u8 = 4;
 
+/// Counts the requests of failovers that were left unanswered, so that a later one has a higher number, whatever its node is.
+static UNANSWERED_FAILOVERS: AtomicU64 = AtomicU64::new(0);
+
 pub(crate) struct LatencyAverage {
     /// In nanoseconds, or 0 before the first reply.
     average: AtomicU64,
@@ -24,21 +27,22 @@ pub(crate) struct LatencyAverage {
     last_trial_millis: AtomicU64,
     /// How many calls have passed the node over since then, as far as that matters.
     times_passed_over: AtomicU8,
-    /// Whether a failover has waited for the node in vain, and the node has replied to none since.
-    has_ignored_failover: AtomicBool,
+    /// The [number](UNANSWERED_FAILOVERS) of the last failover that has waited for the node in vain, or 0.
+    unanswered_failover: AtomicU64,
+    /// The average just after that failover.
+    average_after_failover: AtomicU64,
 }
 
 impl Default for LatencyAverage {
     fn default() -> Self {
-        let (average, is_on_trial, last_trial_millis, times_passed_over, has_ignored_failover) =
-            Default::default();
         Self {
-            average,
-            is_on_trial,
+            average: 0.into(),
+            is_on_trial: false.into(),
             created: Instant::now(),
-            last_trial_millis,
-            times_passed_over,
-            has_ignored_failover,
+            last_trial_millis: 0.into(),
+            times_passed_over: 0.into(),
+            unanswered_failover: 0.into(),
+            average_after_failover: 0.into(),
         }
     }
 }
@@ -88,14 +92,26 @@ impl LatencyAverage {
         self.is_on_trial.store(true, Relaxed);
     }
 
-    pub(crate) fn set_has_ignored_failover(&self, has_ignored: bool) {
-        self.has_ignored_failover.store(has_ignored, Relaxed);
+    pub(crate) fn has_had_trial(&self) -> bool {
+        self.last_trial_millis.load(Relaxed) > 0
     }
 
-    /// Whether failovers cannot trust the average, because trials erase what they have learned. A node whose disk hangs passes
-    /// each trial with a read, and would then cost a write each time.
-    pub(crate) fn misleads_failovers(&self) -> bool {
-        self.has_ignored_failover.load(Relaxed) && self.last_trial_millis.load(Relaxed) > 0
+    /// Records that a failover has waited for the node in vain. The average has to include that wait already.
+    pub(crate) fn record_unanswered_failover(&self) {
+        self.average_after_failover.store(self.average.load(Relaxed), Relaxed);
+        self.unanswered_failover.store(UNANSWERED_FAILOVERS.fetch_add(1, Relaxed) + 1, Relaxed);
+    }
+
+    /// Called when the node replies to a failover, or may have restarted.
+    pub(crate) fn forget_unanswered_failover(&self) {
+        self.unanswered_failover.store(0, Relaxed);
+    }
+
+    /// The number of the last failover that the node has left unanswered, or 0. With `trusts_average`, that failover no longer counts
+    /// once other calls have lowered the average.
+    pub(crate) fn unanswered_failover(&self, trusts_average: bool) -> u64 {
+        let is_faster = self.average.load(Relaxed) < self.average_after_failover.load(Relaxed);
+        if trusts_average && is_faster { 0 } else { self.unanswered_failover.load(Relaxed) }
     }
 }
 

@@ -129,6 +129,7 @@ impl Counters {
 
     pub(crate) fn record_connection(&self) {
         self.min_ping_nanos.store(0, Relaxed);
+        self.latency.forget_unanswered_failover();
         self.connections_made.fetch_add(1, Relaxed);
     }
 

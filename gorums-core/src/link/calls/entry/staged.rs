@@ -139,10 +139,12 @@ impl Entry {
             if record.progress.is_in_flight() {
                 let waited = now - self.start_times.of_request(node.ordinal).at;
                 let counters = &node.endpoint.counters;
-                if self.start_times.staging == Some(Staging::Failover) && counters.latency() < Some(waited) {
-                    counters.latency.set_has_ignored_failover(true);
-                }
+                // A caller that drops its call early says nothing about the node.
+                let is_late = self.is_past_deadline(now) || counters.latency() < Some(waited);
                 counters.record_latency_lower_bound(waited);
+                if is_late && self.start_times.staging == Some(Staging::Failover) {
+                    counters.latency.record_unanswered_failover();
+                }
             }
         }
     }
