@@ -141,9 +141,9 @@ async fn the_runtime_polls_its_timers_and_sockets_when_a_loop_gives_way() {
             let (polled, mut rounds) = (spawn(tokio::task::yield_now()), 0);
             while !polled.is_finished() {
                 if is_stream {
-                    drop(replies.next().await)
+                    drop(replies.next().await);
                 } else {
-                    drop(none.note().queued().await)
+                    drop(none.note().queued().await);
                 }
                 rounds += 1;
             }
