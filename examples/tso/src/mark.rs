@@ -5,8 +5,6 @@ use std::io;
 use bytes::Bytes;
 use raft::{Application, ApplicationState};
 
-use crate::recovery::Floor;
-
 /// The key of the mark in the state of the application.
 pub(crate) const KEY: &[u8] = b"tso/mark";
 
@@ -102,8 +100,19 @@ impl Application for MarkMachine {
     }
 
     fn recover(&self, state: &mut ApplicationState<'_, '_>) -> io::Result<()> {
-        Floor::default().recover(state)
+        recover_with_floor(state, 0)
     }
+}
+
+/// Gives the saved mark the epoch of a recovered cluster, and raises it to at least `floor` milliseconds.
+pub(crate) fn recover_with_floor(state: &mut ApplicationState<'_, '_>, floor: u64) -> io::Result<()> {
+    let saved = decode_saved(state.get(KEY)?)?.map_or(0, |mark| mark.physical);
+    state.put(KEY, &Mark { epoch: RECOVERED, physical: saved.max(floor) }.encode())
+}
+
+pub(crate) fn decode_saved(saved: Option<Bytes>) -> io::Result<Option<Mark>> {
+    let damaged = || io::Error::other("the mark in the state is damaged");
+    saved.map(|bytes| Mark::decode(&bytes).ok_or_else(damaged)).transpose()
 }
 
 /// What becomes of a mark when a leader wants another one.

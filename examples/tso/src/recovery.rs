@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use raft::{Application, ApplicationState, Inspection};
 
-use crate::mark::{KEY, Mark, MarkMachine, RECOVERED};
+use crate::mark::{KEY, Mark, MarkMachine, decode_saved, recover_with_floor};
 use crate::timestamp::MAX_PHYSICAL;
 
 /// The highest floor, in milliseconds. It leaves a century of timestamps; an oracle stops for good when they are used up.
@@ -43,8 +43,7 @@ impl Application for Floor {
     }
 
     fn recover(&self, state: &mut ApplicationState<'_, '_>) -> io::Result<()> {
-        let saved = decode(state.get(KEY)?)?.map_or(0, |mark| mark.physical);
-        state.put(KEY, &Mark { epoch: RECOVERED, physical: saved.max(self.0) }.encode())
+        recover_with_floor(state, self.0)
     }
 }
 
@@ -55,11 +54,6 @@ impl Mark {
     ///
     /// The mark is damaged, or the disk cannot be read.
     pub fn saved_in(directory: &Inspection) -> io::Result<Option<Self>> {
-        decode(directory.application_value(KEY)?)
+        decode_saved(directory.application_value(KEY)?)
     }
-}
-
-fn decode(stored: Option<Bytes>) -> io::Result<Option<Mark>> {
-    let damaged = || io::Error::other("the mark in the state is damaged");
-    stored.map(|bytes| Mark::decode(&bytes).ok_or_else(damaged)).transpose()
 }
