@@ -19,7 +19,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// deadline is that of the whole call. A failover makes no [trials](crate::Stage#trials), so a node that was slow stays behind
     /// until other calls have measured it again. A node that has left a failover unanswered is asked after the others, the most
     /// recent one last. It gets its place back when it replies to a failover, or is connected anew. Its replies to other calls count
-    /// too, unless staged calls make trials on these nodes.
+    /// too, unless a staged call has made a trial on these nodes.
     ///
     /// A reply counts as an answer. So does a status of the class [`Permanent`](crate::ErrorClass::Permanent), such as
     /// `NOT_FOUND`, because other nodes would return it, too. After every other failure, the call asks the next node at
