@@ -1,4 +1,4 @@
-//! What becomes of running handlers and their calls when a server stops, or a caller closes.
+//! Running handlers and their calls, when a server stops or a caller closes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -16,7 +16,7 @@ use crate::proto::{
 };
 use crate::types::Id;
 
-/// What [`Client::replace_and_report`] has changed. It displays as a line for the operator.
+/// The result of [`Client::replace_and_report`]. It displays as a line for the operator.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Replacement {

@@ -21,7 +21,7 @@ use crate::storage::state_tables::{self, APPLICATION, STORE};
 use crate::storage::{Application, ApplicationState, Flaw, Storage, log_tables, open_error};
 use crate::types::{Id, Payload, term_of};
 
-/// What the directory of a stopped node contains. It displays as a report for the operator.
+/// A summary of the directory of a stopped node. It displays as a report for the operator.
 ///
 /// Of the directories of one cluster, the newest has the highest `(last_term, last_index)`. Raft elects its leaders by the same
 /// rule (section 5.4.1 of its paper). No node can start on the directory until this is dropped.

@@ -1,4 +1,4 @@
-//! What the program tells an operator who recovers a cluster, or changes its members.
+//! The advice and the warnings for an operator who recovers a cluster, or changes its members.
 
 use std::process::Command;
 

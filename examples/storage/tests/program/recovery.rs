@@ -7,9 +7,9 @@ use ::common::testing::fixtures::contents;
 
 use crate::common::{Cluster, Server, eventually, free_addresses, refused};
 
-/// What the store has acknowledged when the copies are made.
+/// The writes that the store has acknowledged when the copies are made.
 const COPIED: &str = "changed = copied\ndoomed = copied\nkept = first\n";
-/// What it has acknowledged at the end.
+/// The writes that it has acknowledged at the end.
 const FINAL: &str = "added = recovered\nchanged = recovered\nkept = first\n";
 
 #[test]

@@ -8,7 +8,7 @@ use crate::wire::signal::{self, Signal};
 
 /// How many bytes of requests each end may send. It applies only if the peer has announced the protocol feature `backlog`.
 pub(crate) struct RequestCredit {
-    /// What the peer has granted for the requests of this end.
+    /// The credit that the peer has granted for the requests of this end.
     pub(crate) granted: Credit,
     /// The flow-control window for the peer's requests.
     pub(super) window: RequestWindow,
