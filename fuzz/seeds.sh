@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Makes the seeds of each target, in corpus/, from the recorded messages.
+# Makes the seeds of each target, in corpus/, from the recorded messages and with OpenSSL.
 set -euo pipefail
 cd "$(dirname "$0")"
 recorded=../gorums-core/tests/behaviour/vectors/recorded.txt
-mkdir -p corpus/envelope corpus/stream corpus/lean
+mkdir -p corpus/envelope corpus/stream corpus/lean corpus/keys
 
 # Writes hexadecimal digits as bytes.
 unhex() {
@@ -26,3 +26,15 @@ done <<< "$messages"
 # Everything in one stream, in pieces of 100 bytes, and a message with a deadline.
 printf %s "0164$(tr -d ' \n' <<< "$messages")" | unhex > corpus/stream/recorded-all
 printf '\x08\x01\x12\x03a.b\x22\x15\x0a\x0cgrpc-timeout\x12\x055000m\x2a\x01x' > corpus/envelope/deadline
+
+# Each kind of key: alone, as a public key and in a certificate, in both encodings, and as one file with its certificate.
+for kind in ed25519 "ec -pkeyopt ec_paramgen_curve:P-256" rsa:2048; do
+    seed=corpus/keys/${kind%%[ :]*}
+    # shellcheck disable=SC2086 # the kind may have options
+    openssl req -x509 -newkey $kind -nodes -subj /CN=seed -keyout "$seed.key" -out "$seed.pem" 2>/dev/null
+    openssl pkey -in "$seed.key" -outform der -out "$seed.key.der"
+    openssl pkey -in "$seed.key" -pubout -out "$seed.pub"
+    openssl pkey -in "$seed.key" -pubout -outform der -out "$seed.pub.der"
+    openssl x509 -in "$seed.pem" -outform der -out "$seed.der"
+    cat "$seed.pem" "$seed.key" > "$seed.both"
+done

@@ -1,8 +1,7 @@
 //! A Python client on grpcio, a gRPC stack that shares nothing with this one, calls nodes and is called back.
 //!
-//! Needs `pip install -r tests/python/requirements.txt`. Without it the test says so and passes, unless
-//! `PYTHON_REQUIRED` is set. `PYTHON` is the interpreter, `python3` if it is not set.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
+//! Needs `pip install -r tests/python/requirements.txt`. `PYTHON` is the interpreter, `python3` if it is not set.
+#![allow(clippy::unwrap_used)]
 
 #[path = "python/interop.rs"]
 mod interop;
@@ -109,8 +108,8 @@ fn python() -> OsString {
     if Path::new(&python).is_file() { std::path::absolute(python).unwrap().into() } else { python }
 }
 
-/// Where the scripts are, next to what `grpc_tools` makes of the `.proto`. `None` without `grpc_tools`.
-async fn scripts(folder: &str) -> Option<PathBuf> {
+/// Where the scripts are, next to what `grpc_tools` makes of the `.proto`.
+async fn scripts(folder: &str) -> PathBuf {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python");
     let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
     std::fs::create_dir_all(&scripts).unwrap();
@@ -125,15 +124,11 @@ async fn scripts(folder: &str) -> Option<PathBuf> {
         .current_dir(sources)
         .stderr(Stdio::piped())
         .output()
-        .await;
-    let why = match compiled {
-        Ok(compiled) if compiled.status.success() => return Some(scripts),
-        Ok(compiled) => String::from_utf8_lossy(&compiled.stderr).into_owned(),
-        Err(error) => error.to_string(),
-    };
-    assert!(env::var_os("PYTHON_REQUIRED").is_none(), "no grpc_tools: {why}");
-    eprintln!("skipped, without `pip install -r tests/python/requirements.txt`: {why}");
-    None
+        .await
+        .expect("there is no Python: set PYTHON");
+    let why = String::from_utf8_lossy(&compiled.stderr);
+    assert!(compiled.status.success(), "run `pip install -r tests/python/requirements.txt`: {why}");
+    scripts
 }
 
 async fn serve() -> (String, ServerHandle) {
@@ -148,8 +143,9 @@ async fn serve() -> (String, ServerHandle) {
 }
 
 #[tokio::test]
+#[ignore = "needs Python with grpcio"]
 async fn a_python_client_makes_every_kind_of_call() {
-    let Some(scripts) = scripts("python").await else { return };
+    let scripts = scripts("python").await;
     let nodes = [serve().await, serve().await, serve().await];
     let called = Command::new(python())
         .arg(scripts.join("client.py"))
@@ -166,8 +162,9 @@ async fn a_python_client_makes_every_kind_of_call() {
 }
 
 #[tokio::test]
+#[ignore = "needs Python with grpcio"]
 async fn grpcio_accepts_the_certificates_of_the_guide() {
-    let Some(folder) = scripts("python-tls").await else { return };
+    let folder = scripts("python-tls").await;
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/src/security.md");
     let page = std::fs::read_to_string(page).unwrap();
     let recipe = page.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();

@@ -5,7 +5,7 @@
 //! the same server: see [`scene`].
 //! The long forms, with figures:
 //!
-//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test hostile -- --test-threads=1 --nocapture`
+//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test hostile -- --ignored --test-threads=1 --nocapture`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 #[path = "hostile/calling.rs"]

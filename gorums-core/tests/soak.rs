@@ -1,8 +1,8 @@
 //! Faults that last: each guarantee under the fault that hurts it most, for as long as it takes to believe it.
 //!
-//! Each test has a short form that CI runs, and a long one, which prints what it measured:
+//! Each test has a short form, and a long one, which prints what it measured:
 //!
-//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak -- --test-threads=1 --nocapture`
+//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak -- --ignored --test-threads=1 --nocapture`
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::cast_precision_loss)]
 
 #[path = "soak/at_most_once.rs"]

@@ -1,10 +1,8 @@
 //! grpcio's ordinary stubs, and grpcurl, call a gorums service over plain gRPC. `interop.proto` describes it.
-//!
-//! Without grpcurl on the `PATH`, its test says so and passes, unless `GRPCURL_REQUIRED` is set.
 
+use std::fmt;
 use std::path::Path;
 use std::time::Duration;
-use std::{env, fmt};
 
 use bytes::Bytes;
 use gorums::{
@@ -148,8 +146,9 @@ async fn serve(folder: &Path, is_like_tonic: bool) -> (String, ServerHandle) {
 }
 
 #[tokio::test]
+#[ignore = "needs Python with grpcio"]
 async fn the_interop_cases_hold_with_the_stubs_of_grpcio() {
-    let Some(folder) = scripts("python-interop").await else { return };
+    let folder = scripts("python-interop").await;
     for is_like_tonic in [false, true] {
         let (address, server) = serve(&folder, is_like_tonic).await;
         let mut command = Command::new(python());
@@ -167,12 +166,9 @@ async fn the_interop_cases_hold_with_the_stubs_of_grpcio() {
 }
 
 #[tokio::test]
+#[ignore = "needs grpcurl, and Python with grpcio"]
 async fn grpcurl_calls_every_kind_of_method_through_reflection() {
-    if let Err(error) = Command::new("grpcurl").arg("-version").output().await {
-        assert!(env::var_os("GRPCURL_REQUIRED").is_none(), "no grpcurl: {error}");
-        return eprintln!("skipped, without grpcurl: {error}");
-    }
-    let Some(folder) = scripts("grpcurl").await else { return };
+    let folder = scripts("grpcurl").await;
     let (address, _server) = serve(&folder, true).await;
     for (method, requests, expected) in [
         ("Unary", r#"{"replies": [{"size": 3}]}"#, r#"{"body":"AAAA"}"#),
@@ -186,7 +182,7 @@ async fn grpcurl_calls_every_kind_of_method_through_reflection() {
         ("Fail", r#"{"code": 9, "text": "no"}"#, r#"interop.Failure","code":9,"text":"no"}"#),
     ] {
         let arguments = ["-plaintext", "-d", requests, &address, &format!("interop.Tests/{method}")];
-        let output = Command::new("grpcurl").args(arguments).output().await.unwrap();
+        let output = Command::new("grpcurl").args(arguments).output().await.expect("install grpcurl");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(printed.replace(char::is_whitespace, "").contains(expected), "{method}: {printed}");
         assert_eq!(output.status.success(), method != "Fail", "{method}: {printed}");

@@ -21,9 +21,9 @@ use crate::load::Load;
 const CLIENTS: u32 = 4;
 
 #[tokio::test]
-#[ignore = "takes two minutes for each proxy"]
+#[ignore = "slow: two minutes for each of nginx, haproxy and Traefik"]
 async fn what_clients_see_while_the_proxies_are_reloaded_is_linearizable() {
-    for kind in Kind::installed() {
+    for kind in Kind::ALL {
         behind(kind).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Whole clusters in simulations: nodes lose power, pause and lose their disks, and links are cut or slow, most often at the
 //! leader. What clients see has to be linearizable.
 //!
-//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation` runs that many seeds. A seed repeats only with
+//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation -- --ignored` runs that many seeds. A seed repeats only with
 //! `RUSTFLAGS="--cfg tokio_unstable"`, because of openraft. Even then, traces list the members of a message in any order.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
@@ -31,6 +31,7 @@ const LASTING_FAULT: Duration = Duration::from_millis(4_500);
 const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
 #[test]
+#[ignore = "slow: simulates whole clusters"]
 fn what_clients_see_is_linearizable() {
     let totals = Simulation::new().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
         let (cluster, history) = (cluster(&sim, None, chance(0.5)), sim.history());
@@ -49,6 +50,7 @@ fn what_clients_see_is_linearizable() {
 /// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps; no node reads a wall clock. No write is
 /// lost, and the others make progress meanwhile.
 #[test]
+#[ignore = "slow: simulates whole clusters"]
 fn one_bad_disk_stops_nothing() {
     let totals = Simulation::new().seeds(5).run(async |sim| {
         let (cluster, history) = (cluster(&sim, None, false), sim.history());
@@ -85,6 +87,7 @@ fn one_bad_disk_stops_nothing() {
 
 /// The red proof: a leader that answers reads without asking a quorum is caught when it is deposed.
 #[test]
+#[ignore = "slow: simulates whole clusters"]
 fn reads_without_read_index_are_caught() {
     let depose_leader = |defect| {
         Simulation::new().fixed_seeds(1..2).shrink(false).try_run(async move |sim| {

@@ -25,9 +25,9 @@ const CLIENTS: u64 = 4;
 const KEYS: u64 = 3;
 
 #[tokio::test]
-#[ignore = "takes two minutes for each proxy"]
+#[ignore = "slow: two minutes for each of nginx, haproxy and Traefik"]
 async fn no_call_fails_while_the_proxies_are_reloaded() {
-    for kind in Kind::installed() {
+    for kind in Kind::ALL {
         behind(kind).await;
     }
 }

@@ -70,7 +70,7 @@ mod sustained {
     use super::*;
 
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time, and needs root"]
     fn timestamps_of_a_partitioned_cluster_are_in_order() {
         namespace::run("sustained::timestamps_of_a_partitioned_cluster_are_in_order", storm());
     }

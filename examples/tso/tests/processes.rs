@@ -191,14 +191,14 @@ mod sustained {
 
     /// An election timeout is drawn from 300 to 600 ms; two of them and the fence. The short form runs beside other tests.
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     fn killing_the_leader_again_and_again_harms_no_timestamp() {
         let (duration, gap) = length(("8s", "5s"), ("60s", "1500ms"));
         stress(&["killer-loop", "--duration", duration, "--clients", "32", "--batch", "4", "--max-gap", gap]);
     }
 
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     fn neither_faults_nor_clocks_nor_pauses_harm_a_timestamp() {
         for (seed, scenario) in
             ["steady", "burst", "fence-faults", "clock-jumps", "partition"].iter().enumerate()
@@ -211,7 +211,7 @@ mod sustained {
     }
 
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     fn a_violation_is_found() {
         let done = run(&["stress", "inject-violation", "--duration", "6s"]);
         let err = text(&done.stderr);
@@ -220,7 +220,7 @@ mod sustained {
     }
 
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     fn a_cluster_in_one_command() {
         let done = run(&["local", "--duration", "25s", "--kill-every", "2s"]);
         let out = text(&done.stdout);

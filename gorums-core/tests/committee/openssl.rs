@@ -1,6 +1,4 @@
 //! Everyday files of OpenSSL work, or their error names the cause and a remedy. Each remedy is run as the error prints it.
-//!
-//! Without OpenSSL 3, the tests say so and pass, unless `CI` is set.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -25,31 +23,25 @@ const FUNCTIONS: &str = r#"
 
 const NAMES: [&str; 4] = ["ca.key", "ca.pem", "node.key", "node.pem"];
 
-/// The contents of the files with these [`NAMES`], if there is OpenSSL 3. They are made once, because OpenSSL is slow to start.
-static WORKING: LazyLock<Option<[Vec<u8>; 4]>> = LazyLock::new(|| {
-    let version = Command::new("openssl").arg("version").output().ok()?;
-    version.stdout.starts_with(b"OpenSSL 3").then(|| {
-        let files = Files(tempfile::tempdir().unwrap());
-        files.run("curve P-256 >ca.key; curve P-256 >node.key; authority; issue $SAN");
-        NAMES.map(|name| std::fs::read(files.path(name)).unwrap())
-    })
+/// The contents of the files with these [`NAMES`]. They are made once, because OpenSSL is slow to start.
+static WORKING: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
+    let version = Command::new("openssl").arg("version").output();
+    assert!(version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")), "install OpenSSL 3");
+    let files = Files(tempfile::tempdir().unwrap());
+    files.run("curve P-256 >ca.key; curve P-256 >node.key; authority; issue $SAN");
+    NAMES.map(|name| std::fs::read(files.path(name)).unwrap())
 });
 
 /// A directory that starts with a working CA, certificate and key.
 struct Files(tempfile::TempDir);
 
 impl Files {
-    fn new() -> Option<Self> {
-        let Some(working) = &*WORKING else {
-            assert!(std::env::var_os("CI").is_none(), "OpenSSL 3 is missing");
-            eprintln!("skipped, without OpenSSL 3");
-            return None;
-        };
+    fn new() -> Self {
         let files = Self(tempfile::tempdir().unwrap());
-        for (name, contents) in NAMES.into_iter().zip(working) {
+        for (name, contents) in NAMES.into_iter().zip(&*WORKING) {
             std::fs::write(files.path(name), contents).unwrap();
         }
-        Some(files)
+        files
     }
 
     fn run(&self, script: &str) {
@@ -78,8 +70,9 @@ fn remedy(error: impl std::fmt::Display, cause: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn private_keys() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     for (script, cause) in [
         ("openssl ec -in node.key -aes256 -passout pass:test", "encrypted"),
         ("openssl pkey -in node.key -aes256 -passout pass:test", "encrypted"),
@@ -106,8 +99,9 @@ fn private_keys() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn public_keys() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     let expected = PrivateKey::from_file(files.path("node.key")).unwrap().public_key();
     for (script, cause) in
         [("cat node.key", "private"), ("openssl ec -in node.key -pubout -conv_form compressed", "compressed")]
@@ -125,19 +119,21 @@ fn public_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs OpenSSL 3"]
 async fn other_encodings_work() {
     for script in [
         "openssl x509 -in ca.pem -trustout -text >NEW; mv NEW ca.pem",
         "openssl x509 -in ca.pem -outform der >NEW; mv NEW ca.pem",
         "issue $SAN -outform der; openssl pkey -in node.key -outform der >NEW; mv NEW node.key",
     ] {
-        let Some(files) = Files::new() else { return };
+        let files = Files::new();
         files.run(script);
         files.call().await.expect(script);
     }
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs OpenSSL 3"]
 async fn certificates() {
     const CONVERT_CA: &str = "mv ca.pem OLD; cp ca.key KEY; REMEDY; mv NEW ca.pem";
     const SELF_SIGNED: &str = "request -x509 -addext $SAN REMEDY | tee ca.pem >node.pem";
@@ -163,7 +159,7 @@ async fn certificates() {
             "issue $SAN",
         ),
     ] {
-        let Some(files) = Files::new() else { return };
+        let files = Files::new();
         files.run(script);
         files.run(&repair.replace("REMEDY", &remedy(files.call().await.expect_err(script), cause)));
         files.call().await.expect(script);

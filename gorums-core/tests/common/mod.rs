@@ -298,6 +298,23 @@ macro_rules! on_each_transport {
 #[allow(unused_imports)]
 pub(crate) use on_each_transport;
 
+/// Makes tests that such functions end within a limit. They run in memory on a paused clock, which a busy machine does not move.
+#[allow(unused_macros)]
+macro_rules! end_within {
+    ($limit:ident: $($name:ident),+ $(,)?) => {
+        mod ends_in_time {$(
+            #[tokio::test(start_paused = true)]
+            async fn $name() {
+                let start = tokio::time::Instant::now();
+                super::$name(crate::common::Transport::Memory).await;
+                assert!(start.elapsed() < super::$limit, "it took {:?}", start.elapsed());
+            }
+        )+}
+    };
+}
+#[allow(unused_imports)]
+pub(crate) use end_within;
+
 pub struct Cluster {
     pub addresses: Vec<SocketAddr>,
     pub nodes: Vec<Test>,

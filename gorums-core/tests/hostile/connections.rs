@@ -48,6 +48,7 @@ async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
 /// the client tries again only after a second.
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "slow: floods a node"]
 async fn a_burst_waits_until_it_is_accepted() {
     let _alone = alone().await;
     let most: usize =
@@ -64,6 +65,7 @@ async fn a_burst_waits_until_it_is_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn half_open() {
     let handshake = length(3, 5) * SECOND;
     let scene = Scene::with(|server| server.handshake_timeout(handshake)).await.counting_allocations();
@@ -83,6 +85,7 @@ async fn half_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn a_preface_and_then_nothing() {
     let scene = Scene::start().await.counting_allocations();
     let most = up_to(length(200, 10_000));
@@ -100,6 +103,7 @@ async fn a_preface_and_then_nothing() {
 
 /// In memory, where the clock can be paused: exactly 10,000, and exactly in time.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: floods a node"]
 async fn ten_thousand_of_them_in_memory() {
     let _alone = alone().await;
     let network = Network::new();
@@ -162,6 +166,7 @@ fn garbage(rng: &mut StdRng) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn garbage_instead_of_the_preface() {
     let scene = Scene::start().await;
     scene
@@ -183,6 +188,7 @@ async fn garbage_instead_of_the_preface() {
 /// Random frames: what makes sense is done, and the first that does not ends the connection. It ends at the latest
 /// when no ping is answered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn garbage_after_the_preface() {
     let scene = Scene::start().await;
     scene

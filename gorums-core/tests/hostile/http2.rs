@@ -59,17 +59,20 @@ async fn acknowledged(raw: &mut Raw, kind: u8) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn pings() {
     flood("a flood of pings", PING, &[7; 8]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn settings() {
     flood("a flood of settings", SETTINGS, &[0, 3, 0, 0, 0, 100]).await;
 }
 
 /// Streams that are opened and reset at once: h2 closes the connection when more of them wait than it likes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn rapid_resets() {
     let scene = Scene::start().await;
     scene
@@ -93,6 +96,7 @@ async fn rapid_resets() {
 /// One by one, so that each stream has been accepted when it is reset; by a client that names itself, so that each
 /// stream supersedes the one before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn slow_resets() {
     let scene = Scene::start().await;
     scene
@@ -111,6 +115,7 @@ async fn slow_resets() {
 
 /// The reset of one stream is no matter of another one on the same connection, as through a proxy.
 #[tokio::test]
+#[ignore = "slow: floods a node"]
 async fn a_stream_that_is_reset_at_once_takes_no_other_one_with_it() {
     let _alone = alone().await;
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
@@ -131,6 +136,7 @@ async fn a_stream_that_is_reset_at_once_takes_no_other_one_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn data_after_the_end_of_a_stream() {
     let scene = Scene::start().await;
     scene
@@ -161,6 +167,7 @@ async fn data_after_the_end_of_a_stream() {
 /// As many streams as the server has announced; the others are refused, and those there are go on. A peer that ignores
 /// 1,024 refusals loses its connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn many_streams_on_one_connection() {
     const REFUSALS: u32 = 1_024;
     let scene = Scene::start().await;
@@ -200,6 +207,7 @@ async fn many_streams_on_one_connection() {
 
 /// Each ends the connection at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn violations() {
     let scene = Scene::start().await;
     let endless = || {
@@ -231,6 +239,7 @@ async fn violations() {
 
 /// Headers that are longer than the server announces are refused, and the connection goes on or ends with a word.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn headers_that_are_too_long() {
     let scene = Scene::start().await;
     scene
@@ -253,6 +262,7 @@ async fn headers_that_are_too_long() {
 
 /// A peer that ends its stream in order gets its replies, and the end with a status.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn streams_that_end_at_once() {
     let scene = Scene::start().await;
     scene
@@ -274,6 +284,7 @@ async fn streams_that_end_at_once() {
 
 /// Lean frames that are empty, tiny, or for streams that do not exist, and then one that ends the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn lean_frames() {
     const LEAN_DATA: u8 = 0xf6;
     const CREDIT: u8 = 0xf7;

@@ -49,6 +49,7 @@ async fn keeps_at_most(attack: &str, most: u64, rounds: usize, bytes: impl Fn(u6
 
 /// Requests that are given up at once do not pile up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_requests_that_were_cancelled() {
     keeps_at_most("requests and cancellations", 24 << 20, length(200, 2_000), |round| {
         let mut batch = BytesMut::new();
@@ -64,12 +65,14 @@ async fn of_requests_that_were_cancelled() {
 
 /// A message of no bytes takes room too: at last the window is full.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_empty_messages() {
     keeps_at_most("empty messages", 256 << 20, length(100, 1_000), |_| Bytes::from(vec![0; 500_000])).await;
 }
 
 /// A small request that waits does not keep what came together with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_small_requests_between_large_replies() {
     keeps_at_most("small requests between large replies", 32 << 20, length(600, 6_000), |round| {
         let mut batch = BytesMut::new();
@@ -84,6 +87,7 @@ async fn of_small_requests_between_large_replies() {
 
 /// Nor one whose neighbours are given up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_small_requests_between_large_ones_that_were_cancelled() {
     keeps_at_most("small requests between cancelled ones", 32 << 20, length(600, 6_000), |round| {
         let mut batch = BytesMut::new();
@@ -100,6 +104,7 @@ async fn of_small_requests_between_large_ones_that_were_cancelled() {
 
 /// Nor one whose neighbours are refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_small_requests_between_refused_ones() {
     keeps_at_most("small requests between refused ones", 32 << 20, length(600, 6_000), |round| {
         let mut batch = BytesMut::new();
@@ -113,6 +118,7 @@ async fn of_small_requests_between_refused_ones() {
 
 /// A client that reads nothing: what is owed to it is bounded, and then it is not read from.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_replies_that_nobody_reads() {
     let scene = Scene::start().await;
     let (peer, mut stream) = open(scene.address, &[]).await;
@@ -145,6 +151,7 @@ async fn of_replies_that_nobody_reads() {
 /// A client that comes again and again while a handler of its first stream hangs: of all its streams only the newest
 /// waits, and when it has gone it is no longer among the clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_streams_that_wait_for_an_older_one() {
     const HOLD: Method<Text, Text> = Method::prost("test.Test.Hold", CallType::Rpc);
     // The handler meets the test twice: when it has started, and when it may end.
@@ -180,6 +187,7 @@ async fn of_streams_that_wait_for_an_older_one() {
 
 /// An empty entry or detail has two bytes on the wire, and many times as much once it is decoded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_errors_with_many_empty_parts() {
     const PARTS: usize = 1 << 20;
     // Healthy clients would add their own allocations.

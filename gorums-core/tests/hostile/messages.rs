@@ -34,6 +34,7 @@ fn unreadable() -> Vec<(&'static str, Bytes, Code)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn that_cannot_be_read() {
     let scene = Scene::start().await;
     scene
@@ -53,6 +54,7 @@ async fn that_cannot_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn of_random_bytes() {
     let scene = Scene::start().await;
     scene
@@ -81,6 +83,7 @@ async fn of_random_bytes() {
 
 /// An id is the sender's affair: whatever it is, a request is answered with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn with_ids_that_no_client_gives() {
     let scene = Scene::start().await;
     scene
@@ -104,6 +107,7 @@ async fn with_ids_that_no_client_gives() {
 
 /// Two requests with one id are two requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn with_one_id_for_many() {
     let scene = Scene::start().await;
     scene
@@ -127,6 +131,7 @@ async fn with_one_id_for_many() {
 
 /// What looks like replies of the server's own calls: ids that it has not given, and those of its calls to others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn that_reply_to_nobody() {
     let scene = Scene::start().await;
     scene
@@ -168,6 +173,7 @@ async fn that_reply_to_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn that_cancel_what_does_not_run() {
     let scene = Scene::start().await;
     scene
@@ -195,6 +201,7 @@ async fn that_cancel_what_does_not_run() {
 
 /// Each is refused, in order; who does not take the answers is not read from.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn to_methods_that_are_not_there() {
     let scene = Scene::start().await;
     scene
@@ -217,6 +224,7 @@ async fn to_methods_that_are_not_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn with_names_and_metadata_of_a_megabyte() {
     let scene = Scene::start().await;
     let (long, short) =
@@ -267,6 +275,7 @@ async fn answered_or_refused(stream: &mut Stream, id: u64) {
 
 /// Handlers that panic, fail and hang, and whose callers go.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn that_make_handlers_fail() {
     let scene = Scene::start().await;
     say_nothing_of_panics_that_are_asked_for();
@@ -303,6 +312,7 @@ fn not_a_text() -> Bytes {
 
 /// Prefixes that announce much and bring little, as cheap as they can be.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn that_are_announced_and_never_come() {
     let scene = Scene::start().await;
     scene

@@ -12,6 +12,7 @@ const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn other_paths_and_methods() {
     // The connection of the attack has no node stream until its end, however slow this machine is.
     let scene = Scene::with(|server| server.idle_timeout(3_600 * SECOND)).await;
@@ -40,6 +41,7 @@ async fn other_paths_and_methods() {
 
 /// Without an id, or with one that is none, a peer can be called back as any client, by an id that the server gives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn ids_that_are_none() {
     let scene = Scene::start().await;
     scene
@@ -63,6 +65,7 @@ async fn ids_that_are_none() {
 
 /// A server that is node 1 of nodes 1 to 3, with a healthy node 2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn ids_of_others() {
     let scene = Scene::with(|server| server.membership(1, 1..=3).unwrap()).await;
     let (two, mut healthy) = open(scene.address, &[("gorums-node-id", "2")]).await;
@@ -106,6 +109,7 @@ async fn ids_of_others() {
 /// A name is only good for the streams of its own client: whoever uses the name of another one's, without knowing
 /// it, supersedes nobody.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: floods a node"]
 async fn names_of_clients() {
     let scene = Scene::start().await;
     scene

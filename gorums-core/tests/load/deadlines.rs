@@ -13,6 +13,7 @@ use crate::kit::{ServiceFn, answering, cluster_of};
 use crate::world::{Log, MS, SECOND, SERIAL, World, call};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_request_that_waited_or_is_sent_again_has_the_time_that_is_left() {
     for (len, was_sent) in [(0, false), (0, true), (50_000, false), (1 << 20, false), (1 << 20, true)] {
         let world = World::new(1);
@@ -44,6 +45,7 @@ fn computes(late: Arc<AtomicUsize>) -> ServiceFn {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn handlers_that_never_await_let_their_replies_out() {
     let late = Arc::new(AtomicUsize::new(0));
     let service = computes(late.clone());

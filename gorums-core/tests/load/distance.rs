@@ -9,6 +9,7 @@ use crate::world::{Log, MS, Outcome, SECOND, SERIAL, World, call};
 const VALUE: usize = 64 << 10;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_full_link_carries_calls_that_succeed() {
     let (nodes, log) = (World::linked([20; 3], 100).client().await, Log::new());
     log.offer(1.5 * 190.0, 60, None, || call(&nodes, &SERIAL, 0, VALUE)).await;
@@ -17,6 +18,7 @@ async fn a_full_link_carries_calls_that_succeed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn far_nodes_miss_nothing() {
     for (round_trips, rate) in [([2, 2, 150], 50e6), ([2, 80, 150], 80e6)] {
         let world = World::linked(round_trips, 1_000);
@@ -34,6 +36,7 @@ async fn far_nodes_miss_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_far_node_gets_all_of_a_burst() {
     let world = World::linked([2, 2, 150], 1_000);
     let (nodes, log) = (world.client().await, Log::new());
@@ -43,6 +46,7 @@ async fn a_far_node_gets_all_of_a_burst() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_near_node_that_hangs_pauses_calls_briefly() {
     let world = World::new(3);
     let (nodes, log) = (world.client().await, Log::new());
@@ -53,6 +57,7 @@ async fn a_near_node_that_hangs_pauses_calls_briefly() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn heartbeats_pass_bulk_on_a_narrow_link() {
     let nodes = World::linked([20; 3], 20).client().await;
     let (bulk, beats) = (Log::new(), Log::new());
@@ -66,6 +71,7 @@ async fn heartbeats_pass_bulk_on_a_narrow_link() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_link_that_makes_progress_is_alive() {
     let network = gorums_core::testing::Network::new();
     let world = World::on(network.clone(), 1);
@@ -83,6 +89,7 @@ async fn a_link_that_makes_progress_is_alive() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_stream_with_a_backlog_is_replaced_without_loss() {
     let nodes = World::linked([20; 3], 2).client().await;
     let send = || call(&nodes, &SERIAL, 1_000, 3 << 20).timeout(120 * SECOND).send();
@@ -97,6 +104,7 @@ async fn a_stream_with_a_backlog_is_replaced_without_loss() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn the_identity_of_a_node_comes_with_the_first_round_trip() {
     let (world, start) = (World::linked([100; 3], 1_000), tokio::time::Instant::now());
     let nodes = world.client().await;

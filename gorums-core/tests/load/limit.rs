@@ -51,6 +51,7 @@ async fn start(is_intercepted: bool) -> (Cluster, Started) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn requests_of_all_clients_wait_in_one_line() {
     for is_intercepted in [false, true] {
         let (mut cluster, started) = start(is_intercepted).await;
@@ -67,6 +68,7 @@ async fn requests_of_all_clients_wait_in_one_line() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn requests_that_nobody_waits_for_are_dropped() {
     for is_intercepted in [false, true] {
         let (mut cluster, started) = start(is_intercepted).await;
@@ -86,6 +88,7 @@ async fn requests_that_nobody_waits_for_are_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn one_way_messages_still_run_after_their_sender_has_gone() {
     let (mut cluster, started) = start(false).await;
     let nodes = cluster.configuration();

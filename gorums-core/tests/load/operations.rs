@@ -23,6 +23,7 @@ async fn swamped() -> (World, Configuration) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn the_first_call_of_a_client_is_refused_by_the_reported_wait() {
     let (_world, nodes) = swamped().await;
     let wait = nodes.nodes()[0].stats().wait;
@@ -36,6 +37,7 @@ async fn the_first_call_of_a_client_is_refused_by_the_reported_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_wait_ends_with_the_connection_on_which_it_was_reported() {
     let (world, nodes) = swamped().await;
     world.links[0].set_both(gorums_core::testing::Traffic::Hold);
@@ -48,6 +50,7 @@ async fn a_wait_ends_with_the_connection_on_which_it_was_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_slow_minority_refuses_only_calls_that_need_it() {
     let world = World::new(3);
     world.nodes[2].slowdown.store(10, Relaxed);
@@ -58,6 +61,7 @@ async fn a_slow_minority_refuses_only_calls_that_need_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn essential_calls_and_write_backs_are_sent() {
     let (_world, nodes) = swamped().await;
     let sent = || nodes.nodes()[0].stats().queue.sent;
@@ -77,6 +81,7 @@ async fn essential_calls_and_write_backs_are_sent() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn each_is_refused_as_a_whole_once_its_method_is_known() {
     let (_world, nodes) = swamped().await;
     let runs = AtomicUsize::new(0);
@@ -96,6 +101,7 @@ async fn each_is_refused_as_a_whole_once_its_method_is_known() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn retries_have_a_budget_only_under_overload() {
     for (is_swamped, allowed) in [(true, 110..=125), (false, 300..=300)] {
         let (_world, nodes) = if is_swamped {

@@ -55,9 +55,9 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
 }
 
 macro_rules! overloads {
-    ($($(#[$long:meta])? $name:ident: $size:expr, $clients:expr, $work:expr, $rate:expr;)*) => {$(
+    ($($name:ident: $size:expr, $clients:expr, $work:expr, $rate:expr;)*) => {$(
         #[tokio::test(start_paused = true)]
-        $(#[$long])?
+        #[ignore = "slow: minutes of load in virtual time"]
         async fn $name() {
             overload($size, $clients, $work, $rate).await;
         }
@@ -66,33 +66,12 @@ macro_rules! overloads {
 
 overloads! {
     serial_at_260: 3, 1, (&SERIAL, 5), 260.0;
-    #[ignore = "for .ci/soak"] serial_at_600: 3, 1, (&SERIAL, 5), 600.0;
-    #[ignore = "for .ci/soak"] serial_at_2000_on_five_nodes: 5, 1, (&SERIAL, 5), 2_000.0;
-    #[ignore = "for .ci/soak"] shared_at_260: 3, 1, (&SHARED, 20), 260.0;
     shared_at_600: 3, 1, (&SHARED, 20), 600.0;
-    #[ignore = "for .ci/soak"] eight_clients_at_220: 3, 8, (&SHARED, 20), 220.0;
-    #[ignore = "for .ci/soak"] eight_clients_at_2000: 3, 8, (&SHARED, 20), 2_000.0;
     eight_clients_on_five_nodes: 5, 8, (&SHARED, 20), 600.0;
-    #[ignore = "for .ci/soak"] eight_serial_clients: 3, 8, (&SERIAL, 5), 2_400.0;
-    #[ignore = "for .ci/soak"] a_hundred_clients_at_220: 3, 100, (&SHARED, 20), 220.0;
-    #[ignore = "for .ci/soak"] a_hundred_clients_at_2000: 3, 100, (&SHARED, 20), 2_000.0;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "for .ci/soak"]
-async fn a_client_that_comes_later_gets_its_share_and_leaves_the_rest() {
-    let world = World::new(3);
-    let shares = join_all([0, 20].map(async |late| {
-        let (nodes, log) = (world.client().await, Log::new());
-        sleep(late * SECOND).await;
-        log.offer(400.0, 80 - late, Some(late.into()), || call(&nodes, &SHARED, 20, 0)).await;
-        log.counts(50..80)[0] / 30
-    }))
-    .await;
-    assert!(shares.iter().all(|share| *share >= 50) && shares[0] + shares[1] >= 180, "{shares:?}");
-}
-
-#[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_burst_that_fits_its_deadline_waits() {
     let (nodes, log) = (World::new(3).client().await, Log::new());
     for (rate, seconds) in [(50.0, 2), (950.0, 1), (1.0, 6), (480.0, 3), (1.0, 6)] {
@@ -102,6 +81,7 @@ async fn a_burst_that_fits_its_deadline_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn slow_handlers_and_a_hung_node_are_no_overload() {
     let world = World::new(3);
     let (nodes, log, mut rng) = (world.client().await, Log::new(), fastrand::Rng::with_seed(1));
@@ -121,6 +101,7 @@ async fn slow_handlers_and_a_hung_node_are_no_overload() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_tail_of_requests_that_outlast_their_timeout_is_no_overload() {
     let (nodes, log, mut rng) = (World::new(3).client().await, Log::new(), fastrand::Rng::with_seed(1));
     let mixed = || call(&nodes, &PARALLEL, if rng.u8(..4) == 0 { 2_000 } else { 20 }, 0).timeout(SECOND);
@@ -130,6 +111,7 @@ async fn a_tail_of_requests_that_outlast_their_timeout_is_no_overload() {
 
 /// The 700 callers fit their deadline, except while the capacity is halved.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn callers_that_retry_at_once_follow_the_capacity() {
     let world = World::new(3);
     let (nodes, log) = (world.client().await, Log::new());
@@ -151,6 +133,7 @@ async fn callers_that_retry_at_once_follow_the_capacity() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
     let (nodes, mut rng) = (World::new(3).client().await, fastrand::Rng::with_seed(1));
     let (heavy, light) = (Log::new(), Log::new());
@@ -166,6 +149,7 @@ async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn stages_retries_and_failovers_are_refused_like_other_calls() {
     let (nodes, log) = (World::new(3).client().await, Log::new());
     log.offer(2_000.0, 2, None, || call(&nodes, &SERIAL, 5, 0)).await;
@@ -183,6 +167,7 @@ async fn stages_retries_and_failovers_are_refused_like_other_calls() {
 
 /// As under `tokio::time::timeout`, or in a handler of another framework whose client goes away.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn callers_that_give_up_before_the_deadline_still_get_useful_work() {
     for (rate, patience) in [(260.0, SECOND), (600.0, SECOND), (600.0, 2 * SECOND)] {
         let (nodes, log) = (World::new(3).client().await, Log::new().giving_up_after(patience));
@@ -192,6 +177,7 @@ async fn callers_that_give_up_before_the_deadline_still_get_useful_work() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn calls_that_are_cancelled_together_do_not_end_a_burst() {
     let (nodes, log) = (World::new(3).client().await, Log::new());
     let cancelled = async {
@@ -202,4 +188,33 @@ async fn calls_that_are_cancelled_together_do_not_end_a_burst() {
     tokio::join!(log.offer(480.0, 3, None, || call(&nodes, &SERIAL, 5, 0)), cancelled);
     sleep(5 * SECOND).await;
     assert_eq!(log.counts(0..99)[1..], [0, 0]);
+}
+
+mod sustained {
+    use super::*;
+
+    overloads! {
+        serial_at_600: 3, 1, (&SERIAL, 5), 600.0;
+        serial_at_2000_on_five_nodes: 5, 1, (&SERIAL, 5), 2_000.0;
+        shared_at_260: 3, 1, (&SHARED, 20), 260.0;
+        eight_clients_at_220: 3, 8, (&SHARED, 20), 220.0;
+        eight_clients_at_2000: 3, 8, (&SHARED, 20), 2_000.0;
+        eight_serial_clients: 3, 8, (&SERIAL, 5), 2_400.0;
+        a_hundred_clients_at_220: 3, 100, (&SHARED, 20), 220.0;
+        a_hundred_clients_at_2000: 3, 100, (&SHARED, 20), 2_000.0;
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow: minutes of load in virtual time"]
+    async fn a_client_that_comes_later_gets_its_share_and_leaves_the_rest() {
+        let world = World::new(3);
+        let shares = join_all([0, 20].map(async |late| {
+            let (nodes, log) = (world.client().await, Log::new());
+            sleep(late * SECOND).await;
+            log.offer(400.0, 80 - late, Some(late.into()), || call(&nodes, &SHARED, 20, 0)).await;
+            log.counts(50..80)[0] / 30
+        }))
+        .await;
+        assert!(shares.iter().all(|share| *share >= 50) && shares[0] + shares[1] >= 180, "{shares:?}");
+    }
 }

@@ -18,6 +18,7 @@ fn seeds() -> Range<u64> {
 
 /// Where some calls fail anyway, it keeps at least 0.8 of the successes.
 #[test]
+#[ignore = "slow: minutes of load in virtual time"]
 fn where_all_calls_succeed_without_it_it_does_no_harm() {
     let mut harmed = Vec::new();
     for seed in seeds() {
@@ -39,6 +40,7 @@ fn where_all_calls_succeed_without_it_it_does_no_harm() {
 }
 
 #[test]
+#[ignore = "slow: minutes of load in virtual time"]
 fn overloaded_nodes_do_useful_work_and_stay_alike() {
     let falls_short = |&seed: &u64| {
         let shape = Shape::overloaded(seed);
@@ -57,6 +59,7 @@ fn overloaded_nodes_do_useful_work_and_stay_alike() {
 }
 
 #[test]
+#[ignore = "slow: minutes of load in virtual time"]
 fn a_retry_storm_ends_within_five_timeouts_of_its_cause() {
     let goes_on = |&seed: &u64| {
         let shape = Shape::storm(seed);

@@ -236,6 +236,7 @@ impl Scenario {
 const SCENARIOS: u64 = 12;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_misses_nothing() {
     let mut faults = Vec::new();
     for seed in seeds(SCENARIOS) {
@@ -251,6 +252,7 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_one_costs_little() {
     let mut faults = Vec::new();
     // With seed 14, the node needs longer for one large request than the callers need for a quarter of its queue.
@@ -264,6 +266,7 @@ async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_o
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call() {
     // A short upload mostly fits into its first window, so the slow node seems to make progress with each new one.
     for kind in [Kind::Call, Kind::Each, Kind::Upload(8), Kind::Upload(128)] {
@@ -286,6 +289,7 @@ async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_node_with_nine_tenths_of_the_pace_misses_nothing_when_work_comes_unevenly() {
     let seeds = [
         (7101, "two uploads overlap"),
@@ -303,6 +307,7 @@ async fn a_node_with_nine_tenths_of_the_pace_misses_nothing_when_work_comes_unev
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_node_with_nine_tenths_of_the_pace_misses_none_of_many_concurrent_uploads() {
     let seeds = [
         (7227, "the node buffers a part of each upload"),
@@ -316,6 +321,7 @@ async fn a_node_with_nine_tenths_of_the_pace_misses_none_of_many_concurrent_uplo
 
 /// The backlog holds a single upload. So the node soon works it off, and then lags again.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
     let mut faults = Vec::new();
     for (callers, blocks, speed) in [(2, 8, 0.33), (2, 8, 0.45), (1, 8, 0.33), (3, 6, 0.25), (2, 12, 0.45)] {
@@ -347,6 +353,7 @@ async fn writes_beside_a_narrow_link(short_pauses: bool) -> Log {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn one_narrow_link_among_long_ones_delays_calls_once() {
     let log = writes_beside_a_narrow_link(false).await;
     let slowest = |second| log.latencies(Outcome::Ok, second..second + 1).pop().unwrap_or_default();
@@ -359,6 +366,7 @@ async fn one_narrow_link_among_long_ones_delays_calls_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn with_short_pauses_one_narrow_link_among_long_ones_does_not_show_in_the_latency() {
     let log = writes_beside_a_narrow_link(true).await;
     let latencies = log.latencies(Outcome::Ok, 0..99);

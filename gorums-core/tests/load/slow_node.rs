@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::world::{SECOND, SERIAL, Work, World, call};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
 async fn a_slow_node_gets_every_write_unless_the_replies_are_dropped() {
     for way in ["drop", "detach", "each"] {
         let world = World::new(3);

@@ -40,16 +40,19 @@ struct Case {
 }
 
 #[test]
+#[ignore = "slow: tries every combination"]
 fn across_a_reconnect() {
     run_all(Event::Reconnect);
 }
 
 #[test]
+#[ignore = "slow: tries every combination"]
 fn across_goaway() {
     run_all(Event::GoAway);
 }
 
 #[test]
+#[ignore = "slow: tries every combination"]
 fn across_a_graceful_shutdown() {
     run_all(Event::Shutdown);
 }

@@ -102,7 +102,7 @@ struct Voter {
 }
 
 #[test]
-#[ignore = "takes seconds; run it with --include-ignored"]
+#[ignore = "slow: takes seconds"]
 fn only_current_members_that_are_not_banned_are_handled() {
     let report = simulation().seeds(2).run(script);
     let states = [RARE_STATES.map(String::from).into(), limits::states(Drawn::InCommittee)].concat();
@@ -110,7 +110,7 @@ fn only_current_members_that_are_not_banned_are_handled() {
 }
 
 #[test]
-#[ignore = "takes seconds; run it with --include-ignored"]
+#[ignore = "slow: takes seconds"]
 fn the_same_seed_draws_the_same_committees() {
     simulation().seeds(1).check_repeats().run(script);
 }

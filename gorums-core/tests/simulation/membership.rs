@@ -56,7 +56,7 @@ struct Shared {
 }
 
 #[test]
-#[ignore = "takes seconds; run it with --include-ignored"]
+#[ignore = "slow: takes seconds"]
 fn registers_stay_linearizable_while_their_members_change() {
     let report = simulation().seeds(4).run(script);
     let states =
@@ -65,7 +65,7 @@ fn registers_stay_linearizable_while_their_members_change() {
 }
 
 #[test]
-#[ignore = "takes seconds; run it with --include-ignored"]
+#[ignore = "slow: takes seconds"]
 fn the_same_seed_changes_the_same_members() {
     simulation().seeds(1).check_repeats().run(script);
 }

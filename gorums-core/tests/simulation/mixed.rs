@@ -91,7 +91,7 @@ fn guarantees_hold_under_random_faults() {
 }
 
 #[test]
-#[ignore = "takes seconds; run it with --include-ignored"]
+#[ignore = "slow: takes seconds"]
 fn a_seed_repeats_exactly() {
     simulation().seeds(3).check_repeats().run(script);
 }

@@ -115,7 +115,7 @@ impl Load {
 }
 
 #[test]
-#[ignore = "takes seconds; run it with --include-ignored"]
+#[ignore = "slow: takes seconds"]
 fn a_slow_minority_does_not_set_the_pace() {
     let report = Simulation::new().seeds(2).run(script);
     let states = ["a slow disk", "a slow link", "a hung node", "a node was left behind"];

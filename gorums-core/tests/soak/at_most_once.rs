@@ -21,18 +21,21 @@ const BATCH: u64 = 10;
 const CONNECTIONS: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn increments_under_resets_over_tcp() {
     let _alone = alone().await;
     increments(Transport::Tcp, length(12, 1_250)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn increments_under_resets_in_memory() {
     let _alone = alone().await;
     increments(Transport::Memory, length(12, 1_250)).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: runs for a fixed time"]
 async fn increments_under_resets_on_one_thread() {
     let _alone = alone().await;
     increments(Transport::Tcp, length(12, 1_250)).await;

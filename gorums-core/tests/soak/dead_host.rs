@@ -16,6 +16,7 @@ const PORT: u16 = 7_101;
 
 /// G7, with packets that are dropped by the kernel. There is no other way: a proxy would answer for the host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time, and needs root"]
 async fn a_go_node_whose_host_is_gone_is_noticed() {
     const FIGURES: &str = "a dead host: ";
     const TEST: &str = "dead_host::a_go_node_whose_host_is_gone_is_noticed";
@@ -26,13 +27,9 @@ async fn a_go_node_whose_host_is_gone_is_noticed() {
         }
         Role::Outside => {
             let _alone = alone().await;
-            match tokio::task::spawn_blocking(namespaces::missing).await.unwrap() {
-                Some(why) if std::env::var_os("GORUMS_NETNS").is_some() => {
-                    panic!("no network namespaces: {why}")
-                }
-                Some(why) => report("a dead host", &format!("not tried without a namespace ({why})")),
-                None => tokio::task::spawn_blocking(|| namespaces::run_client(TEST, FIGURES)).await.unwrap(),
-            }
+            let missing = tokio::task::spawn_blocking(namespaces::missing).await.unwrap();
+            assert_eq!(missing, None, "this test needs network namespaces: run it as root");
+            tokio::task::spawn_blocking(|| namespaces::run_client(TEST, FIGURES)).await.unwrap();
         }
     }
 }

@@ -21,21 +21,25 @@ enum Form {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_flood_of_unicasts_on_two_threads() {
     flood(Form::Unicast, "two threads").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_flood_of_multicasts_on_two_threads() {
     flood(Form::Multicast, "two threads").await;
 }
 
 #[tokio::test]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_flood_of_unicasts_on_one_thread() {
     flood(Form::Unicast, "one thread").await;
 }
 
 #[tokio::test]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_flood_of_multicasts_on_one_thread() {
     flood(Form::Multicast, "one thread").await;
 }

@@ -53,6 +53,7 @@ async fn receive(body: &mut RecvStream, messages: &mut Messages) -> Envelope {
 
 /// G1 and G2, at the server: all that the peer sends while a handler keeps the turn is handled, in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection() {
     let _alone = alone().await;
     let busy = length(2 * SECOND, 10 * SECOND);
@@ -140,6 +141,7 @@ fn start_server() -> SocketAddr {
 
 /// The same at the client, whose only thread is busy with something else.
 #[tokio::test]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_server_that_sends_small_frames_at_a_busy_client_keeps_its_connection() {
     let _alone = alone().await;
     let busy: Duration = length(SECOND, 10 * SECOND);

@@ -146,6 +146,7 @@ pub(crate) async fn callers<F: Future<Output = Result<(), String>> + Send>(
 
 /// Each was refused or lost requests once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
     let _alone = alone().await;
     // Earlier tests leave memory with the allocator.
@@ -185,6 +186,7 @@ async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
 
 /// Callers far beyond the number that is of use do not slow the others down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn throughput_does_not_collapse_under_many_callers() {
     let _alone = alone().await;
     let stores = Stores::start().await;
@@ -218,6 +220,7 @@ async fn throughput_does_not_collapse_under_many_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn awaited_multicasts_reach_every_node() {
     let _alone = alone().await;
     let stores = Stores::start().await;
@@ -234,6 +237,7 @@ async fn awaited_multicasts_reach_every_node() {
 
 /// A client with one caller gets its part of a server that another one keeps busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn clients_share_a_server_fairly() {
     let _alone = alone().await;
     let stores = Stores::start().await;
@@ -256,6 +260,7 @@ async fn clients_share_a_server_fairly() {
 
 /// There is room for what a caller holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn calls_that_are_sent_ahead_succeed() {
     let _alone = alone().await;
     let stores = Stores::start().await;
@@ -270,6 +275,7 @@ async fn calls_that_are_sent_ahead_succeed() {
 
 /// Members that call one another, and whose handlers call all members: nobody waits in a circle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn members_call_one_another() {
     let _alone = alone().await;
     // With more callers than handlers may run, they would wait for one another for ever if handlers that wait counted.

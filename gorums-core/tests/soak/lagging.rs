@@ -47,6 +47,7 @@ async fn write(configuration: &Configuration, needed: usize, len: usize, time: D
 /// G2: one of three nodes needs 5 ms for each request. Calls are as fast as without it; it is shown as lagging, and each
 /// call was handled by it or is counted as missed; when it has caught up, it is a node like the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     let _alone = alone().await;
     take_peak_mib();
@@ -107,6 +108,7 @@ const NODE: &str = "GORUMS_FROZEN_NODE";
 
 /// No test: the other process of the next one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_node_in_a_process_of_its_own() {
     if std::env::var_os(NODE).is_some() {
         println!("\nlistens on {}", serve(Store::default()).await);
@@ -118,7 +120,7 @@ async fn a_node_in_a_process_of_its_own() {
 async fn node_process() -> (Child, String) {
     let test = "lagging::a_node_in_a_process_of_its_own";
     let mut process = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", test, "--include-ignored", "--nocapture"])
         .env(NODE, "1")
         .stdout(Stdio::piped())
         .kill_on_drop(true)
@@ -142,6 +144,7 @@ async fn signal(process: &Child, signal: &str) {
 
 /// G2: a process that stops for two seconds and goes on costs one short pause, and each call that it has missed is named.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_frozen_process_costs_one_short_pause() {
     let _alone = alone().await;
     take_peak_mib();

@@ -2,7 +2,7 @@
 //!
 //! The long forms, over TCP and with figures:
 //!
-//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak many_clients -- --test-threads=1 --nocapture`
+//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak many_clients -- --ignored --test-threads=1 --nocapture`
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -186,12 +186,14 @@ async fn ends_lost(mut replies: Replies<crate::common::Text>, lost: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: runs for a fixed time"]
 async fn half_of_a_thousand_clients_vanish_in_memory() {
     half_vanish(World::in_memory(), 1_000).await;
 }
 
 /// The clock is the real one, and so this takes as long as it does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn half_of_a_thousand_clients_vanish_over_tcp() {
     if !is_soak() {
         return;
@@ -257,11 +259,13 @@ async fn come_and_go(world: World, rounds: usize, at_once: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: runs for a fixed time"]
 async fn clients_come_and_go_in_memory() {
     come_and_go(World::in_memory(), length(30, 400), 25).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn clients_come_and_go_over_tcp() {
     come_and_go(World::over_tcp().await, length(8, 400), 25).await;
 }

@@ -34,7 +34,7 @@ pub(crate) fn role() -> Role {
 fn this_test(test: &str, role: &str) -> Command {
     let mut command = Command::new("unshare");
     command.arg("--net").arg(std::env::current_exe().unwrap());
-    command.args(["--exact", test, "--nocapture", "--test-threads=1"]).env(ROLE, role);
+    command.args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"]).env(ROLE, role);
     command
 }
 

@@ -16,18 +16,21 @@ const DEADLINE: Duration = Duration::from_secs(5);
 
 /// G3 and G4, with the clock paused: the handlers keep the turn, so that requests pile up behind the first.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_behind_a_handler_that_hangs() {
     never_answered(HANG, cluster_in_memory().await, "the first handler hangs, simulated").await;
 }
 
 /// The same with handlers that pass their turn on: all of them run at once.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_whose_handlers_hang() {
     never_answered(RELEASE_AND_HANG, cluster_in_memory().await, "all handlers hang, simulated").await;
 }
 
 /// The same over TCP, with the real clock: only in the long run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_over_tcp() {
     let _alone = alone().await;
     if is_soak() {

@@ -32,12 +32,14 @@ impl Starts {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_node_is_restarted_under_load_over_tcp() {
     let _alone = alone().await;
     storm(Transport::Tcp, SENDERS, length(20, RESTARTS)).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_node_is_restarted_under_load_over_tcp_on_one_thread() {
     let _alone = alone().await;
     storm(Transport::Tcp, SENDERS, length(20, RESTARTS)).await;
@@ -45,12 +47,14 @@ async fn a_node_is_restarted_under_load_over_tcp_on_one_thread() {
 
 /// In simulated time, as often as it is to be.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_node_is_restarted_under_load_in_memory() {
     storm(Transport::Memory, SENDERS, RESTARTS).await;
 }
 
 /// Without a load, which would wake up what has slept through the reconnect.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_node_is_restarted_in_silence() {
     storm(Transport::Memory, 0, RESTARTS).await;
 }

@@ -39,6 +39,7 @@ const ALLOCATOR: u64 = 32 << 20;
 ///
 /// The keepalive of both ends is slow, so that the connection is not given up: the queue is full for the whole time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
     let _alone = alone().await;
     // The short form runs unoptimized, where what a call costs the caller itself weighs more: from machine to machine, its

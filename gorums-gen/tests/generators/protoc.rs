@@ -1,7 +1,6 @@
 //! The plugin, run by a real `protoc`.
 //!
-//! Without one the tests are skipped, unless `PROTOC_REQUIRED` is set, as it is in CI. `PROTOC`
-//! names another one than that of the `PATH`; it may have arguments: `python3 -m grpc_tools.protoc`.
+//! `PROTOC` names another one than that of the `PATH`; it may have arguments: `python3 -m grpc_tools.protoc`.
 
 use std::env;
 use std::fs;
@@ -10,22 +9,15 @@ use std::process::{Command, Output};
 
 use crate::common::{Project, without_insertion_point};
 
-/// `None`, with a message, if there is no `protoc`.
-fn protoc() -> Option<Command> {
+fn protoc() -> Command {
     let named = env::var("PROTOC").unwrap_or_else(|_| "protoc".to_owned());
     let mut words = named.split_whitespace();
-    let program = words.next().unwrap_or("protoc");
-    let mut command = Command::new(program);
+    let mut command = Command::new(words.next().unwrap_or("protoc"));
     command.args(words);
-    let mut version = Command::new(program);
-    version.args(command.get_args()).arg("--version");
-    if version.output().is_ok_and(|output| output.status.success()) {
-        return Some(command);
-    }
-    assert!(env::var_os("PROTOC_REQUIRED").is_none(), "PROTOC_REQUIRED is set, but there is no `{named}`");
-    eprintln!("skipped: there is no `{named}`; install protobuf-compiler, or set PROTOC");
-    None
+    command
 }
+
+const NO_PROTOC: &str = "there is no protoc: install protobuf-compiler, or set PROTOC";
 
 /// Runs `protoc` with the plugin in the project's folder.
 fn run(protoc: &mut Command, project: &Project, arguments: &[&str]) -> Output {
@@ -36,21 +28,7 @@ fn run(protoc: &mut Command, project: &Project, arguments: &[&str]) -> Output {
         .args(["-I", "."])
         .args(arguments)
         .output()
-        .unwrap()
-}
-
-/// Only newer versions do, which `PROTOC_EDITIONS_REQUIRED` demands.
-fn knows_no_editions(output: &Output) -> bool {
-    let told = String::from_utf8_lossy(&output.stderr);
-    let old = told.contains("Expected top-level statement") || told.contains("syntax");
-    if old {
-        assert!(
-            env::var_os("PROTOC_EDITIONS_REQUIRED").is_none(),
-            "this protoc does not know editions: {told}"
-        );
-        eprintln!("skipped: this protoc does not know editions");
-    }
-    old
+        .expect(NO_PROTOC)
 }
 
 fn assert_success(output: &Output) {
@@ -60,8 +38,9 @@ fn assert_success(output: &Output) {
 const STORAGE: &str = include_str!("../golden/storage.proto");
 
 #[test]
+#[ignore = "needs protoc"]
 fn protoc_gives_the_code_of_the_builder() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let project = Project::new(&[("test.proto", STORAGE)]);
     assert_success(&run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]));
     assert_eq!(project.outputs(), ["storage.rs"]);
@@ -69,8 +48,9 @@ fn protoc_gives_the_code_of_the_builder() {
 }
 
 #[test]
+#[ignore = "needs protoc"]
 fn protoc_passes_parameters_on() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let project = Project::new(&[("test.proto", STORAGE)]);
     let arguments = ["--gorums_out=messages=false,server=false:out", "test.proto"];
     assert_success(&run(&mut protoc, &project, &arguments));
@@ -79,8 +59,9 @@ fn protoc_passes_parameters_on() {
 }
 
 #[test]
+#[ignore = "needs protoc"]
 fn protoc_tells_the_mistakes() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let project = Project::with_methods("rpc A(M) returns (stream M);\nrpc Latency(M) returns (M);");
     let output = run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]);
     assert!(!output.status.success());
@@ -91,8 +72,9 @@ fn protoc_tells_the_mistakes() {
 }
 
 #[test]
+#[ignore = "needs protoc"]
 fn descriptor_sets_of_protoc_keep_the_call_types() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let project = Project::new(&[("test.proto", STORAGE)]);
     let arguments =
         ["--include_imports", "--include_source_info", "--descriptor_set_out=set.bin", "test.proto"];
@@ -103,8 +85,9 @@ fn descriptor_sets_of_protoc_keep_the_call_types() {
 }
 
 #[test]
+#[ignore = "needs protoc"]
 fn fields_of_proto2_may_share_their_name_in_json() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let source = "syntax = \"proto2\"; package test;
 message M { message Inner { optional int32 part_1 = 1; optional int32 part1 = 2; } }";
     let project = Project::new(&[("test.proto", source)]);
@@ -115,19 +98,16 @@ message M { message Inner { optional int32 part_1 = 1; optional int32 part1 = 2;
     assert_eq!(project.output("test.rs"), without_insertion_point(&theirs));
 }
 
-/// Only newer versions know editions.
 #[test]
+#[ignore = "needs a protoc that knows editions"]
 fn protoc_passes_editions_on() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let source = "edition = \"2023\"; package test; import \"gorums.proto\";
 option features.field_presence = IMPLICIT;
 message M { string plain = 1; string maybe = 2 [features.field_presence = EXPLICIT]; }
 service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
     let project = Project::new(&[("test.proto", source)]);
     let output = run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]);
-    if knows_no_editions(&output) {
-        return;
-    }
     assert_success(&output);
     let theirs = project.output("test.rs");
     project.compile(gorums_gen::configure()).unwrap();
@@ -136,8 +116,9 @@ service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
 }
 
 #[test]
+#[ignore = "needs a protoc that knows editions"]
 fn protoc_reads_features_for_go() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let source = "edition = \"2023\"; package test; import \"google/protobuf/go_features.proto\";
 option features.(pb.go).api_level = API_OPAQUE;
 message M { string a = 1; }
@@ -146,9 +127,6 @@ enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_
     let project = Project::new(&[("test.proto", source), features]);
     let arguments = ["--include_imports", "--descriptor_set_out=set.bin", "--gorums_out=out", "test.proto"];
     let output = run(&mut protoc, &project, &arguments);
-    if knows_no_editions(&output) {
-        return;
-    }
     assert_success(&output);
     let theirs = project.output("test.rs");
     let set = fs::read(project.path().join("set.bin")).unwrap();
@@ -160,6 +138,7 @@ enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_
 /// Files of editions 2023 and 2024, as Gorums for Go has them, with a copy of the options beside them. Each says what it is
 /// there for.
 #[test]
+#[ignore = "needs a protoc that knows editions"]
 fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/editions");
     // The first has the names of one of the others.
@@ -176,7 +155,7 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
         ],
     ];
     for files in runs {
-        let Some(mut protoc) = protoc() else { return };
+        let mut protoc = protoc();
         let project = Project::new(&[]);
         let output = protoc
             .current_dir(&folder)
@@ -185,10 +164,7 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
             .arg(format!("--gorums_out={}", project.out_dir().display()))
             .args(files)
             .output()
-            .unwrap();
-        if knows_no_editions(&output) {
-            return;
-        }
+            .expect(NO_PROTOC);
         assert_success(&output);
         let theirs: Vec<_> =
             project.outputs().into_iter().map(|name| (project.output(&name), name)).collect();
@@ -205,8 +181,9 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
 }
 
 #[test]
+#[ignore = "needs a protoc that knows editions"]
 fn protoc_passes_every_mix_of_features_on() {
-    let Some(mut protoc) = protoc() else { return };
+    let mut protoc = protoc();
     let mixed = "edition = \"2023\"; package mixed;
 enum E { option features.enum_type = CLOSED; ONE = 1; }
 message M {
@@ -218,9 +195,6 @@ message M {
     let importer = "syntax = \"proto3\"; package test; import \"mixed.proto\"; message T {}";
     let project = Project::new(&[("mixed.proto", mixed), ("test.proto", importer)]);
     let output = run(&mut protoc, &project, &["--gorums_out=out", "mixed.proto", "test.proto"]);
-    if knows_no_editions(&output) {
-        return;
-    }
     assert_success(&output);
     let code = project.output("mixed.rs");
     for part in [

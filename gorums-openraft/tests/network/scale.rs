@@ -23,7 +23,7 @@ const NODE: &str = "GORUMS_OPENRAFT_NODE";
 const SNAPSHOT: usize = 256 << 20;
 
 #[tokio::test]
-#[ignore = "takes three minutes, and needs an idle machine"]
+#[ignore = "slow: three minutes, on an idle machine"]
 async fn a_thousand_groups_hold_no_election() {
     for (groups, quiet) in [(100, 20 * SECOND), (1000, 120 * SECOND)] {
         let processes = Processes::spawn();

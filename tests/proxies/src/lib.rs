@@ -1,6 +1,4 @@
 //! Runs real proxies on the loopback address, with the settings of the guide.
-//!
-//! A proxy that is not installed is skipped, unless `PROXIES_REQUIRED` names it.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "only tests use this")]
 
@@ -35,15 +33,11 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Those that are installed.
-    pub fn installed() -> impl Iterator<Item = Self> {
-        [Self::Nginx, Self::Haproxy, Self::PoolingHaproxy, Self::Traefik]
-            .into_iter()
-            .filter(|kind| kind.program().is_some())
-    }
+    /// Every kind.
+    pub const ALL: [Self; 4] = [Self::Nginx, Self::Haproxy, Self::PoolingHaproxy, Self::Traefik];
 
-    /// Where it is installed.
-    pub fn program(self) -> Option<PathBuf> {
+    /// Where it is installed. Panics if it is not.
+    fn program(self) -> PathBuf {
         let name = match self {
             Self::Nginx => "nginx",
             Self::Haproxy | Self::PoolingHaproxy => "haproxy",
@@ -52,11 +46,7 @@ impl Kind {
         let path = env::var_os("PATH").unwrap_or_default();
         let folders = env::split_paths(&path).chain(["/usr/sbin".into()]);
         let found = folders.map(|folder| folder.join(name)).find(|file| file.is_file());
-        if found.is_none() {
-            assert!(!env::var("PROXIES_REQUIRED").unwrap_or_default().contains(name), "install {name}");
-            eprintln!("skipped: there is no {name}");
-        }
-        found
+        found.unwrap_or_else(|| panic!("install {name}"))
     }
 }
 
@@ -99,7 +89,7 @@ impl Proxy {
         let folder = tempfile::tempdir().unwrap();
         let mut proxy = Self { front, back, kind, folder, process: None, reloads: 0 };
         let log = fs::File::create(proxy.folder.path().join("log")).unwrap();
-        let mut command = Command::new(kind.program().unwrap());
+        let mut command = Command::new(kind.program());
         command.args(proxy.configure().split(' ')).current_dir(proxy.folder.path());
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         proxy.process = Some(command.spawn().unwrap());

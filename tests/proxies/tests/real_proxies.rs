@@ -14,21 +14,19 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 macro_rules! behind_each_proxy {
-    ($($(#[$attribute:meta])* $test:ident,)*) => {$(
+    ($($test:ident,)*) => {$(
         mod $test {
-            behind_each_proxy!(@ [$(#[$attribute])*] $test nginx Nginx);
-            behind_each_proxy!(@ [$(#[$attribute])*] $test haproxy Haproxy);
-            behind_each_proxy!(@ [$(#[$attribute])*] $test pooling_haproxy PoolingHaproxy);
-            behind_each_proxy!(@ [$(#[$attribute])*] $test traefik Traefik);
+            behind_each_proxy!(@ $test nginx Nginx "needs nginx");
+            behind_each_proxy!(@ $test haproxy Haproxy "needs haproxy");
+            behind_each_proxy!(@ $test pooling_haproxy PoolingHaproxy "needs haproxy");
+            behind_each_proxy!(@ $test traefik Traefik "needs Traefik");
         }
     )*};
-    (@ [$($attribute:tt)*] $test:ident $name:ident $kind:ident) => {
+    (@ $test:ident $name:ident $kind:ident $reason:literal) => {
         #[tokio::test]
-        $($attribute)*
+        #[ignore = $reason]
         async fn $name() {
-            if proxies::Kind::$kind.program().is_some() {
-                super::$test(proxies::Kind::$kind).await;
-            }
+            crate::$test(proxies::Kind::$kind).await;
         }
     };
 }
@@ -41,8 +39,10 @@ behind_each_proxy! {
     a_reload_loses_no_call_and_new_order_keys_work,
     a_graceful_shutdown_delivers_the_replies_of_each_order_key,
     a_node_is_connected_only_once_it_is_behind_its_proxy,
-    #[ignore = "takes over a minute"]
-    a_silent_stream_outlasts_the_default_timeouts,
+}
+
+mod sustained {
+    behind_each_proxy! { a_silent_stream_outlasts_the_default_timeouts, }
 }
 
 #[gorums::service(package = "proxies")]

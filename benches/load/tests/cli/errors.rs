@@ -8,6 +8,7 @@ fn assert_says(args: &[&str], expected: &str) {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn names_that_are_not_there_are_told_with_those_that_are() {
     assert_says(
         &["run", "--calls", "quorums"],
@@ -24,6 +25,7 @@ fn names_that_are_not_there_are_told_with_those_that_are() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn numbers_are_checked_before_anything_runs() {
     assert_says(&["run", "--nodes", "0"], "at least 1 is needed");
     assert_says(&["run", "--in-flight", "many"], "a number from 1 up is needed");
@@ -38,6 +40,7 @@ fn numbers_are_checked_before_anything_runs() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn what_does_not_go_together_is_refused() {
     let quorum = "a quorum of 4 needs as many nodes: there are 3, see --nodes";
     assert_says(&["run", "--quorum-size", "4"], quorum);
@@ -50,6 +53,7 @@ fn what_does_not_go_together_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn remote_servers_have_to_be_enough_and_of_one_kind() {
     let one = ["run", "--remotes", "127.0.0.1:1"];
     let more = "3 nodes need 2 more --remotes: start them with `gorums-bench serve`";

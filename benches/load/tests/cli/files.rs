@@ -18,6 +18,7 @@ fn assert_svg(file: &Path) -> String {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn csv_has_a_line_for_each_row() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("rows.csv");
@@ -34,6 +35,7 @@ fn csv_has_a_line_for_each_row() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn plots_of_a_run() {
     let directory = tempfile::tempdir().unwrap();
     let at = directory.path().join("new");
@@ -45,6 +47,7 @@ fn plots_of_a_run() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn plots_of_a_sweep() {
     let directory = tempfile::tempdir().unwrap();
     let at = directory.path().to_str().unwrap();
@@ -66,6 +69,7 @@ fn plots_of_a_sweep() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn a_sweep_of_the_rate_has_one_line_for_each_contender() {
     let directory = tempfile::tempdir().unwrap();
     measure(&["sweep", "--axis", "rate", "--values", "100,200", "--svg", directory.path().to_str().unwrap()]);

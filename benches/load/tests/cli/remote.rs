@@ -35,6 +35,7 @@ impl Drop for Servers {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn servers_tell_what_they_used_and_got() {
     let servers = Servers::start("gorums", 3);
     let remotes = servers.addresses.join(",");
@@ -56,6 +57,7 @@ fn servers_tell_what_they_used_and_got() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn servers_of_every_contender() {
     for contender in ["tonic", "tarpc", "raw-tcp"] {
         let servers = Servers::start(contender, 3);

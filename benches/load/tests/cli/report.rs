@@ -5,6 +5,7 @@ use std::fs;
 use crate::program::{output, refusal};
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn a_page_gets_its_tables_and_plots() {
     let directory = tempfile::tempdir().unwrap();
     let (out, page) = (directory.path().join("figures"), directory.path().join("page.md"));
@@ -37,6 +38,7 @@ fn a_page_gets_its_tables_and_plots() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn a_section_of_the_page_has_a_column_for_each_contender() {
     let directory = tempfile::tempdir().unwrap();
     let page = directory.path().join("page.md");
@@ -52,6 +54,7 @@ fn a_section_of_the_page_has_a_column_for_each_contender() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn the_cost_of_metrics_is_a_ratio_to_the_same_load_without_them() {
     let directory = tempfile::tempdir().unwrap();
     let (out, page) = (directory.path(), directory.path().join("no-page.md"));
@@ -74,6 +77,7 @@ fn the_cost_of_metrics_is_a_ratio_to_the_same_load_without_them() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn a_section_that_is_not_there_is_told_with_those_that_are() {
     let refused = refusal(&["report", "--only", "speed"]);
     assert!(

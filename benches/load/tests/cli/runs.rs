@@ -22,6 +22,7 @@ fn assert_measured(row: &Value) {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn every_call_type_of_gorums() {
     let rows = rows(&["run", "--calls", "", "--in-flight", "4", "--payload", "100", "--reply", "200"]);
     let calls: HashSet<_> = rows.iter().map(|row| row["setup"]["call"].as_str().unwrap()).collect();
@@ -30,6 +31,7 @@ fn every_call_type_of_gorums() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn every_contender_and_what_it_can_do() {
     let rows = rows(&["run", "--contenders", "all", "--calls", "rpc|quorum|queued", "--in-flight", "4"]);
     let of = |name| rows.iter().filter(|row| row["setup"]["contender"] == name).count();
@@ -38,6 +40,7 @@ fn every_contender_and_what_it_can_do() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn short_queues_lose_no_calls() {
     let rows =
         rows(&["run", "--contenders", "gorums,raw-tcp", "--queue-messages", "2", "--queue-bytes", "64k"]);
@@ -46,6 +49,7 @@ fn short_queues_lose_no_calls() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn runtimes_clients_and_local_nodes() {
     for options in [["--workers", "0", "--clients", "1"], ["--workers", "1", "--clients", "3"]] {
         let rows = rows(&[&["run", "--local-node", "--calls", "quorum-all"][..], &options].concat());
@@ -54,6 +58,7 @@ fn runtimes_clients_and_local_nodes() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn calls_at_a_rate_are_as_many_as_the_rate_says() {
     let rows = rows(&["run", "--rate", "1000", "--contenders", "gorums,raw-tcp"]);
     for row in &rows {
@@ -66,6 +71,7 @@ fn calls_at_a_rate_are_as_many_as_the_rate_says() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn nodes_in_processes_with_tls_and_metrics() {
     let rows = rows(&["run", "--contenders", "all", "--processes", "--tls", "--metrics", "--in-flight", "4"]);
     let contenders: Vec<_> = rows.iter().map(|row| row["setup"]["contender"].as_str().unwrap()).collect();
@@ -77,6 +83,7 @@ fn nodes_in_processes_with_tls_and_metrics() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn work_and_distance_show_in_the_latency() {
     for condition in [["--work", "30ms"], ["--round-trips", "0ms,30ms,90ms"]] {
         for row in
@@ -91,6 +98,7 @@ fn work_and_distance_show_in_the_latency() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn every_contender_runs_the_same_handler() {
     // The contenders that have it, and the microseconds that it takes at least.
     for (handler, contenders, micros) in [
@@ -110,6 +118,7 @@ fn every_contender_runs_the_same_handler() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn only_majority_calls_of_gorums_have_styles() {
     for style in ["each", "middleware"] {
         let rows = rows(&[
@@ -131,6 +140,7 @@ fn only_majority_calls_of_gorums_have_styles() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn a_node_that_never_reads() {
     let rows = rows(&["black-hole", "--contenders", "all", "--in-flight", "4"]);
     let scenarios: Vec<_> = rows.iter().map(|row| row["setup"]["scenario"].as_str().unwrap()).collect();
@@ -142,6 +152,7 @@ fn a_node_that_never_reads() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn idle_connections_and_new_ones() {
     for row in rows(&["idle", "--contenders", "all", "--nodes", "20"]) {
         assert!(number(&row, &["sample", "kib_per_node"]) > 0.0, "{row}");
@@ -150,6 +161,7 @@ fn idle_connections_and_new_ones() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn the_table_says_once_what_is_the_same_in_all_rows() {
     let args = ["run", "--contenders", "gorums,raw-tcp", "--calls", "majority|all"];
     let table = measure(&args);
@@ -162,6 +174,7 @@ fn the_table_says_once_what_is_the_same_in_all_rows() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn the_list_names_everything() {
     let output = output(&["list"]);
     let list = String::from_utf8(output.stdout).unwrap();
@@ -172,6 +185,7 @@ fn the_list_names_everything() {
 }
 
 #[test]
+#[ignore = "slow: runs benchmarks"]
 fn the_stronger_ways_to_use_tonic() {
     for conditions in
         [&[][..], &["--handler", "ordered"], &["--handler", "concurrent", "--tls", "--processes"]]

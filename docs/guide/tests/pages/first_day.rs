@@ -65,15 +65,13 @@ mod program {
 const ARGUMENTS: &str = "FIRST_DAY_ARGUMENTS";
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn three_processes_with_tls_survive_the_loss_of_one() {
     if let Ok(args) = env::var(ARGUMENTS) {
         return program::run_with(&args);
     }
     let version = Command::new("openssl").arg("version").output();
-    if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")) {
-        assert!(env::var_os("CI").is_none(), "OpenSSL 3 is missing");
-        return println!("skipped: this test needs OpenSSL 3");
-    }
+    assert!(version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")), "install OpenSSL 3");
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let script = concat!(env!("OUT_DIR"), "/first_day/certificates.sh");
@@ -127,7 +125,7 @@ fn list_free_addresses(file: &Path) -> Vec<TcpSocket> {
 
 fn command(folder: &Path, args: &str) -> Command {
     let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--quiet", "--nocapture", "three_processes_with_tls"]);
+    command.args(["--quiet", "--ignored", "--nocapture", "three_processes_with_tls"]);
     command.env(ARGUMENTS, args).current_dir(folder);
     command
 }

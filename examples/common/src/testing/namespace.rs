@@ -11,7 +11,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use super::{Process, alone_blocking, report};
+use super::{Process, alone_blocking};
 use crate::options::node_list;
 
 /// Set in the process that runs in the namespace with the bridge.
@@ -25,7 +25,7 @@ pub const CLIENTS: u32 = 254;
 pub type Cuts = BTreeSet<(u32, u32)>;
 
 /// Runs a test in a namespace; `test` is its full name. This requires root, and the commands `ip`, `iptables`, `unshare` and
-/// `nsenter`. Without them, the test is skipped with a message, or fails if `GORUMS_NETNS` is set.
+/// `nsenter`. Without them, the test fails.
 pub fn run(test: &str, inside: impl Future<Output = ()>) {
     if std::env::var_os(INSIDE).is_some() {
         shell(&format!(
@@ -46,22 +46,13 @@ pub fn run(test: &str, inside: impl Future<Output = ()>) {
         "nsenter --version && {UNSHARE} sh -c 'ip link add name bridge type bridge && ip link add type veth && \
          echo \"*filter\n-A INPUT -s 10.77.0.1 -j DROP\nCOMMIT\" | iptables-restore'"
     );
-    match shell(&probe) {
-        Err(reason) if std::env::var_os("GORUMS_NETNS").is_some() => {
-            panic!("no network namespaces: {reason}")
-        }
-        Err(reason) => report(test, &format!("skipped, as there are no network namespaces: {reason}")),
-        Ok(()) => {
-            let _alone = alone_blocking();
-            let mut words = UNSHARE.split(' ');
-            let mut command = Command::new(words.next().unwrap());
-            command.args(words).arg(std::env::current_exe().unwrap());
-            command
-                .args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"])
-                .env(INSIDE, "1");
-            assert!(command.status().unwrap().success(), "it failed in its namespace");
-        }
-    }
+    shell(&probe).expect("this test needs network namespaces: run it as root");
+    let _alone = alone_blocking();
+    let mut words = UNSHARE.split(' ');
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words).arg(std::env::current_exe().unwrap());
+    command.args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"]).env(INSIDE, "1");
+    assert!(command.status().unwrap().success(), "it failed in its namespace");
 }
 
 /// Runs a command. Returns what it printed to stderr if it fails.

@@ -70,11 +70,8 @@ fn a_missing_sync_is_found_by_the_default_run() {
 }
 
 #[test]
-#[ignore = "takes minutes; run it with GORUMS_SOAK=1 and --include-ignored"]
+#[ignore = "slow: takes minutes"]
 fn all_but_the_hard_bugs_are_found() {
-    if std::env::var_os("GORUMS_SOAK").is_none() {
-        return eprintln!("skipped without GORUMS_SOAK=1");
-    }
     assert_eq!(missed(SEEDS, abd::BUGS, abd::script), []);
     assert_eq!(missed(SEEDS, caspaxos::BUGS, caspaxos::script), []);
     assert_eq!(missed(SEEDS, commit::BUGS, commit::script), []);

@@ -268,7 +268,7 @@ mod sustained {
 
     /// Each node is restarted, the leader by handing over first. Nothing fails.
     #[tokio::test(start_paused = true)]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     async fn a_rolling_restart_under_load_is_not_noticed() {
         let mut cluster = Cluster::builder(3).start().await;
         let client = cluster.client();
@@ -298,7 +298,7 @@ mod sustained {
 
     /// Each node is killed and started again, again and again. Whatever fails says whether it may have happened.
     #[tokio::test(start_paused = true)]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     async fn kills_in_turn_fail_nothing_that_is_not_told() {
         let mut cluster = Cluster::builder(3).start().await;
         let client = cluster.client();

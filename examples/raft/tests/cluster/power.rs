@@ -114,7 +114,7 @@ mod sustained {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     async fn no_acknowledged_write_is_lost() {
         let rounds = length(10, 200);
         let last = fail(rounds, 7, None).await.unwrap();

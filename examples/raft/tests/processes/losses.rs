@@ -121,7 +121,7 @@ mod sustained {
 
     /// More than the node has in memory, so that it reads the disk again.
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     fn a_node_that_reads_altered_bytes_stops() {
         let mut cluster = Processes::start("rot", 1, 0, |_| Vec::new());
         cluster.leader();
@@ -157,7 +157,7 @@ mod sustained {
     }
 
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     fn a_disk_that_fails_ends_the_node_with_code_1() {
         let mut cluster = Processes::start("fails", 1, 0, |_| Vec::new());
         cluster.leader();
@@ -175,7 +175,7 @@ mod sustained {
 
     /// Values of the longest kind, with the settings and on the disks of real nodes.
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     fn a_follower_that_was_away_catches_up_on_large_values() {
         let mut cluster = Processes::start("large", 3, 0, |_| Vec::new());
         let leader = cluster.leader();
@@ -206,10 +206,11 @@ mod sustained {
     }
 }
 
-/// On a file system of its own, which needs root.
+/// On a file system of its own.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn deleting_and_restarting_makes_room_on_a_real_disk() {
-    let script = r#"mount -t tmpfs -o size=64m none "$1" || exit 77
+    let script = r#"mount -t tmpfs -o size=64m none "$1" || exit 1
         exec 3<&0; serve() { "$0" serve --until-stdin-closes --id 1 --data "$1" <&3 & }
         put() { head -c 600000 /dev/zero | "$0" put-file "$1" -; }
         serve "$1"
@@ -219,10 +220,6 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
         for key in 0 1 2 3 4 5 6 7 8; do "$0" delete $key || exit 3; done
         kill $!; wait; serve "$1"
         put again && put and-again && [ "$("$0" get 9 | wc -c)" -gt 600000 ]"#;
-    let skip = || ::common::testing::report("skipped", "it may not mount a file system");
-    if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|run| run.status.success()) {
-        return skip();
-    }
     let (directory, mut shell) = (::common::Directory::new(None, "raft-small-disk"), Command::new("unshare"));
     std::fs::create_dir_all(directory.path()).unwrap();
     shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_raft")]).arg(directory.path());
@@ -230,8 +227,5 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
     let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     // The node runs until this is closed.
     let _stdin = shell.stdin.take();
-    match shell.wait().unwrap().code() {
-        Some(77) => skip(),
-        code => assert_eq!(code, Some(0)),
-    }
+    assert_eq!(shell.wait().unwrap().code(), Some(0));
 }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use ::common::monitor::{RESERVE, Usage};
-use ::common::testing::{http, report};
+use ::common::testing::http;
 use gorums::testing::Traffic;
 use storage::Options;
 
@@ -48,10 +48,11 @@ async fn a_value_that_cannot_be_written_back_can_be_deleted() {
     assert_eq!(store.get("k").await.unwrap(), None);
 }
 
-/// On a file system of its own, which needs root.
+/// On a file system of its own.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn deleting_and_restarting_makes_room_on_a_real_disk() {
-    let script = r#"mount -t tmpfs -o size=40m none "$1" || exit 77
+    let script = r#"mount -t tmpfs -o size=40m none "$1" || exit 1
         exec 3<&0; serve() { "$0" serve -qq --until-stdin-closes --id 1 --data "$1" <&3 >/dev/null & }
         until_up() { until "$0" health 2>/dev/null; do kill -0 $! || exit 1; sleep 0.1; done; }
         put() { head -c 1000000 /dev/zero | "$0" put-file "$1" -; }
@@ -63,18 +64,12 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
         kill $!; wait; serve "$1"; until_up
         put again && put and-again && [ "$("$0" get 9 | wc -c)" = 1000001 ]"#;
     let (directory, mut shell) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
-    if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|run| run.status.success()) {
-        return report("skipped", "it may not mount a file system");
-    }
     shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_storage")]).arg(directory.path());
     shell.env("STORAGE_NODES", &free_addresses(1)[0]).env("STORAGE_TIMEOUT", "20s");
     let mut shell = Process::spawn(shell);
     // The node runs until this is closed.
     let _stdin = shell.child.stdin.take();
-    match shell.wait().code() {
-        Some(77) => report("skipped", "it may not mount a file system"),
-        code => assert_eq!(code, Some(0)),
-    }
+    assert_eq!(shell.wait().code(), Some(0));
 }
 
 #[test]
@@ -101,11 +96,8 @@ mod sustained {
     use super::*;
 
     #[test]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time, and needs strace"]
     fn a_node_whose_disk_hangs_says_so_and_is_replaced() {
-        if !Command::new("strace").arg("true").output().is_ok_and(|run| run.status.success()) {
-            return report("skipped", "strace is missing, or may not trace");
-        }
         let (cluster, pages) = (Cluster::new("hung"), free_addresses(1).remove(0));
         let (nodes, data) = (cluster.addresses.join(","), cluster.data.join("1").display().to_string());
         let mut hung = Server::start(&["--id", "1", "--nodes", &nodes, "--data", &data, "--http", &pages]);

@@ -1,6 +1,6 @@
 //! Other clients use the store over gRPC.
 //!
-//! Without grpcio, the test with Python says so and passes, unless `PYTHON_REQUIRED` is set. `PYTHON` is the interpreter.
+//! `PYTHON` is the interpreter for the test with Python.
 
 use std::env;
 use std::process::Command;
@@ -15,6 +15,7 @@ use crate::common::{Run, Server, on};
 use crate::world::World;
 
 #[test]
+#[ignore = "needs Python with grpcio"]
 fn a_python_client_reads_and_writes() {
     let python = || {
         let mut python = Command::new(env::var_os("PYTHON").unwrap_or_else(|| "python3".into()));
@@ -22,11 +23,7 @@ fn a_python_client_reads_and_writes() {
         python
     };
     let found = python().args(["-c", "import grpc, grpc_tools"]).output();
-    if !found.is_ok_and(|found| found.status.success()) {
-        assert!(env::var_os("PYTHON_REQUIRED").is_none(), "grpcio and grpcio-tools are not installed");
-        eprintln!("skipped: grpcio and grpcio-tools are not installed");
-        return;
-    }
+    assert!(found.is_ok_and(|found| found.status.success()), "run `pip install grpcio grpcio-tools`");
     let servers = Server::cluster(3);
     let run = Run::from(python().args(["client.py", &servers[1].address]).output().unwrap());
     assert_eq!((run.out.as_str(), run.code), ("blue\ncolor = blue\nFalse\n", Some(0)), "{run:?}");

@@ -125,7 +125,7 @@ mod sustained {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "runs for a fixed time"]
+    #[ignore = "slow: runs for a fixed time"]
     async fn a_join_that_stalls_says_why() {
         let (_servers, mut join) = stalled_join(&Cluster::new("stalled")).await;
         join.wait_for_log("waiting: no answer from nodes [4]");

@@ -1,15 +1,13 @@
-//! New files and directories are synced into their parents. Needs `strace`.
+//! New files and directories are synced into their parents.
 
 use std::fs;
 use std::process::Command;
 
-use ::common::testing::{report, without_environment};
+use ::common::testing::without_environment;
 
 #[test]
+#[ignore = "needs strace"]
 fn a_new_data_directory_is_synced_into_its_parents() {
-    if !Command::new("strace").arg("true").output().is_ok_and(|run| run.status.success()) {
-        return report("skipped", "strace is missing, or may not trace");
-    }
     let root = tempfile::tempdir().unwrap();
     let root = root.path().canonicalize().unwrap();
     let (trace, data) = (root.join("trace"), root.join("a/b"));

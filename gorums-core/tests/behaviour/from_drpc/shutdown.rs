@@ -3,17 +3,18 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, NodeError, NodeErrorKind, QuorumErrorKind, RpcFuture};
 use tokio::sync::Barrier;
+use tokio::time::Instant;
 
 use crate::common::talk::{
     ASK, ASK_AGAIN, Busy, DRAIN, Line, STUBBORN, Talk, Talks, line, nobody_talks, talking,
 };
-use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, repetitions, within};
+use crate::common::{OnConfiguration, OnNode, Transport, end_within, eventually, on_each_transport, within};
 use crate::common::{rng::TestRng, spawn};
 
 on_each_transport!(
@@ -27,17 +28,24 @@ on_each_transport!(
     death_of_a_node_ends_every_call,
 );
 
+end_within!(
+    LIMIT: close_with_twenty_busy_talks,
+    server_shutdown_with_twenty_busy_talks,
+    server_abort_with_twenty_busy_talks,
+    race_of_cancel_close_and_socket_kill,
+    close_with_handlers_that_wait,
+    close_with_handlers_that_listen_to_nobody,
+);
+
 /// The limit that the originals give.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Waits for the end of something, which takes at least `least` and less than 5 s.
-async fn ends_in_time<T>(what: &str, least: Duration, end: impl Future<Output = T>) -> T {
+/// Waits for the end of something, which takes at least `least`.
+async fn ends<T>(what: &str, least: Duration, end: impl Future<Output = T>) -> T {
     let start = Instant::now();
     let result = within(what, end).await;
     let took = start.elapsed();
     assert!(took >= least, "{what} took only {took:?}");
-    // A busy machine can take longer, so only the soak checks the limit.
-    assert!(repetitions() == 1 || took < LIMIT, "{what} took {took:?}");
     result
 }
 
@@ -72,7 +80,7 @@ async fn lost(busy: Busy) {
 async fn close_with_twenty_busy_talks(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
-    ends_in_time("close", DRAIN, configuration.close()).await;
+    ends("close", DRAIN, configuration.close()).await;
     closed(busy).await;
     let error = configuration.nodes()[0].rpc(&ASK, line(1, 1)).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed) && !error.is_ambiguous(), "{error}");
@@ -88,7 +96,7 @@ async fn server_shutdown_with_twenty_busy_talks(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
     let handle = cluster.server(1).unwrap().clone();
-    ends_in_time("shutdown", Duration::ZERO, cluster.stop(1)).await;
+    ends("shutdown", Duration::ZERO, cluster.stop(1)).await;
     assert_eq!((node.open(), handle.stats().handlers, handle.stats().streams), (0, 0, 0));
     lost(busy).await;
     drop(configuration);
@@ -102,7 +110,7 @@ async fn server_abort_with_twenty_busy_talks(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
     let handle = cluster.server(1).unwrap().clone();
-    ends_in_time("abort", Duration::ZERO, handle.abort()).await;
+    ends("abort", Duration::ZERO, handle.abort()).await;
     assert_eq!((node.open(), handle.stats().handlers, handle.stats().streams), (0, 0, 0));
     lost(busy).await;
     cluster.stop(1).await;
@@ -143,7 +151,7 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
             faults.reset();
         })
     };
-    for ended in ends_in_time("all three", Duration::ZERO, join_all([cancel, close, kill])).await {
+    for ended in ends("all three", Duration::ZERO, join_all([cancel, close, kill])).await {
         ended.unwrap();
     }
     for error in busy.ends().await.into_iter().flatten() {
@@ -164,7 +172,7 @@ async fn close_with_handlers_that_wait(transport: Transport) {
     for number in 0..3 {
         talks.push(Talk::open(&configuration, number).await);
     }
-    ends_in_time("close", DRAIN, configuration.close()).await;
+    ends("close", DRAIN, configuration.close()).await;
     for talk in talks {
         let error = talk.error().await;
         assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
@@ -187,13 +195,13 @@ async fn close_with_handlers_that_listen_to_nobody(transport: Transport) {
     let call = |number| configuration.nodes()[0].rpc(&STUBBORN, line(number, 0)).timeout(10 * LIMIT).send();
     let calls = (0..3).map(call).collect();
     eventually("handlers", || node.stubborn.load(SeqCst) == 3).await;
-    ends_in_time("close", DRAIN, configuration.close()).await;
+    ends("close", DRAIN, configuration.close()).await;
     for error in within("the calls", kinds(calls)).await {
         assert!(matches!(error.kind(), NodeErrorKind::Closed) && error.is_ambiguous(), "{error}");
     }
     let handle = cluster.server(1).unwrap().clone();
     assert_eq!(handle.stats().handlers, 3, "they still wait");
-    ends_in_time("shutdown", DRAIN, cluster.stop(1)).await;
+    ends("shutdown", DRAIN, cluster.stop(1)).await;
     assert_eq!(handle.stats().handlers, 0);
     cluster.finish().await;
 }
@@ -262,7 +270,7 @@ async fn socket_death_ends_every_call(transport: Transport) {
 async fn death_of_a_node_ends_every_call(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let waiting = Waiting::start(&configuration, &node).await;
-    ends_in_time("restart", Duration::ZERO, cluster.restart(1)).await;
+    ends("restart", Duration::ZERO, cluster.restart(1)).await;
     waiting.end(&node).await;
     assert_eq!((node.open(), configuration.pending()), (0, 0));
     cluster.finish().await;

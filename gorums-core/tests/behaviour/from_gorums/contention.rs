@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, QuorumCall, QuorumFuture};
-use tokio::time::Instant;
 
 use crate::common::talk::{ASK, Line, Talks, line, talking};
-use crate::common::{OnConfiguration, Transport, eventually, on_each_transport, repetitions, spawn, within};
+use crate::common::{OnConfiguration, Transport, end_within, eventually, on_each_transport, spawn, within};
 
 on_each_transport!(
     majority_then_all,
@@ -17,6 +16,8 @@ on_each_transport!(
     a_slow_local_node_does_not_hold_up_the_next_call,
     a_slow_node_does_not_hold_up_the_next_call,
 );
+
+end_within!(LIMIT: a_slow_local_node_does_not_hold_up_the_next_call, a_slow_node_does_not_hold_up_the_next_call);
 
 /// The deadline that the originals give each call.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -89,7 +90,6 @@ async fn delayed(transport: Transport, local: bool) {
     let (cluster, configuration, nodes) = three_nodes(transport, local).await;
     configuration.quorum_call(&ASK, line(0, 0)).all().await.unwrap();
     nodes[2].set_gate(false);
-    let start = Instant::now();
     assert_eq!(configuration.quorum_call(&ASK, line(1, 1)).first().await.unwrap(), line(1, 1));
     eventually("the slow node is busy", || nodes[2].asked() == [0, 1]).await;
     let mut replies = configuration.quorum_call(&ASK, line(2, 2)).send();
@@ -112,8 +112,6 @@ async fn delayed(transport: Transport, local: bool) {
     assert_eq!((last.node.get(), last.result.unwrap()), (3, line(2, 2)));
     assert!(within("the end of the replies", replies.next()).await.is_none());
     assert_eq!(within("the call to all", all).await.unwrap().unwrap(), line(3, 3));
-    // A busy machine can take longer, so only the soak checks the time.
-    assert!(repetitions() == 1 || start.elapsed() < LIMIT, "{:?}", start.elapsed());
     assert_eq!(nodes[2].asked(), [0, 1, 2, 3]);
     assert_eq!(configuration.pending(), 0);
     cluster.finish().await;

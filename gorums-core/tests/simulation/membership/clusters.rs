@@ -77,7 +77,7 @@ fn address(place: u32) -> String {
 }
 
 #[test]
-#[ignore = "takes seconds; run it with --include-ignored"]
+#[ignore = "slow: takes seconds"]
 fn nothing_crosses_between_clusters_that_swap_addresses() {
     let states = ["quorum", "no quorum", "change", "mixed list", "both have ids", "replies without a view"];
     // Servers come and go at many addresses each, so they share the script's runtime and a network of their own.

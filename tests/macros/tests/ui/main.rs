@@ -1,5 +1,6 @@
-//! The page "What is wrong?" quotes the compiler's own words. Each quote has to be in one of the recorded errors in `fail`, which
-//! `.ci/macro_errors.py` compares with what the compiler says.
+//! What the compiler says about mistakes in a service: each file in `fail` has its errors recorded beside it.
+//!
+//! The page "What is wrong?" quotes the compiler's own words, so each quote has to be in one of those recordings.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use std::fs;
@@ -24,6 +25,13 @@ fn recorded_lines() -> Vec<String> {
 /// Whether the line contains the quote, in which `..` stands for any text.
 fn contains(line: &str, quote: &str) -> bool {
     quote.split("..").try_fold(line, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+}
+
+/// With `TRYBUILD=overwrite`, it records the errors anew.
+#[test]
+#[ignore = "needs the compiler that .github/workflows/ci.yml names, whose words are recorded"]
+fn the_compiler_says_what_is_recorded() {
+    trybuild::TestCases::new().compile_fail("tests/ui/fail/*.rs");
 }
 
 #[test]

@@ -107,7 +107,7 @@ fn callers(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time"]
 async fn the_leader_keeps_its_role_and_nobody_notices() {
     const PUT_AND_GET: [&str; 2] = ["put", "get"];
     let _alone = alone().await;
@@ -206,7 +206,7 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
 
 /// The red proof: if each message waits for the answer to the one before, the leader falls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time"]
 async fn serial_sends_cost_the_leader_its_role() {
     let _alone = alone().await;
     let cluster = cluster(&Gaps::default(), Some(Defect::SerialSends)).await;

@@ -21,7 +21,7 @@ fn client(cluster: &Processes, timeout: Duration) -> Client {
 
 /// All nodes are killed at once, in the middle of writes, again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time"]
 async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     const WRITERS: usize = 16;
     let _alone = alone().await;
@@ -90,7 +90,7 @@ fn processor_time(process: &Process) -> f64 {
 /// 200 gets a second at a leader whose followers hang.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time"]
 async fn gets_that_nobody_can_confirm_cost_little() {
     const RATE: u32 = 200;
     let _alone = alone().await;
@@ -168,7 +168,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
 
 /// Leaders and followers are killed, stopped for a while, and started again, and what clients see stays linearizable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time"]
 async fn what_clients_see_of_killed_processes_is_linearizable() {
     let _alone = alone().await;
     let time = std::env::var("GORUMS_SECONDS").ok().and_then(|seconds| seconds.parse().ok());

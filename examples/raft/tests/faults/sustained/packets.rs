@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 #[test]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time, and needs root"]
 fn a_peer_whose_packets_are_dropped_disturbs_nobody() {
     namespace::run("sustained::packets::a_peer_whose_packets_are_dropped_disturbs_nobody", black_hole());
 }

@@ -13,7 +13,7 @@ use raft::Client;
 use tokio::task::{JoinSet, block_in_place};
 
 #[test]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time, and needs root"]
 fn what_clients_see_of_a_partitioned_cluster_is_linearizable() {
     namespace::run(
         "sustained::partitions::what_clients_see_of_a_partitioned_cluster_is_linearizable",

@@ -72,7 +72,7 @@ async fn put_all(store: &Store, keys: Range<u32>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time"]
 async fn a_node_that_has_missed_many_writes_catches_up() {
     let _alone = alone().await;
     let (cluster, missed) = (Cluster::new("absence"), length(5_000, 100_000));

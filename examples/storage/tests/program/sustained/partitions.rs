@@ -30,7 +30,7 @@ const KEYS: u64 = 24;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
-#[ignore = "runs for a fixed time"]
+#[ignore = "slow: runs for a fixed time, and needs root"]
 fn all_nodes_are_replaced_under_load_and_faults() {
     namespace::run("sustained::partitions::all_nodes_are_replaced_under_load_and_faults", storm());
 }
