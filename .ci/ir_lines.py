@@ -17,8 +17,6 @@ WORK = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "us
 TOLERANCE = 0.05
 # The cost of a method is the difference between programs with these numbers of methods.
 FEW_METHODS, MANY_METHODS = 1, 11
-# The exit code if the baseline is that of another compiler.
-SKIPPED = 77
 
 MESSAGE = """
 #[derive(Clone, PartialEq, prost::Message)]
@@ -72,7 +70,7 @@ def main() -> int:
     heading, *saved = BASELINE.read_text(encoding="utf-8").splitlines()
     if heading != f"# {compiler}":
         print(f"the baseline is for {heading[2:]}, and this is {compiler}")
-        return SKIPPED
+        return 1
     baseline = {name: int(lines) for name, lines in (row.split(": ") for row in saved)}
     counts = measure()
     for name, lines in counts.items():

@@ -1,7 +1,7 @@
 //! A replicated register in one file: three nodes, a write to all of them, and majorities that survive the
 //! loss of a node.
 //!
-//!     cargo run --example quickstart
+//!     cargo run -p gorums --example quickstart
 
 use std::sync::Mutex;
 

@@ -1,6 +1,6 @@
 //! Three nodes that are servers and clients of each other, and a client that they call back.
 //!
-//!     cargo run --example symmetric
+//!     cargo run -p gorums --example symmetric
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -56,8 +56,7 @@ jobs:
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo run -p storage -- -e 'put color blue; get color'
-      # With CI set, tests fail if a tool is missing, such as OpenSSL 3. A terminal on macOS allows 256 open files.
+      # A terminal on macOS allows 256 open files.
       - run: |
-          unset CI
           [ "$RUNNER_OS" != macOS ] || ulimit -S -n 256
           cargo test --workspace --no-fail-fast

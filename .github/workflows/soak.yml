@@ -18,7 +18,7 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "steps=$(.ci/soak --list | jq --raw-input --null-input --compact-output '[inputs | split(" ")[0]]')" >>"$GITHUB_OUTPUT"
+        run: echo "steps=$(.ci/soak --list | jq --raw-input --null-input --compact-output '[inputs | split(" ")[0]] | unique')" >>"$GITHUB_OUTPUT"
 
   # Each step has a machine to itself, because some compare times.
   soak:
