@@ -52,7 +52,10 @@ impl Configuration {
         Ok(self.with_nodes(nodes))
     }
 
-    /// The nodes of this configuration whose ids are not in `other`.
+    /// The nodes of this configuration that `other` does not have.
+    ///
+    /// Nodes are compared by id. Configurations from different builders share no nodes, so if `other` comes from another builder,
+    /// nothing is removed. To remove its ids all the same, write `self.without(other.node_ids())`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         self.without(other.node_ids().filter(|_| Arc::ptr_eq(self.pool(), other.pool())))
