@@ -23,12 +23,10 @@ mod pages {
 
     pages! {
         introduction: "introduction.md"
-        fit: "fit.md"
         traits: "traits.md"
         proto: "proto.md"
         serde: "serde.md"
         concepts: "concepts.md"
-        which_call: "which-call.md"
         calls: "calls.md"
         quorums: "quorums.md"
         each: "each.md"
@@ -56,13 +54,11 @@ mod pages {
         simulated_faults: "simulated-faults.md"
         ports: "ports.md"
         load: "load.md"
-        tuning: "tuning.md"
         limits: "limits.md"
         protocols: "protocols.md"
         python: "python.md"
         from_go: "from-go.md"
         from_tonic: "from-tonic.md"
-        design: "design.md"
         glossary: "glossary.md"
     }
 }

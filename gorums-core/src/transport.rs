@@ -4,7 +4,7 @@
 //! [those that it gets](crate::Incoming). HTTP/2 gives each of them its streams and their windows.
 //!
 //! Straight on the `h2` crate, below tonic's codec: a batch of messages is one DATA frame, what is received
-//! is handed on as it is, and it is known what has left the queues. `docs/guide/src/design.md` has the
+//! is handed on as it is, and it is known what has left the queues. `docs/design.md` has the
 //! reasons.
 
 mod activity;

@@ -6,6 +6,10 @@
 //! - The nodes [report](crate::wire::LoadReport) their waits. They see the requests of all their clients.
 //! - A [meter] for each method and set of channels measures the caller's own calls. It also sees a full link, and works with
 //!   nodes that report nothing.
+//!
+//! Of the nodes' reports, the longest wait counts, so that even the slowest replica keeps up. But one very slow node must not stop all
+//! calls, so that wait is capped at twice the wait of the fastest quorum. For example, three nodes report 0.1, 0.2 and 3 s. A majority
+//! then takes 0.2 s, so the expected wait is 0.4 s. The closer the expected wait is to the call's timeout, the likelier a refusal is.
 
 pub(crate) mod meter;
 

@@ -2,7 +2,7 @@
 //!
 //! A [`Socket`] sits between `h2` and the byte stream. Each end announces lean frames in its first settings. If both have,
 //! the socket reads and writes the data of node streams itself, in [frames](frame) that extend HTTP/2, and `h2` gets the rest:
-//! headers, ends of streams, pings, and gRPC calls. Otherwise, `h2` gets everything. `docs/guide/src/design.md` has the
+//! headers, ends of streams, pings, and gRPC calls. Otherwise, `h2` gets everything. `docs/design.md` has the
 //! reasons and the format.
 
 pub(super) mod frame;

@@ -35,7 +35,7 @@ fn parse(mut input: &[u8], cuts: &[u8], mut parser: Parser<MAX>) -> Parsed {
     (frames, false)
 }
 
-/// The format of `docs/guide/src/design.md`, read in one go, and without the parser's constants.
+/// The format of `docs/design.md`, read in one go, and without the parser's constants.
 fn expected(input: &[u8], preface: usize, offers: bool) -> Parsed {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |number, &byte| number << 8 | u32::from(byte));
     let (preface, mut rest) = input.split_at(preface.min(input.len()));
