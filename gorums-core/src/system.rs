@@ -3,6 +3,7 @@
 mod bound;
 mod builder;
 mod current;
+mod loopback;
 
 use std::net::SocketAddr;
 
@@ -171,11 +172,17 @@ impl System {
 
     /// Stops gracefully, in this order:
     ///
-    /// 1. The server takes no more connections. Running handlers may finish and reply within its drain timeout,
-    ///    and can still make calls on the configuration.
-    /// 2. The configuration is closed.
-    /// 3. The futures given to [`on_stop`](BoundSystem::on_stop) are awaited, in order.
-    /// 4. The services are dropped.
+    /// 1. The server takes no more connections. Its handlers may finish and reply within its
+    ///    [drain timeout](crate::ServerBuilder::drain_timeout).
+    /// 2. The handlers of requests that have arrived over the configuration may finish and reply: those of this member's calls to
+    ///    itself, and of other members' calls on their [`peers`](Self::peers). Requests that arrive later are not waited for.
+    /// 3. The configuration is closed. This step and the previous one share its
+    ///    [drain timeout](crate::ConfigurationBuilder::drain_timeout).
+    /// 4. The futures given to [`on_stop`](BoundSystem::on_stop) are awaited, in order.
+    /// 5. The services are dropped.
+    ///
+    /// In the first two steps, handlers can still make calls on the configuration. Do not await this in a handler: it would wait for
+    /// itself until the drain timeout, and then be dropped.
     ///
     /// When this returns, the listener is released, and every task of the system has ended.
     ///
@@ -191,6 +198,7 @@ impl System {
         let Self { parts, serving } = self;
         parts.server.shutdown().await;
         let served = serving.await.map_err(|error| SystemError::Stop(Box::new(error)));
+        parts.finish_handlers().await;
         served.and(parts.stop().await)
     }
 }

@@ -213,6 +213,8 @@ impl ConfigurationBuilder {
     /// value. Streams that are open go on, and their handlers still see the value with which they were opened. A node
     /// that has refused a stream is dialled again as soon as there is a different value, and calls wait for that. If it refuses that
     /// value too, the next one is tried within a second, and calls fail until then.
+    ///
+    /// A node in this process has no stream, so its handlers always see the latest value.
     pub fn metadata_from(mut self, metadata: watch::Receiver<MetadataMap>) -> Self {
         self.options.headers = metadata;
         self

@@ -4,11 +4,12 @@ mod clock;
 #[cfg(feature = "_metrics")]
 pub(crate) mod metrics;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::{EnterGuard, Handle};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
@@ -91,6 +92,8 @@ pub(crate) struct Pool {
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
     close_token: CancellationToken,
+    /// Set if the drain timeout has begun to run before the pool closes.
+    early_drain_start: OnceLock<Instant>,
     /// Raised when the pool is aborted: its tasks then stop without writing their queued requests.
     pub(crate) abort_signal: AbortSignal,
     #[cfg(feature = "_metrics")]
@@ -113,6 +116,7 @@ impl Pool {
             home_runtime: Handle::try_current().ok(),
             clock_runtime_id: AtomicU64::new(0),
             close_token: CancellationToken::new(),
+            early_drain_start: OnceLock::new(),
             abort_signal: AbortSignal::default(),
         })
     }
@@ -168,6 +172,17 @@ impl Pool {
     /// The token that is cancelled when the pool begins to close.
     pub(crate) fn closing(&self) -> &CancellationToken {
         &self.close_token
+    }
+
+    /// Lets the drain timeout run from now on, although the pool stays open. Returns that timeout.
+    pub(crate) fn start_drain_timeout(&self) -> Duration {
+        self.early_drain_start.get_or_init(Instant::now);
+        self.options.drain_timeout
+    }
+
+    /// The time from which the drain timeout runs for a channel that closes now.
+    pub(crate) fn drain_start(&self) -> Instant {
+        self.early_drain_start.get().copied().unwrap_or_else(Instant::now)
     }
 
     /// Closes every node, and waits until all tasks and connections have ended. Queued requests are still written

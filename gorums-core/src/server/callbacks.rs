@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 use crate::configuration::ConfigurationBuilder;
 use crate::id::{AsNodeId, NodeId};
 use crate::link::channel::Channel;
-use crate::link::node::Node;
 use crate::link::outbox::Outbox;
 use crate::link::router::serving::{Callbacks, Dispatch, Handling};
 use crate::link::stream::loopback;
@@ -19,7 +18,9 @@ use crate::server::dispatch::Dispatcher;
 use crate::server::handler::Methods;
 use crate::server::handler::services::Services;
 use crate::server::peers::registry::Registry;
-use crate::server::session::{Peer, Session};
+use crate::server::session::Session;
+use crate::server::session::drain::Drain;
+use crate::server::session::way::Way;
 use crate::server::tasks::{Counted, Tasks};
 use crate::transport::PeerCertificates;
 use crate::util::sync::Mutex;
@@ -32,8 +33,7 @@ impl ConfigurationBuilder {
     /// handled by `services`: pass one service, or several as [`Methods`]. Order and
     /// [release](crate::ServerContext::release) work as over a connection.
     pub fn local_node(self, id: impl AsNodeId, services: impl Into<Methods>) -> Self {
-        let offered = Offered { services: Services::new(services.into()), registry: None };
-        self.own_node(id.number(), LOCAL.to_owned(), offered)
+        self.own_node(id.number(), LOCAL.to_owned(), Offered::without_server(services.into()))
     }
 
     fn own_node(self, id: u32, address: String, offered: Offered) -> Self {
@@ -47,8 +47,13 @@ impl ConfigurationBuilder {
         address: String,
         services: &Services,
         registry: &Arc<Registry>,
+        drain: &Arc<Drain>,
     ) -> Self {
-        let offered = Offered { services: services.clone(), registry: Some(registry.clone()) };
+        let offered = Offered {
+            services: services.clone(),
+            registry: Some(registry.clone()),
+            drain: Some(drain.clone()),
+        };
         self.own_node(id.get(), address, offered.clone()).offers(offered)
     }
 
@@ -58,7 +63,7 @@ impl ConfigurationBuilder {
     /// A server finds this client among its [clients](crate::ServerHandle::clients), and a handler finds it as
     /// its [caller](crate::ServerContext::caller).
     pub fn serve_callbacks(self, services: impl Into<Methods>) -> Self {
-        self.offers(Offered { services: Services::new(services.into()), registry: None })
+        self.offers(Offered::without_server(services.into()))
     }
 }
 
@@ -68,9 +73,15 @@ pub(super) struct Offered {
     pub(super) services: Services,
     /// The server of the same process, if it has one.
     pub(super) registry: Option<Arc<Registry>>,
+    /// Present if the requests come over the configuration of a system.
+    pub(super) drain: Option<Arc<Drain>>,
 }
 
 impl Offered {
+    fn without_server(methods: Methods) -> Self {
+        Self { services: Services::new(methods), registry: None, drain: None }
+    }
+
     /// Handles the requests of a channel within the process.
     pub(super) fn serve_locally(&self, channel: Arc<Channel>) -> BoxFuture<'static, ()> {
         Box::pin(loopback::run(channel.clone(), self.handling(channel)))
@@ -109,13 +120,14 @@ impl Handling for ChannelHandling {
         certificates: Option<PeerCertificates>,
         permit: Option<Arc<Permit>>,
     ) -> Box<dyn Dispatch> {
-        let node = Some(Node::borrowing_channel(self.channel.clone()));
-        // The configuration's metadata describes this process, which is the sender only for its own node.
-        let headers = self.channel.is_local().then(|| self.channel.pool().options().headers.borrow().clone());
-        let metadata = headers.unwrap_or_default();
-        let peer = Peer { metadata, certificates, node, permit, ..Peer::default() };
+        let drain = self.offered.drain.as_deref();
+        let way = if self.channel.is_local() {
+            Way::OwnNode { drain }
+        } else {
+            Way::Dialled { certificates, permit, drain }
+        };
         let session = Session::new(
-            peer,
+            way,
             self.channel.clone(),
             outbox,
             self.tasks.clone(),

@@ -20,6 +20,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
@@ -43,6 +44,7 @@ use crate::server::overload::load::Measurement;
 use crate::server::overload::reporter::Reporter;
 use crate::server::peers::fence::ExpiredRequests;
 use crate::server::session::Session;
+use crate::server::session::drain::{DrainHold, SessionDrain};
 use crate::wire::{self, LoadReport, Message};
 
 pub(crate) struct Dispatcher {
@@ -60,6 +62,7 @@ pub(crate) struct Dispatcher {
     slice: TimeSlice,
     /// Present if the peer has [limits](metered).
     metering: Option<Box<Metering>>,
+    drain_hold: Option<Box<DrainHold>>,
 }
 
 /// The place of a stream between the previous and the next one of its client. Dropping it lets the next one start.
@@ -109,6 +112,7 @@ impl Dispatcher {
             next_turn: 0,
             slice: TimeSlice::default(),
             methods: MethodCache { services, table: None, last_started: None },
+            drain_hold: session.drain.as_ref().map(SessionDrain::hold),
             session,
             metering,
         }
@@ -289,8 +293,11 @@ impl Dispatcher {
         let permit = self.session.peer.permit.as_ref();
         let charge = permit
             .and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, facts.size + REQUEST_OVERHEAD));
-        self.memory =
-            self.workers.run(Job { handler, registration: Registration { request, measurement, charge } });
+        let drain_token = self.session.drain_token(facts.turn);
+        self.memory = self.workers.run(Job {
+            handler,
+            registration: Registration { request, measurement, charge, _drain_token: drain_token },
+        });
     }
 }
 
@@ -332,6 +339,10 @@ impl Dispatch for Dispatcher {
 
     fn apply_peer_headers(&self, headers: &HeaderMap) {
         self.session.apply_peer_headers(headers);
+    }
+
+    fn renew_connection_metadata(&self, metadata: MetadataMap) {
+        *self.session.renewed_metadata.lock() = Some(Arc::new(metadata));
     }
 
     fn begin(&mut self) {
@@ -457,6 +468,12 @@ impl Dispatch for Dispatcher {
         if self.succession.is_handing_over && self.has_passed() {
             self.succession.is_handing_over = false;
             self.succession.passed.cancel();
+        }
+        if let Some(hold) = &mut self.drain_hold
+            && hold.has_drain_begun()
+            && hold.try_release(self.waiting.oldest_arrival(), self.next_turn)
+        {
+            self.drain_hold = None;
         }
         self.count_waiting();
     }

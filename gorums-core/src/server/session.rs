@@ -2,6 +2,8 @@
 
 pub(crate) mod cancellations;
 pub(crate) mod delay;
+pub(crate) mod drain;
+pub(crate) mod way;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +17,10 @@ use bytes::BytesMut;
 use futures_util::task::AtomicWaker;
 use http::HeaderMap;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -31,9 +36,12 @@ use crate::server::peers::fence::RefusedRequests;
 use crate::server::peers::registry::Registry;
 use crate::server::session::cancellations::Cancellations;
 use crate::server::session::delay::Delay;
+use crate::server::session::drain::SessionDrain;
+use crate::server::session::way::Way;
 use crate::server::tasks::{Counted, Tasks};
 use crate::transport::{PeerCertificates, announces};
 use crate::util::sync::Mutex;
+use crate::util::task::Task;
 use crate::wire::{self, LoadReport};
 
 /// The gRPC side of a session that serves one plain gRPC call.
@@ -113,6 +121,10 @@ pub(crate) struct Session {
     pub(crate) tasks: Tasks,
     /// Who else is connected to this process.
     registry: Option<Arc<Registry>>,
+    /// Present if a system that stops has to wait for these handlers, because they are not among its server's tasks.
+    pub(crate) drain: Option<Arc<SessionDrain>>,
+    /// Replaces the peer's metadata, once the configuration of the own node has got a new value.
+    pub(crate) renewed_metadata: Mutex<Option<Arc<MetadataMap>>>,
     /// The turn of the request that may start.
     turn: AtomicU64,
     running: AtomicUsize,
@@ -141,12 +153,13 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(
-        peer: Peer,
+        way: Way<'_>,
         channel: Arc<Channel>,
         outbox: Arc<Outbox>,
         tasks: Tasks,
         registry: Option<Arc<Registry>>,
     ) -> Arc<Self> {
+        let (peer, drain) = way.into_parts(&channel);
         let usual_size = channel.pool().options().transport.max_message_size;
         Arc::new(Self {
             max_message_size: peer.reply_limit_like_tonic().unwrap_or(usual_size),
@@ -155,6 +168,8 @@ impl Session {
             supports_load: AtomicBool::new(channel.is_local()),
             handler_limit: channel.pool().options().transport.max_concurrent_requests,
             outbox_limit: if channel.is_local() { 1 } else { MAX_REPLY_BYTES },
+            drain: drain.and_then(|drain| drain.join(channel.pool(), &outbox)),
+            renewed_metadata: Mutex::default(),
             peer,
             channel,
             outbox,
@@ -187,6 +202,33 @@ impl Session {
 
     pub(crate) fn registry(&self) -> Option<&Registry> {
         self.registry.as_deref()
+    }
+
+    /// The drain that waits for the request with this turn, if any.
+    fn drain_for(&self, turn: u64) -> Option<&SessionDrain> {
+        self.drain.as_deref().filter(|drain| !drain.is_late(turn))
+    }
+
+    /// Makes a system that stops wait for the request with this turn, until the token is dropped.
+    #[inline]
+    pub(crate) fn drain_token(&self, turn: u64) -> Option<TaskTrackerToken> {
+        self.drain_for(turn).map(SessionDrain::token)
+    }
+
+    /// Cancelled when a shutdown begins to wait for the request with this turn.
+    pub(crate) fn closing(&self, turn: u64) -> &CancellationToken {
+        self.drain_for(turn).map_or(self.channel.pool().closing(), SessionDrain::closing)
+    }
+
+    /// Runs work that the handler of the request with this turn has detached.
+    pub(crate) fn detach(&self, turn: u64, mut work: Task) -> JoinHandle<()> {
+        if let Some(token) = self.drain_token(turn) {
+            work = Box::pin(async move {
+                work.await;
+                drop(token);
+            });
+        }
+        self.tasks.spawn(Counted::Detached, work)
     }
 
     /// Whether the caller is in this process.

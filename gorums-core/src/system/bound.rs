@@ -4,18 +4,22 @@ use std::error::Error;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::configuration::Configuration;
 use crate::error::SystemError;
 use crate::id::NodeId;
 use crate::server::handler::{Methods, Service};
+use crate::server::session::drain::Drain;
 use crate::server::{BoundServer, Incoming, ServerHandle};
 use crate::system::System;
 use crate::system::current::Current;
+use crate::util::task::Task;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type OnStop = BoxFuture<'static, Result<(), BoxError>>;
@@ -27,10 +31,19 @@ pub(crate) struct SystemParts {
     pub(crate) local_addr: Option<SocketAddr>,
     pub(crate) configuration: Current,
     pub(crate) server: ServerHandle,
+    pub(crate) drain: Arc<Drain>,
     pub(crate) on_stop: Vec<OnStop>,
 }
 
 impl SystemParts {
+    /// Waits for the handlers on the configuration's channels, while they can still make calls. This uses up the drain timeout of the
+    /// configuration, so that a handler which never returns delays a stop only once.
+    pub(crate) fn finish_handlers(&self) -> Task {
+        let (limit, drain) = (self.configuration.get().pool().start_drain_timeout(), self.drain.clone());
+        // Closing the configuration drops the handlers that are left.
+        Box::pin(async move { _ = timeout(limit, drain.run()).await })
+    }
+
     /// To be called when the server no longer runs.
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
         self.configuration.get().close().await;

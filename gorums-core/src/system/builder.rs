@@ -10,9 +10,11 @@ use crate::error::{ServerError, SystemError};
 use crate::id::AsNodeId;
 use crate::link::dial::claims::IdSource;
 use crate::server::peers::registry::member;
+use crate::server::session::drain::Drain;
 use crate::server::{BoundServer, Incoming, Server, ServerBuilder, TcpIncoming};
 use crate::system::bound::{BoundSystem, SystemParts};
 use crate::system::current::Current;
+use crate::system::loopback;
 #[cfg(feature = "testing")]
 use crate::transport::Connector;
 #[cfg(feature = "_tls")]
@@ -129,6 +131,9 @@ impl SystemBuilder {
     /// Binds to the address in the list of members, or to that given to [`listen`](Self::listen), without
     /// serving yet.
     ///
+    /// Some systems, such as Debian, resolve their own host name to a loopback address, which other machines cannot reach. That is
+    /// logged as a warning, once in a process; call `listen` then.
+    ///
     /// # Errors
     ///
     /// If something is wrong with the members or options, or if it cannot listen on the address.
@@ -136,6 +141,9 @@ impl SystemBuilder {
         let own = self.own_member()?;
         let address = self.listen.as_ref().unwrap_or(&own.address).clone();
         let incoming = TcpIncoming::bind(&address, &address).await?;
+        if self.listen.is_none() {
+            loopback::warn_if_unintended(&address, incoming.address());
+        }
         self.over_tcp(incoming)
     }
 
@@ -248,9 +256,10 @@ impl SystemBuilder {
             committee.pin(configuration.options.security.pins());
         }
         configuration.options.access = shared.pool.options().access.clone();
+        let drain = Drain::new();
         for member in members {
             configuration = if member.id == id.get() {
-                configuration.member(id, address.clone(), &shared.services, &shared.registry)
+                configuration.member(id, address.clone(), &shared.services, &shared.registry, &drain)
             } else {
                 configuration.add(member.named(IdSource::Given))
             };
@@ -259,7 +268,8 @@ impl SystemBuilder {
         shared.registry.manage(&configuration.newest);
         let bound = BoundServer::new(acceptor, incoming);
         let server = bound.handle();
-        let parts = SystemParts { id, address, local_addr: None, configuration, server, on_stop: Vec::new() };
+        let parts =
+            SystemParts { id, address, local_addr: None, configuration, server, drain, on_stop: Vec::new() };
         Ok(BoundSystem { parts, bound, methods })
     }
 }

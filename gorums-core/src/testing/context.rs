@@ -13,6 +13,7 @@ use crate::link::handling::CurrentRequest;
 use crate::method::CallType;
 use crate::server::handler::active::{Facts, Metadata, RequestSlot};
 use crate::server::handler::context::ServerContext;
+use crate::server::session::way::Way;
 use crate::server::session::{Peer, Session};
 use crate::server::tasks::Tasks;
 use crate::testing::Network;
@@ -113,7 +114,8 @@ impl TestContext {
             node: settings.peer.map(|_| node.clone()),
             ..Peer::default()
         };
-        let session = Session::new(peer, node.channel().clone(), Arc::default(), Tasks::default(), None);
+        let session =
+            Session::new(Way::Accepted(peer), node.channel().clone(), Arc::default(), Tasks::default(), None);
         let facts = Facts {
             id: MessageId::new(Initiator::Client, 1),
             turn: session.turn(),

@@ -3,6 +3,8 @@
 mod calls;
 mod life;
 mod links;
+mod own_node;
+mod stop;
 
 use std::sync::Arc;
 

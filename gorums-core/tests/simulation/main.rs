@@ -19,6 +19,7 @@ mod messages;
 mod mixed;
 mod nested;
 mod oracle;
+mod own_node;
 mod pace;
 mod plain;
 mod plan;

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
 use tokio::time::Instant;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use crate::id::MessageId;
 use crate::link::channel::Channel;
@@ -127,6 +128,9 @@ pub(crate) trait Dispatch: Send {
 
     /// Enables the protocol features that the peer has announced in its headers.
     fn apply_peer_headers(&self, headers: &HeaderMap);
+
+    /// Replaces the metadata with which the stream was opened. Only the own node does this, because it never opens another stream.
+    fn renew_connection_metadata(&self, metadata: MetadataMap);
 
     /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
     fn let_next_stream_start(&mut self);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::task::Context;
 
 use bytes::BytesMut;
+use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 
 use crate::link::channel::Channel;
 use crate::link::queue::{Body, Outgoing, wake_all};
@@ -23,17 +25,36 @@ pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     outbox.set_supports_credit();
     let router =
         MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None, None)));
-    let mut driver = Driver::new(Loopback::default(), router);
+    let metadata = Some(channel.pool().options().headers.clone());
+    let mut driver = Driver::new(Loopback { dequeued_requests: VecDeque::new(), metadata }, router);
     let _ = driver.run(channel.pool().abort_signal.token().cancelled()).await;
     driver.end(&End::Closed);
     handling.end().await;
 }
 
-#[derive(Default)]
 struct Loopback {
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
     dequeued_requests: VecDeque<Outgoing>,
+    /// The metadata that the configuration sends to its nodes; `None` once it can no longer change.
+    metadata: Option<watch::Receiver<MetadataMap>>,
+}
+
+impl Loopback {
+    /// Gives the handlers the latest metadata. They must not read the watch themselves: one that has borrowed it too would
+    /// deadlock with its sender.
+    #[cold]
+    fn renew_metadata(&mut self, router: &MessageRouter) {
+        let Some(metadata) = &mut self.metadata else { return };
+        let is_final = metadata.has_changed().is_err();
+        let latest = metadata.borrow_and_update().clone();
+        if is_final {
+            self.metadata = None;
+        }
+        if let Some(dispatcher) = &router.dispatcher {
+            dispatcher.renew_connection_metadata(latest);
+        }
+    }
 }
 
 impl Transport for Loopback {
@@ -47,6 +68,10 @@ impl Transport for Loopback {
             queue.unblock_calls()
         });
         wake_all(&admitted);
+        // After the requests were taken, so that none of them gets older metadata than its caller has set.
+        if self.metadata.as_ref().is_some_and(|metadata| metadata.has_changed().unwrap_or(true)) {
+            self.renew_metadata(router);
+        }
         while let Some(request) = self.dequeued_requests.pop_front() {
             let (id, size) = (request.id, request.len());
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {

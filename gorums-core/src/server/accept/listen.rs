@@ -144,7 +144,7 @@ fn serve_itself(server: &Serving) {
     if let Some(id) = server.registry.own_id() {
         let channel = Channel::local(server.pool.clone(), id, LOCAL.into());
         let (services, registry) = (server.services.clone(), Some(server.registry.clone()));
-        server.pool.spawn(Offered { services, registry }.serve_locally(channel.clone()));
+        server.pool.spawn(Offered { services, registry, drain: None }.serve_locally(channel.clone()));
         server.registry.add_local(channel);
     }
 }

@@ -23,6 +23,7 @@ use crate::server::peers::origin::Origin;
 use crate::server::peers::registry::{Caller, ClientClaim, Registration};
 use crate::server::refusal::Admitted;
 use crate::server::serving::{Serving, Shared};
+use crate::server::session::way::Way;
 use crate::server::session::{Peer, Session};
 use crate::transport::{Duplex, TransportError};
 use crate::wire::{self, FrameError};
@@ -88,7 +89,13 @@ impl NodeStream {
         };
         let channel = registration.channel().clone();
         let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
-        let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
+        let session = Session::new(
+            Way::Accepted(peer),
+            channel.clone(),
+            outbox.clone(),
+            server.tasks.clone(),
+            registry,
+        );
         let dispatcher = Dispatcher::new(server.services.clone(), session.clone())
             .after(after)
             .reported(load)

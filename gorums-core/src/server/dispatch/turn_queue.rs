@@ -62,6 +62,11 @@ impl TurnQueue {
         self.requests.iter().rfind(is_live).map_or(0, |request| request.size)
     }
 
+    /// When the oldest request arrived, even if it was cancelled since.
+    pub(crate) fn oldest_arrival(&self) -> Option<Instant> {
+        self.requests.front().map(|request| request.received_at)
+    }
+
     /// When a request may next expire, or have waited for half of its timeout.
     pub(crate) fn next_check(&self) -> Option<Instant> {
         earlier(self.earliest_deadline, self.earliest_half_time)

@@ -9,6 +9,8 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
 use crate::link::handling::run_with_current_request;
 use crate::link::outbox::overdue::{GiveWay, GivenWay};
 use crate::peer::access::Charge;
@@ -34,6 +36,7 @@ pub(super) struct Registration {
     pub(super) request: Arc<Active>,
     pub(super) measurement: Option<Measurement>,
     pub(super) charge: Option<Charge>,
+    pub(super) _drain_token: Option<TaskTrackerToken>,
 }
 
 impl Drop for Registration {

@@ -45,6 +45,7 @@ use crate::server::handler::{Handler, Methods};
 use crate::server::peers::origin::Origin;
 use crate::server::refusal::Admitted;
 use crate::server::serving::Serving;
+use crate::server::session::way::Way;
 use crate::server::session::{Peer, Session};
 use crate::wire;
 
@@ -137,7 +138,8 @@ impl PlainGrpc {
         let channel =
             self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
         let (outbox, registry) = (context.outbox.clone(), Some(server.registry.clone()));
-        let session = Session::new(peer, channel.clone(), outbox, server.grpc_tasks().clone(), registry);
+        let session =
+            Session::new(Way::Accepted(peer), channel.clone(), outbox, server.grpc_tasks().clone(), registry);
         let request = RequestSlot::default().start(&session, facts);
         let resources = Resources { _place: place, _charge: charge };
         handler::start(server, handler, (&request, &context), payload, resources, arrived);

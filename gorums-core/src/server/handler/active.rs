@@ -1,8 +1,8 @@
 //! A request that is being handled: what its handler, the way back to its caller, and the calls of the handler share.
 
 use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use tokio::task::coop::unconstrained;
@@ -45,7 +45,15 @@ pub(super) struct Scratch {
     pub(super) has_passed: bool,
     /// The memory of handlers that have run inside a layer, with that of the outermost last.
     pub(super) spare_handlers: Vec<HandlerMemory>,
-    spare_metadata: Option<Box<MetadataMap>>,
+    spare_metadata: Option<Box<ReadMetadata>>,
+}
+
+/// The metadata that a handler has asked for, which it borrows for as long as it has its context.
+#[derive(Default)]
+pub(super) struct ReadMetadata {
+    pub(super) of_request: MetadataMap,
+    /// The session's renewed metadata, as it was when the handler first asked.
+    pub(super) of_connection: OnceLock<Option<Arc<MetadataMap>>>,
 }
 
 /// Larger metadata is not kept for the next request. This is room for a token and a trace.
@@ -91,16 +99,17 @@ impl Active {
 
     /// Decodes the metadata, if possible into the map of an earlier request.
     #[expect(clippy::unnecessary_box_returns, reason = "the box is used again, too")]
-    pub(super) fn read_metadata(&self) -> Box<MetadataMap> {
+    pub(super) fn read_metadata(&self) -> Box<ReadMetadata> {
         let mut metadata = self.scratch.lock().spare_metadata.take().unwrap_or_default();
-        self.copy_metadata_to(&mut metadata);
+        self.copy_metadata_to(&mut metadata.of_request);
         metadata
     }
 
     /// Keeps a map that is no longer used for the next request.
     #[inline(never)]
-    pub(super) fn recycle_metadata(&self, metadata: Box<MetadataMap>) {
-        if wire::metadata_size((*metadata).as_ref()) <= MAX_SPARE_METADATA_SIZE {
+    pub(super) fn recycle_metadata(&self, mut metadata: Box<ReadMetadata>) {
+        metadata.of_connection.take();
+        if wire::metadata_size(metadata.of_request.as_ref()) <= MAX_SPARE_METADATA_SIZE {
             self.scratch.lock().spare_metadata = Some(metadata);
         }
     }
@@ -144,7 +153,7 @@ impl Active {
         if !self.is_streaming() || self.session.is_like_tonic() {
             return pending().await;
         }
-        self.session.channel.pool().closing().cancelled().await;
+        self.session.closing(self.facts.turn).cancelled().await;
         self.cut_short.store(true, Relaxed);
     }
 

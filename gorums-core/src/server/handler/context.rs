@@ -17,10 +17,9 @@ use crate::id::NodeId;
 use crate::link::handling::CurrentRequest;
 use crate::link::node::Node;
 use crate::peer::access::PeerId;
-use crate::server::handler::active::Active;
+use crate::server::handler::active::{Active, ReadMetadata};
 use crate::server::peers::registry::Group;
 use crate::server::session::Session;
-use crate::server::tasks::Counted;
 use crate::transport::PeerCertificates;
 use crate::util::cooperation::cooperate;
 
@@ -65,7 +64,7 @@ use crate::util::cooperation::cooperate;
 /// ```
 pub struct ServerContext {
     request: Arc<Active>,
-    metadata: OnceLock<Box<MetadataMap>>,
+    metadata: OnceLock<Box<ReadMetadata>>,
     /// Somebody else releases the turn.
     turn_is_held: bool,
 }
@@ -120,7 +119,8 @@ impl ServerContext {
         self.session().peer.address
     }
 
-    /// The id of the sender, if it is a peer or a client that offers services; `None` for any other.
+    /// The id of the sender, if it is a peer or a client that offers services; `None` for any other. So an id does not prove that
+    /// the sender is a member: [`MembersOnly`](crate::MembersOnly) checks that.
     pub fn peer_id(&self) -> Option<NodeId> {
         self.caller().map(Node::id)
     }
@@ -160,18 +160,30 @@ impl ServerContext {
 
     /// The metadata of this request.
     pub fn metadata(&self) -> &MetadataMap {
+        &self.read_metadata().of_request
+    }
+
+    fn read_metadata(&self) -> &ReadMetadata {
         self.metadata.get_or_init(|| self.request.read_metadata())
     }
 
     pub(crate) fn metadata_mut(&mut self) -> &mut MetadataMap {
         self.metadata();
-        self.metadata.get_mut().expect("initialized in the line above")
+        &mut self.metadata.get_mut().expect("initialized in the line above").of_request
     }
 
-    /// The metadata that the sender gave when it connected. A call to the own node has that of its configuration. A call
-    /// back has none, because its sender did not open the connection.
+    /// The metadata that the sender gave when it connected. A call to the own node has the
+    /// [latest](crate::ConfigurationBuilder::metadata_from) metadata of its configuration. A call back has none, because its sender
+    /// did not open the connection; nor has any other call on the [peers](Self::peers).
     pub fn connection_metadata(&self) -> &MetadataMap {
-        &self.session().peer.metadata
+        let session = self.session();
+        if session.is_local() {
+            let renewed = || session.renewed_metadata.lock().clone();
+            if let Some(renewed) = self.read_metadata().of_connection.get_or_init(renewed) {
+                return renewed;
+            }
+        }
+        &session.peer.metadata
     }
 
     /// What the layers of the host added to the request for the sender's stream, such as the user that they have
@@ -248,7 +260,7 @@ impl ServerContext {
         // The task itself has no output, because Tokio compiles its scheduler anew for each type of task.
         let (sender, receiver) = oneshot::channel();
         let work = timeout(limit, work).map(|ended| drop(sender.send(ended.ok())));
-        let task = self.session().tasks.spawn(Counted::Detached, Box::pin(work));
+        let task = self.session().detach(self.request.facts.turn, Box::pin(work));
         // Programs may rely on the future being unwind safe.
         let mut receiver = AssertUnwindSafe(receiver);
         async move {

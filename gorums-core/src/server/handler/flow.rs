@@ -218,7 +218,7 @@ impl FlowHandle {
 
     async fn changed_unless_closing(&self) -> Result<(), Status> {
         let closing = async {
-            self.request.session.channel.pool().closing().cancelled().await;
+            self.request.session.closing(self.request.facts.turn).cancelled().await;
             sleep(SHUTDOWN_PATIENCE).await;
             self.request.cut_short().await;
         };

@@ -58,6 +58,15 @@ struct Material {
 impl ServerTls {
     /// Uses this certificate and key, in PEM. The server's own certificate comes first, then those of
     /// intermediate CAs.
+    ///
+    /// All constructors read PEM in the same way:
+    ///
+    /// | a PEM file with | is read like this |
+    /// |---|---|
+    /// | a byte order mark, UTF-16, indentation, or changed or lost line ends | all its blocks are read as usual |
+    /// | text between blocks, or a block commented out with `#`, `;` or `//` | that part is ignored |
+    /// | a damaged or incomplete block | the file is refused if the block holds a key or a certificate that gorums would otherwise use |
+    /// | several keys | gorums uses the first key, and logs a warning |
     pub fn from_pem(certificates: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         Self::new(Material { identity: Identity::bytes(certificates, key), client_ca: None }, None)
     }

@@ -1,0 +1,50 @@
+//! Warns of a member that listens on a loopback address only because its host name resolves to one.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// Logs a warning, once in a process, if the own `address` in the list of members has led to a loopback address without saying so.
+pub(super) fn warn_if_unintended(address: &str, bound: SocketAddr) {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    if is_unintended(address, bound) && !HAS_WARNED.swap(true, Relaxed) {
+        tracing::warn!(
+            address,
+            %bound,
+            "this member's host name resolves to a loopback address, which other machines cannot reach: set `listen` on the \
+             system's builder, for example to 0.0.0.0:{}",
+            bound.port()
+        );
+    }
+}
+
+fn is_unintended(address: &str, bound: SocketAddr) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
+    let is_ip_literal = host.contains(':') || host.parse::<Ipv4Addr>().is_ok();
+    // Such as `node1.localhost`, `localhost.localdomain` and `ip6-localhost`.
+    let says_localhost = host.split(['.', '-']).any(|word| word.eq_ignore_ascii_case("localhost"));
+    bound.ip().to_canonical().is_loopback() && !is_ip_literal && !says_localhost
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_name_that_hides_the_loopback_address_is_unintended() {
+        for (address, bound, expected) in [
+            ("node1:80", "127.0.1.1:80", true),
+            ("node1.example.org:80", "[::1]:80", true),
+            ("node1:80", "[::ffff:127.0.0.1]:80", true),
+            ("notlocalhost:80", "127.0.0.1:80", true),
+            ("node1:80", "10.0.0.1:80", false),
+            ("localhost:80", "127.0.0.1:80", false),
+            ("LocalHost.:80", "127.0.0.1:80", false),
+            ("node1.localhost:80", "127.0.0.1:80", false),
+            ("ip6-localhost:80", "[::1]:80", false),
+            ("127.0.1.1:80", "127.0.1.1:80", false),
+            ("[::1]:80", "[::1]:80", false),
+        ] {
+            assert_eq!(is_unintended(address, bound.parse().unwrap()), expected, "{address}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! What a member knows of itself: its latest token, and whether others can reach its address.
+
+use gorums_core::{CallType, Configuration, MetadataMap, Method, Node, System};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::Level;
+
+use crate::common::log::Log;
+use crate::common::{OnNode, SECOND, answering};
+
+/// Replies with the token of the connection, as the handler sees it before and after a pause of so many seconds.
+const TOKENS: Method<u32, String> = Method::prost("test.Test.Tokens", CallType::Rpc);
+
+fn token(text: &str) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert("token", text.parse().unwrap());
+    metadata
+}
+
+fn own_node(tokens: watch::Receiver<MetadataMap>) -> Node {
+    let service = answering(&TOKENS, (), async |_, ctx, seconds| {
+        let read = || ctx.connection_metadata().get("token").unwrap().to_str().unwrap();
+        let before = read();
+        ctx.release();
+        sleep(seconds * SECOND).await;
+        Ok(format!("{before} {}", read()))
+    });
+    let nodes = Configuration::builder().metadata_from(tokens).local_node(1, service).connect_lazy().unwrap();
+    nodes.node(1).unwrap().clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_call_has_the_renewed_token_on_every_order_key() {
+    let (renew, tokens) = watch::channel(token("0"));
+    let node = own_node(tokens);
+    for round in 0..4 {
+        // Each round also opens the channel of a new key.
+        for key in 0..=round {
+            assert_eq!(node.rpc(&TOKENS, 0).order_key(key).await.unwrap(), format!("{round} {round}"));
+        }
+        renew.send(token(&(round + 1).to_string())).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_handler_keeps_the_token_that_it_has_seen() {
+    let (renew, tokens) = watch::channel(token("old"));
+    let node = own_node(tokens);
+    let running = node.rpc(&TOKENS, 2).send();
+    sleep(SECOND).await;
+    renew.send(token("new")).unwrap();
+    assert_eq!(node.rpc(&TOKENS, 0).await.unwrap(), "new new");
+    assert_eq!(running.await.unwrap(), "old old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_token_stays_when_its_source_has_ended() {
+    let (renew, tokens) = watch::channel(token("old"));
+    let node = own_node(tokens);
+    assert_eq!(node.rpc(&TOKENS, 0).await.unwrap(), "old old");
+    renew.send(token("last")).unwrap();
+    drop(renew);
+    for key in [0, 0, 1] {
+        assert_eq!(node.rpc(&TOKENS, 0).order_key(key).await.unwrap(), "last last");
+    }
+}
+
+/// No other test of this program may cause the warning, because it comes once in a process.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_name_that_resolves_to_loopback_is_warned_of_once() {
+    // The resolver turns this into 127.0.0.1 without a query. To Rust, it is a name.
+    const NAME: &str = "127.1:0";
+    let (log, _guard) = Log::capture(Level::WARN);
+    let member = |address| System::builder().own(1).node(1, address);
+    for (builder, warnings) in [
+        (member("localhost:0"), 0),
+        (member("127.0.0.1:0"), 0),
+        (member(NAME).listen(NAME), 0),
+        (member(NAME), 1),
+        (member(NAME), 0),
+    ] {
+        let described = format!("{builder:?}");
+        builder.bind().await.unwrap().stop().await.unwrap();
+        assert_eq!(log.lines("set `listen`").len(), warnings, "{described}");
+    }
+}

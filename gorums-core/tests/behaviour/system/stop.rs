@@ -1,0 +1,267 @@
+//! A graceful stop lets handlers make their calls, whoever has sent their requests, and takes no longer for that than it must.
+
+use std::future::pending;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use gorums_core::testing::{Network, Traffic};
+use gorums_core::{CallOptions, Configuration, Server, ServerContext, Status, System, Updates};
+use tokio::time::{Instant, sleep};
+
+use crate::common::{HOUR, MS, SECOND, spawn, spawn_at};
+
+const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
+/// The drain timeout of the members' configurations. That of their servers is much longer.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a handler works before it makes its call.
+const WORK: Duration = Duration::from_millis(50);
+const REQUESTS: usize = 10;
+
+#[gorums_macros::service(package = "test", crate = "::gorums_core")]
+trait Board {
+    #[quorumcall(concurrent)]
+    async fn pin(&self) -> Result<(), Status>;
+    #[quorumcall]
+    async fn pin_in_turn(&self) -> Result<(), Status>;
+    #[multicast]
+    async fn pin_one_way(&self);
+    #[quorumcall]
+    async fn pin_detached(&self, ctx: &ServerContext) -> Result<(), Status>;
+    #[quorumcall(stream)]
+    async fn pin_streaming(&self, ctx: &ServerContext, updates: Updates<()>) -> Result<(), Status>;
+    #[quorumcall(stream)]
+    async fn follow(&self, ctx: &ServerContext, updates: Updates<()>) -> Result<(), Status>;
+    #[quorumcall(concurrent)]
+    async fn rest(&self) -> Result<(), Status>;
+    #[quorumcall(concurrent)]
+    async fn hang(&self) -> Result<(), Status>;
+    #[quorumcall]
+    async fn stop_member(&self) -> Result<(), Status>;
+    #[quorumcall]
+    async fn keep(&self) -> Result<(), Status> {
+        Ok(())
+    }
+}
+
+#[derive(Clone)]
+struct Member {
+    members: Configuration,
+    /// How many of the handlers' quorum calls have succeeded.
+    pinned: Arc<AtomicUsize>,
+    system: Arc<Mutex<Option<System>>>,
+}
+
+impl Member {
+    fn take_system(&self) -> System {
+        self.system.lock().unwrap().take().unwrap()
+    }
+}
+
+impl Board for Member {
+    async fn pin(&self) -> Result<(), Status> {
+        sleep(WORK).await;
+        self.members.keep().order_key(1).all().await?;
+        self.pinned.fetch_add(1, SeqCst);
+        Ok(())
+    }
+
+    async fn pin_in_turn(&self) -> Result<(), Status> {
+        self.pin().await
+    }
+
+    async fn pin_one_way(&self) {
+        let _ = self.pin().await;
+    }
+
+    async fn pin_detached(&self, ctx: &ServerContext) -> Result<(), Status> {
+        sleep(WORK).await;
+        let member = self.clone();
+        drop(ctx.detach(HOUR, async move { member.pin().await }));
+        Ok(())
+    }
+
+    async fn pin_streaming(&self, ctx: &ServerContext, mut updates: Updates<()>) -> Result<(), Status> {
+        ctx.release();
+        self.pin().await?;
+        updates.send(()).await
+    }
+
+    async fn follow(&self, ctx: &ServerContext, _: Updates<()>) -> Result<(), Status> {
+        ctx.cancelled().await;
+        Ok(())
+    }
+
+    async fn rest(&self) -> Result<(), Status> {
+        sleep(WORK).await;
+        Ok(())
+    }
+
+    async fn hang(&self) -> Result<(), Status> {
+        pending().await
+    }
+
+    async fn stop_member(&self) -> Result<(), Status> {
+        self.take_system().stop().await.map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+/// Who calls the member that stops.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Caller {
+    OtherMember,
+    OtherMemberOnPeers,
+    Itself,
+    ItselfWithOrderKey,
+    ItselfOnPeers,
+}
+
+impl Caller {
+    const ALL: [Self; 5] = [
+        Self::OtherMember,
+        Self::OtherMemberOnPeers,
+        Self::Itself,
+        Self::ItselfWithOrderKey,
+        Self::ItselfOnPeers,
+    ];
+    /// Those whose requests arrive over the member's configuration.
+    const OVER_CONFIGURATION: [Self; 3] = [Self::OtherMemberOnPeers, Self::Itself, Self::ItselfWithOrderKey];
+}
+
+/// Three connected members, of which the first is to stop.
+struct Scene {
+    network: Network,
+    members: Vec<Member>,
+    /// The first member, as the caller reaches it.
+    target: Configuration,
+}
+
+impl Scene {
+    async fn new(caller: Caller) -> Self {
+        let (network, mut members, mut peers) = (Network::new(), Vec::new(), Vec::new());
+        for (id, address) in (1..).zip(ADDRESSES) {
+            let dialling =
+                Configuration::builder().connector(network.from(address)).drain_timeout(DRAIN_TIMEOUT);
+            let builder = System::builder().nodes(ADDRESSES).own(id).configuration(dialling);
+            let builder = builder.server(Server::builder().drain_timeout(HOUR));
+            let bound = builder.with_incoming(network.listen(address)).unwrap();
+            let member = Member {
+                members: bound.configuration().clone(),
+                pinned: Arc::default(),
+                system: Arc::default(),
+            };
+            peers.push(bound.server().clone());
+            *member.system.lock().unwrap() =
+                Some(bound.add_service(BoardServer::new(member.clone())).serve());
+            members.push(member);
+        }
+        sleep(SECOND).await;
+        let nodes = match caller {
+            Caller::OtherMember => members[1].members.clone(),
+            Caller::OtherMemberOnPeers => peers[1].peers(),
+            Caller::Itself => members[0].members.clone(),
+            Caller::ItselfWithOrderKey => members[0].members.with_options(CallOptions::new().order_key(2)),
+            Caller::ItselfOnPeers => peers[0].peers(),
+        };
+        Self { network, members, target: nodes.only([1]) }
+    }
+
+    /// Stops the first member, once the requests have arrived. Returns how long that takes.
+    async fn stop(&self) -> Duration {
+        sleep(10 * MS).await;
+        let start = Instant::now();
+        self.members[0].take_system().stop().await.unwrap();
+        start.elapsed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handlers_of_every_kind_make_their_calls() {
+    for caller in Caller::ALL {
+        for kind in ["concurrent", "in turn", "one-way", "detached", "streaming"] {
+            let scene = Scene::new(caller).await;
+            let target = &scene.target;
+            let call = async || match kind {
+                "concurrent" => target.pin().all().await.is_ok(),
+                "in turn" => target.pin_in_turn().all().await.is_ok(),
+                "one-way" => target.pin_one_way().all().await.is_ok(),
+                "detached" => target.pin_detached().all().await.is_ok(),
+                _ => target.pin_streaming().send().next().await.unwrap().result.is_ok(),
+            };
+            let (answered, took) = tokio::join!(join_all((0..REQUESTS).map(|_| call())), scene.stop());
+            assert_eq!(scene.members[0].pinned.load(SeqCst), REQUESTS, "{caller:?}, {kind}");
+            assert_eq!(answered, [true; REQUESTS], "{caller:?}, {kind}");
+            assert!(took < DRAIN_TIMEOUT / 2, "{caller:?}, {kind}: {took:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_outlives_the_connection_of_its_request() {
+    let scene = Scene::new(Caller::OtherMemberOnPeers).await;
+    scene.target.pin_one_way().all().await.unwrap();
+    sleep(MS).await;
+    scene.network.between(ADDRESSES[0], ADDRESSES[1]).reset();
+    // The member connects again before its handler makes the call.
+    scene.members[0].members.keep().wait_for_ready(true).all().await.ok();
+    let pinned = &scene.members[0].pinned;
+    assert_eq!(pinned.load(SeqCst), 0);
+    scene.stop().await;
+    assert_eq!(pinned.load(SeqCst), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_keep_coming_do_not_delay_it() {
+    for caller in Caller::OVER_CONFIGURATION {
+        let scene = Scene::new(caller).await;
+        let target = scene.target.clone();
+        let load = spawn(async move {
+            loop {
+                spawn(target.rest().all().into_future());
+                sleep(WORK / 10).await;
+            }
+        });
+        let took = scene.stop().await;
+        assert!(took < 3 * WORK, "{caller:?}: {took:?}");
+        load.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_endless_stream_does_not_delay_it() {
+    for caller in Caller::ALL {
+        let scene = Scene::new(caller).await;
+        let _replies = scene.target.follow().no_timeout().send();
+        let took = scene.stop().await;
+        assert!(took < WORK, "{caller:?}: {took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_handler_and_a_hung_member_cost_one_drain_timeout_together() {
+    for caller in Caller::OVER_CONFIGURATION {
+        let scene = Scene::new(caller).await;
+        // A hung member that has dialled the first one would also delay its server.
+        drop(scene.members[2].take_system());
+        let _hung_member = spawn_at(Server::builder(), &scene.network, ADDRESSES[2]);
+        sleep(10 * SECOND).await;
+        scene.network.between(ADDRESSES[0], ADDRESSES[2]).set_both(Traffic::Hold);
+        let _calls = [&scene.target, &scene.members[0].members.only([3])]
+            .map(|nodes| nodes.hang().no_timeout().send());
+        let took = scene.stop().await;
+        assert!((DRAIN_TIMEOUT..DRAIN_TIMEOUT + WORK).contains(&took), "{caller:?}: {took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_stops_its_own_member_is_dropped_at_the_drain_timeout() {
+    for caller in Caller::OVER_CONFIGURATION {
+        let scene = Scene::new(caller).await;
+        let start = Instant::now();
+        scene.target.stop_member().no_timeout().all().await.unwrap_err();
+        assert!(start.elapsed() < DRAIN_TIMEOUT + WORK, "{caller:?}: {:?}", start.elapsed());
+        sleep(WORK).await;
+        assert_eq!(Arc::strong_count(&scene.members[0].pinned), 1, "{caller:?}: the service is left");
+    }
+}
