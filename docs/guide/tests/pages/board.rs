@@ -1,0 +1,37 @@
+// Trials for "Calls in handlers" on the page "Symmetric systems". Its doctest includes this expression after its own code.
+|| {
+    use std::time::Duration;
+
+    use futures_util::future::join_all;
+    use gorums::testing::{Cluster, Traffic};
+
+    const CALLERS: usize = 2_000;
+
+    for fault in ["dead", "hung"] {
+        guide::trial::run(async {
+            let mut cluster = Cluster::of_systems(3, |bound| {
+                let member = Member { members: bound.configuration().clone(), notes: Mutex::default() };
+                bound.add_service(BoardServer::new(member))
+            })
+            .await;
+            // The handlers of the first member have to wait for the second.
+            cluster.between(1, 2).set_both(Traffic::Delay(Duration::from_millis(10)));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            match fault {
+                "dead" => cluster.kill(3).await,
+                _ => cluster.faults(3).set_both(Traffic::Hold),
+            }
+            let (client, own) = (cluster.configuration().only([1]), cluster.system(1).configuration().only([1]));
+            for nodes in [&client, &own] {
+                let pin = || nodes.pin("note".into()).first().into_future();
+                assert!(tokio::time::timeout(Duration::from_millis(1), pin()).await.is_err(), "it gives up too late");
+                join_all((0..CALLERS).map(|_| pin())).await.into_iter().collect::<Result<(), _>>()?;
+            }
+            let stop = async {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                cluster.stop(1).await;
+            };
+            Ok(tokio::join!(own.pin("last".into()).first().into_future(), stop).0?)
+        });
+    }
+}

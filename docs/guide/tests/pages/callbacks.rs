@@ -1,0 +1,39 @@
+// Trials for "Calling clients back" on the page "Symmetric systems". Its doctest includes this expression after its own code.
+|| {
+    use std::time::Duration;
+
+    use futures_util::future::join_all;
+    use gorums::testing::Cluster;
+
+    const CLIENTS: u32 = 30;
+
+    struct Hangs;
+    impl Listener for Hangs {
+        async fn heard(&self, _: &ServerContext, _: String) -> Result<(), Status> {
+            std::future::pending().await
+        }
+    }
+
+    guide::trial::run(async {
+        let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(DeskServer::new(Node))).await;
+        let subscribe = |client: &Configuration| client.nodes()[0].subscribe(()).send();
+        let [hung, dying, impatient] =
+            [(); 3].map(|()| cluster.configure(|client| client.serve_callbacks(ListenerServer::new(Hangs))).unwrap());
+        let [waiting, broken, given_up] = [&hung, &dying, &impatient].map(subscribe);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        drop(given_up);
+        dying.abort().await;
+        assert!(broken.await.is_err());
+
+        let healthy = |_| cluster.configure(|client| client.serve_callbacks(ListenerServer::new(Prints))).unwrap();
+        let clients: Vec<_> = (0..CLIENTS).map(healthy).collect();
+        join_all(clients.iter().map(subscribe)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        assert_eq!(subscribe(&clients[0]).await?, CLIENTS + 2);
+        assert!(subscribe(&cluster.configuration()).await.is_err(), "this client offers no services");
+
+        assert!(waiting.await.is_err());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(cluster.server(1).unwrap().stats().handlers, 0);
+        Ok(())
+    });
+}

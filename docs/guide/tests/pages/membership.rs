@@ -1,0 +1,229 @@
+// Trials for the page "Changing the members". Its doctests include this file, and pass in their own code.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream;
+use gorums::membership::{Change, Member, Members, Memory, View};
+use gorums::testing::{Network, Traffic};
+use gorums::{
+    BoundSystem, CallType, ClientTls, Code, Configuration, ConfigurationBuilder, Method, Node, NodeErrorKind, NodeTarget,
+    QuorumError, Server, ServerBuilder, ServerTls, System, SystemBuilder,
+};
+use guide::{RegisterClient, RegisterServer, value};
+use hyper_util::rt::TokioIo;
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+use tokio::time::{sleep, timeout};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const VIEW: Method<(), ()> = Method::prost("gorums.Membership.View", CallType::Rpc);
+static GUARDED: [Method<(), ()>; 4] = [
+    Method::prost("gorums.Membership.Change", CallType::Rpc),
+    Method::prost("gorums.Membership.Learn", CallType::Rpc),
+    Method::prost("gorums.Membership.Vote", CallType::Rpc),
+    Method::prost("gorums.Membership.Name", CallType::Rpc),
+];
+
+type Transfer = fn(Members) -> BoxFuture<'static, Result<(), QuorumError>>;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Dead,
+    Hung,
+    /// Also with the member dead, like the next two.
+    CallerGivesUp,
+    ManyCallers,
+    /// A member requests the change, on its own configuration.
+    MemberAsks,
+}
+
+/// Replaces member 1 of three in each kind of outage, while a client without a node id reads and writes.
+pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
+    for fault in [Fault::Dead, Fault::Hung, Fault::CallerGivesUp, Fault::ManyCallers, Fault::MemberAsks] {
+        guide::trial::run(async {
+            let world = World::new();
+            let mut systems: Vec<_> = (1..=4).map(|id| world.member(id, server(), transfer)).collect();
+            let (client, operator) = (Members::new(world.seeds(None)), Members::new(world.seeds(Some(9))));
+            client.call(|nodes| nodes.write(value("before", 1))).majority().await?;
+            sleep(MINUTE).await;
+            if fault == Fault::Hung {
+                for other in [2, 3, 4].map(address).into_iter().chain(["client".into()]) {
+                    world.network.between(&address(1), &other).set_both(Traffic::Hold);
+                }
+            } else {
+                drop(systems.remove(0));
+            }
+            // With this delay, a change lasts long enough to be given up.
+            world.network.between(&address(2), &address(3)).set_both(Traffic::Delay(Duration::from_millis(20)));
+            let operator =
+                if fault == Fault::MemberAsks { Members::new(systems[0].configuration().clone()) } else { operator };
+            let replace = || operator.change(Change::replace(1, 4, address(4)), MINUTE);
+            if fault == Fault::CallerGivesUp {
+                assert!(timeout(Duration::from_millis(100), replace()).await.is_err(), "the change was too fast");
+            }
+            let callers = if fault == Fault::ManyCallers { 20 } else { 1 };
+            for view in join_all((0..callers).map(|_| replace())).await {
+                let view = view.map_err(|error| format!("{fault:?}: {error:#}"))?;
+                assert_eq!(ids(&view), [2, 3, 4], "{fault:?}");
+            }
+            let newest = client.call(|nodes| nodes.read(())).newest(|value| value.version).await?;
+            assert_eq!(newest.value.text, "before", "{fault:?}");
+            client.call(|nodes| nodes.write(value("after", 2))).majority().await?;
+            Ok(())
+        });
+    }
+}
+
+/// Tries the guarded methods as a caller without a node's certificate, in each way in which a request can reach a member.
+pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
+    guide::trial::run(async {
+        let world = World::new();
+        let systems: Vec<_> = (1..=4).map(|id| world.member(id, server(), transfer)).collect();
+        let seeds = world.seeds(None);
+        let node = seeds.node(1).unwrap();
+        assert_refused("a client", node).await;
+        assert_refused("another order key", &node.with_order_key(1)).await;
+        let listening = world.dialling(None, "client").node(1, address(1)).serve_callbacks(register());
+        assert_refused("a client that offers services", &listening.connect_lazy()?.nodes()[0]).await;
+
+        let stranger = Server::builder().tls(world.server_tls("stranger", None)).membership(9, [1, 9])?;
+        let stranger = stranger.with_incoming(world.network.listen("stranger:1"));
+        let handle = stranger.handle();
+        tokio::spawn(stranger.serve());
+        let dialled = systems[0].configuration().extend([(9, "stranger:1")])?;
+        dialled.wait_connected().await?;
+        assert_refused("a server that the member has dialled", handle.peers().node(1).unwrap()).await;
+
+        let members = Members::new(seeds);
+        members.change(Change::replace(1, 4, address(4)), MINUTE).await.unwrap_err();
+        members.refresh().await?;
+        assert_eq!(ids(&members.view()), [1, 2, 3]);
+        Ok(())
+    });
+    // On these ways, a stranger has neither a certificate nor an address, just like the member itself.
+    guide::trial::run(async {
+        let network = Network::new();
+        let lone = || System::builder().own(1).node(1, "lone:1").server(server().plain_grpc(true));
+        let _system = serve(lone().with_incoming(network.listen("lone:1"))?, vec![(1, "lone:1".into())], transfer);
+        let dialling = || Configuration::builder().connector(network.clone());
+        assert_refused("a client without TLS", &dialling().nodes(["lone:1"]).connect_lazy()?.nodes()[0]).await;
+        let claiming = System::builder().own(2).nodes(["lone:1", "liar:1"]).configuration(dialling());
+        let claiming = claiming.with_incoming(network.listen("liar:1"))?;
+        assert_refused("a client that claims an id", claiming.configuration().node(1).unwrap()).await;
+        assert_not_offered_as_plain_grpc(network.clone(), "lone:1").await?;
+
+        let (bound, mounted) = lone().mount()?;
+        let _system = serve(bound, vec![(1, "lone:1".into())], transfer);
+        let (connect, mut connections) = tokio::sync::mpsc::unbounded_channel();
+        let connections = stream::poll_fn(move |cx| connections.poll_recv(cx));
+        tokio::spawn(tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(connections));
+        let connector = move |_: Arc<str>| {
+            let (near, far) = tokio::io::duplex(64 << 10);
+            connect.send(std::io::Result::Ok(far)).unwrap();
+            std::future::ready(Ok(near))
+        };
+        let hosted = Configuration::builder().nodes(["host:1"]).connector(connector).connect_lazy()?;
+        assert_refused("a client of a mount", &hosted.nodes()[0]).await;
+        Ok(())
+    });
+}
+
+async fn assert_refused(way: &str, node: &Node) {
+    NodeTarget::rpc(node, &VIEW, ()).await.expect(way);
+    for method in &GUARDED {
+        let error = NodeTarget::rpc(node, method, ()).await.expect_err(way);
+        let is_denied = matches!(error.kind(), NodeErrorKind::Status(status) if status.code() == Code::PermissionDenied);
+        assert!(is_denied, "{way}, {}: {error:#}", method.name());
+    }
+}
+
+async fn assert_not_offered_as_plain_grpc(network: Network, address: &'static str) -> Result<(), Box<dyn std::error::Error>> {
+    let connector = tower::service_fn(move |_| {
+        let connecting = gorums::Connector::connect(&network, address.into());
+        async { connecting.await.map(TokioIo::new) }
+    });
+    let channel = tonic::transport::Endpoint::from_static("http://node").connect_with_connector_lazy(connector);
+    let mut client = tonic::client::Grpc::new(channel);
+    for method in &GUARDED {
+        let path = method.name().replace("gorums.Membership.", "/gorums.Membership/").parse()?;
+        client.ready().await?;
+        let answer = client.unary(tonic::Request::new(()), path, tonic_prost::ProstCodec::<(), ()>::default()).await;
+        assert_eq!(answer.unwrap_err().code(), Code::Unimplemented);
+    }
+    Ok(())
+}
+
+/// A network, and the CA of all who are on it.
+struct World {
+    network: Network,
+    ca: String,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl World {
+    fn new() -> Self {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "ca");
+        Self { network: Network::new(), ca: params.self_signed(&key).unwrap().pem(), issuer: Issuer::new(params, key) }
+    }
+
+    /// A certificate and its key.
+    fn issue(&self, host: &str, id: Option<u32>) -> (String, String) {
+        let (mut params, key) = (CertificateParams::new([host.into()]).unwrap(), KeyPair::generate().unwrap());
+        params.subject_alt_names.extend(id.map(|id| SanType::URI(format!("gorums://node/{id}").try_into().unwrap())));
+        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
+    }
+
+    fn server_tls(&self, host: &str, id: Option<u32>) -> ServerTls {
+        let (certificate, key) = self.issue(host, id);
+        ServerTls::from_pem(certificate, key).unwrap().client_ca_pem(&self.ca).unwrap()
+    }
+
+    fn dialling(&self, id: Option<u32>, from: &str) -> ConfigurationBuilder {
+        let (certificate, key) = self.issue("client", id);
+        let tls = ClientTls::from_ca_pem(&self.ca).unwrap().identity_pem(certificate, key).unwrap();
+        Configuration::builder().tls(tls).connector(self.network.from(from)).jitter_seed(1)
+    }
+
+    /// The founders, for a client whose certificate has this node id.
+    fn seeds(&self, id: Option<u32>) -> Configuration {
+        self.dialling(id, "client").node_map(founders()).connect_lazy().unwrap()
+    }
+
+    fn member(&self, id: u32, server: ServerBuilder, transfer: Transfer) -> System {
+        let builder: SystemBuilder = System::builder().own(id).nodes((1..=4).map(address));
+        let builder = builder.server(server.tls(self.server_tls(&format!("node{id}"), Some(id))));
+        let builder = builder.configuration(self.dialling(Some(id), &address(id)));
+        serve(builder.with_incoming(self.network.listen(address(id))).unwrap(), founders(), transfer)
+    }
+}
+
+fn serve(bound: BoundSystem, founders: Vec<(u32, String)>, transfer: Transfer) -> System {
+    let is_founder = founders.iter().any(|(id, _)| *id == bound.id().get());
+    let first = if is_founder { View::first(founders) } else { View::default() };
+    let member = Member::open(bound.id(), Members::new(bound.configuration().clone()), Memory::default(), first);
+    bound.add_service(register()).add_service(member.unwrap().transfer(transfer)).serve()
+}
+
+fn register() -> impl gorums::Service {
+    RegisterServer::new(guide::Memory::default())
+}
+
+fn founders() -> Vec<(u32, String)> {
+    (1..=3).map(|id| (id, address(id))).collect()
+}
+
+fn address(id: u32) -> String {
+    format!("node{id}:1")
+}
+
+fn ids(view: &View) -> Vec<u32> {
+    view.members().map(|(id, _)| id.get()).collect()
+}
+
+/// For a block of the page that has no `transfer` of its own.
+pub fn no_transfer(_: Members) -> BoxFuture<'static, Result<(), QuorumError>> {
+    Box::pin(async { Ok(()) })
+}
