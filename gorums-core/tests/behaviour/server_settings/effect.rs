@@ -1,0 +1,137 @@
+//! What a caller, or somebody who watches the network, can notice of a setting.
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use gorums_core::testing::Traffic;
+use gorums_core::{NodeId, PeerId};
+use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+use tokio::time::{Instant, sleep};
+
+use super::scene::{CLIENT_IP, Call, Caller, DIALLED_ID, Scene, Way, client};
+use crate::common::{KIB, MIB, MINUTE, MS, SECOND};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Effect {
+    Answered,
+    Refused,
+    /// The handler's reply has this word.
+    Knows(&'static str),
+    RefusedAfterBan,
+    /// Another client with the same identity has connected first.
+    RefusedAsSecond,
+    BurstRefused,
+    LongRequestRefused,
+    LongRequestDelayed,
+    LongMetadataRefused,
+    /// Two calls with these order keys do not run at the same time.
+    NotConcurrent([u8; 2]),
+    AbandonedHandlerDropped,
+    SlowHandlerOutlivesStop,
+    SilenceBreaksCall,
+    /// The caller needs a new connection after a pause of this length.
+    Reconnects(Duration),
+    /// The caller keeps its connection in a pause of this length.
+    StaysConnected(Duration),
+    TravelsInDataFrames,
+    Counted,
+}
+
+impl Effect {
+    pub async fn is_seen(self, scene: Scene, recorder: &DebuggingRecorder) -> bool {
+        let caller = &scene.caller;
+        let with_text = |len| Call { text: "x".repeat(len), ..Call::default() };
+        match self {
+            Self::Answered => is_answered(caller).await,
+            Self::Refused => !is_answered(caller).await,
+            Self::Knows(word) => caller.call(Call::default()).await.unwrap().contains(word),
+            Self::RefusedAfterBan => is_refused_after_ban(&scene).await,
+            Self::RefusedAsSecond => {
+                let claim = (scene.way == Way::Dialled).then_some(DIALLED_ID);
+                let (first, _kept) = client(scene.network.clone(), claim);
+                let first = Caller::Gorums(first);
+                assert!(is_answered(&first).await, "the first client is refused");
+                !is_answered(caller).await
+            }
+            Self::BurstRefused => join_all((0..20).map(|_| is_answered(caller))).await.contains(&false),
+            Self::LongRequestRefused => caller.call(with_text(MIB)).await.is_none(),
+            Self::LongRequestDelayed => {
+                let start = Instant::now();
+                caller.call(Call { timeout: MINUTE, ..with_text(MIB) }).await.unwrap();
+                start.elapsed() > SECOND
+            }
+            Self::LongMetadataRefused => {
+                assert!(is_answered(caller).await);
+                caller.call(Call { metadata_len: 4 * KIB, ..Call::default() }).await.is_none()
+            }
+            Self::NotConcurrent(keys) => {
+                assert!(is_answered(caller).await);
+                let start = Instant::now();
+                let calls = keys.map(|order_key| caller.call(Call { order_key, ..working(SECOND) }));
+                join_all(calls).await.contains(&None) || start.elapsed() >= 2 * SECOND
+            }
+            Self::AbandonedHandlerDropped => {
+                assert_eq!(caller.call(Call { timeout: 100 * MS, ..working(SECOND) }).await, None);
+                sleep(2 * SECOND).await;
+                !scene.work.has_finished()
+            }
+            Self::SlowHandlerOutlivesStop => {
+                let stop = async {
+                    sleep(100 * MS).await;
+                    scene.system.stop().await.unwrap();
+                };
+                join(caller.call(working(3 * SECOND)), stop).await.0.is_some()
+            }
+            Self::SilenceBreaksCall => {
+                let silence = async {
+                    sleep(50 * MS).await;
+                    scene.faults.set_both(Traffic::Hold);
+                    sleep(2 * SECOND).await;
+                    scene.faults.set_both(Traffic::Forward);
+                };
+                join(caller.call(working(3 * SECOND)), silence).await.0.is_none()
+            }
+            Self::Reconnects(pause) => reconnects(&scene, pause).await,
+            Self::StaysConnected(pause) => !reconnects(&scene, pause).await,
+            Self::TravelsInDataFrames => {
+                const MARK: &str = "the request";
+                assert!(is_answered(caller).await);
+                caller.call(Call { text: MARK.into(), ..Call::default() }).await.unwrap();
+                scene.wire.has_data_frame_with(MARK)
+            }
+            Self::Counted => {
+                assert!(is_answered(caller).await);
+                recorder.snapshotter().snapshot().into_vec().iter().any(|(key, _, _, value)| {
+                    key.key().name() == "gorums_server_requests_total" && *value == DebugValue::Counter(1)
+                })
+            }
+        }
+    }
+}
+
+fn working(work: Duration) -> Call {
+    Call { work, ..Call::default() }
+}
+
+async fn is_answered(caller: &Caller) -> bool {
+    caller.call(Call::default()).await.is_some()
+}
+
+async fn reconnects(scene: &Scene, pause: Duration) -> bool {
+    assert!(is_answered(&scene.caller).await);
+    let before = scene.wire.connections();
+    sleep(pause).await;
+    assert!(is_answered(&scene.caller).await);
+    scene.wire.connections() > before
+}
+
+/// Bans every peer that a caller can be, and the member itself.
+async fn is_refused_after_ban(scene: &Scene) -> bool {
+    assert!(is_answered(&scene.caller).await);
+    let nodes = [1, DIALLED_ID].map(|id| NodeId::new(id).unwrap().into());
+    for peer in nodes.into_iter().chain([PeerId::from(CLIENT_IP)]) {
+        scene.system.server().ban(peer, MINUTE);
+    }
+    sleep(SECOND).await;
+    !is_answered(&scene.caller).await
+}

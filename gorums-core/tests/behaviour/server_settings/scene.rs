@@ -1,0 +1,281 @@
+//! A member of a system on a network in memory, and a caller that reaches it in one of the ways.
+
+use std::any::Any;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use gorums_core::testing::catalog::ServerSetting;
+use gorums_core::testing::{Faults, Listener, Network, Traffic};
+use gorums_core::{
+    BoundSystem, CallOptions, ClusterId, Configuration, Connector, GrpcPeer, Incoming, MetadataMap, Node,
+    PrivateKey, Server, ServerBuilder, System, SystemBuilder,
+};
+use hyper_util::rt::TokioIo;
+use tokio::time::{sleep, timeout};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
+
+use super::rows::Row;
+use super::wire::Wire;
+use super::work::{TOKEN, WORK, Work};
+use crate::common::{OnNode, SECOND, Text, for_tonic, spawn, spawn_at};
+
+/// The member whose settings are observed has the id 1.
+const MEMBER: &str = "member:1";
+/// A server that the member dials. It is no member, so that checks can refuse it.
+const DIALLED: &str = "dialled:1";
+pub const DIALLED_ID: u32 = 2;
+/// The member that a caller claims to be, in the rows that need a claim.
+const CLAIMED_ID: u32 = 3;
+/// The address that the member sees of all its clients.
+pub const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    Client,
+    Mount,
+    PlainGrpc,
+    Hosted,
+    Dialled,
+    OwnNode,
+    OwnPeer,
+}
+
+impl Way {
+    pub const ALL: [Self; 7] = [
+        Self::Client,
+        Self::Mount,
+        Self::PlainGrpc,
+        Self::Hosted,
+        Self::Dialled,
+        Self::OwnNode,
+        Self::OwnPeer,
+    ];
+
+    /// The title of its column in the guide.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Mount => "mount",
+            Self::PlainGrpc => "plain gRPC",
+            Self::Hosted => "tonic service",
+            Self::Dialled => "dialled",
+            Self::OwnNode => "own node",
+            Self::OwnPeer => "own peer",
+        }
+    }
+}
+
+/// Where the setting of a row is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Variant {
+    Without,
+    OnServer,
+    OnConfiguration,
+}
+
+pub struct Scene {
+    pub way: Way,
+    pub system: System,
+    pub caller: Caller,
+    pub work: Work,
+    /// The connections over which the caller's requests travel.
+    pub wire: Wire,
+    /// The faults of all of the member's connections.
+    pub faults: Faults,
+    pub network: Network,
+    /// What has to stay alive for the caller.
+    _kept: Box<dyn Any>,
+}
+
+pub enum Caller {
+    Gorums(Node),
+    Grpc {
+        channel: Channel,
+        path: &'static str,
+        metadata: MetadataMap,
+    },
+    /// The member has not connected to the node that was to call it back.
+    Absent,
+}
+
+/// A call of [`WORK`].
+#[derive(Clone)]
+pub struct Call {
+    pub work: Duration,
+    pub text: String,
+    pub metadata_len: usize,
+    pub order_key: u8,
+    pub timeout: Duration,
+}
+
+impl Default for Call {
+    fn default() -> Self {
+        Self { work: Duration::ZERO, text: String::new(), metadata_len: 1, order_key: 0, timeout: 4 * SECOND }
+    }
+}
+
+impl Scene {
+    /// `None` if the builder refuses the setting.
+    pub async fn start(row: &Row, way: Way, variant: Variant) -> Option<Self> {
+        let (network, work) = (Network::new(), Work::default());
+        let listener = network.listen(MEMBER);
+        let faults = listener.faults();
+        row.delay.inspect(|delay| faults.set_both(Traffic::Delay(*delay)));
+        let member_wire = Wire::new(network.from(MEMBER), false);
+        let mut configuration = Configuration::builder().connector(member_wire.clone()).metadata(token(1));
+        if variant == Variant::OnConfiguration {
+            configuration = row.on_configuration.unwrap()(configuration);
+        }
+        let mut member = System::builder().own(1).node(1, MEMBER).configuration(configuration);
+        if row.claims_id {
+            member = member.node(CLAIMED_ID, "absent:1");
+        }
+        let member = member.server(server(row, way, variant, &work));
+        let bound = if way == Way::Mount {
+            mount(member, listener, row)?
+        } else {
+            let with_address =
+                |connection: Incoming| Incoming::new(connection.into_io(), Some((CLIENT_IP, 1).into()));
+            member.with_incoming(listener.map_ok(with_address)).unwrap()
+        };
+        let system = bound.serve();
+
+        let wire = if way == Way::Dialled { member_wire } else { Wire::new(network.clone(), row.uses_tls) };
+        let claim = row.claims_id.then_some(CLAIMED_ID);
+        let (caller, kept): (Caller, Box<dyn Any>) = match way {
+            Way::Client | Way::Mount => {
+                let (node, kept) = client(wire.clone(), claim);
+                (Caller::Gorums(node), kept)
+            }
+            Way::PlainGrpc => (Caller::grpc(wire.clone(), "/test.Test/Work", claim), Box::new(())),
+            Way::Hosted => (Caller::grpc(wire.clone(), "/test.Hosted/Work", claim), Box::new(())),
+            Way::Dialled => {
+                let server = Server::builder().membership(DIALLED_ID, [1, DIALLED_ID]).unwrap();
+                let server = spawn_at(server.cluster_id(callers_cluster()), &network, DIALLED);
+                let nodes = system.configuration().extend([(DIALLED_ID, DIALLED)]).unwrap();
+                let _ = nodes.only([DIALLED_ID]).wait_connected().await;
+                (server.peers().node(1).cloned().map_or(Caller::Absent, Caller::Gorums), Box::new(nodes))
+            }
+            Way::OwnNode => (Caller::Gorums(system.configuration().node(1).unwrap().clone()), Box::new(())),
+            Way::OwnPeer => {
+                let peers = system.wait_for_peers(|peers| peers.contains(1)).await.unwrap();
+                (Caller::Gorums(peers.node(1).unwrap().clone()), Box::new(()))
+            }
+        };
+        sleep(Duration::from_millis(1)).await;
+        Some(Self { way, system, caller, work, wire, faults, network, _kept: kept })
+    }
+}
+
+fn server(row: &Row, way: Way, variant: Variant, work: &Work) -> ServerBuilder {
+    let mut server = (row.base)(Server::builder(), way);
+    if variant == Variant::OnServer {
+        server = (row.on_server)(server, work);
+    }
+    // What a way needs is added here, unless it is the subject of the row.
+    let present = ServerSetting::of(&server);
+    let lacks = |setting| row.setting != Some(setting) && !present.contains(&setting);
+    if lacks(ServerSetting::Services) {
+        server = server.add_service(work.gorums_service());
+    }
+    if way == Way::PlainGrpc && lacks(ServerSetting::PlainGrpc) {
+        server = server.plain_grpc(true);
+    }
+    if way == Way::Hosted && lacks(ServerSetting::GrpcServices) {
+        server = server.add_grpc_service(work.clone());
+    }
+    server
+}
+
+/// Serves the member inside a server of tonic.
+fn mount(member: SystemBuilder, listener: Listener, row: &Row) -> Option<BoundSystem> {
+    let (bound, mounted) = member.mount().ok()?;
+    // A host on TCP reports the address of each connection. No row that counts connections opens two streams on one.
+    let next_port = Arc::new(AtomicU16::new(1));
+    let service = InterceptedService::new(mounted, move |mut request: tonic::Request<()>| {
+        let address = SocketAddr::new(CLIENT_IP, next_port.fetch_add(1, SeqCst));
+        request.extensions_mut().insert(GrpcPeer::new(Some(address)));
+        Ok(request)
+    });
+    let host = tonic::transport::Server::builder().add_service(service);
+    if row.uses_tls {
+        spawn(host.serve_with_incoming(server_key().tls_incoming(for_tonic(listener))));
+    } else {
+        spawn(host.serve_with_incoming(for_tonic(listener)));
+    }
+    Some(bound)
+}
+
+/// A gorums client of the member, which may claim an id, and what has to stay alive for it.
+pub fn client(connector: impl Connector, claim: Option<u32>) -> (Node, Box<dyn Any>) {
+    let builder =
+        Configuration::builder().connector(connector).cluster_id(callers_cluster()).metadata(token(1));
+    let Some(id) = claim else {
+        return (builder.node(1, MEMBER).connect_lazy().unwrap().node(1).unwrap().clone(), Box::new(()));
+    };
+    let system = System::builder().own(id).node(1, MEMBER).node(id, "client:1").configuration(builder);
+    let bound = system.with_incoming(Network::new().listen("client:1")).unwrap();
+    (bound.configuration().node(1).unwrap().clone(), Box::new(bound))
+}
+
+impl Caller {
+    fn grpc(wire: Wire, path: &'static str, claim: Option<u32>) -> Self {
+        let connector = tower::service_fn(move |_| {
+            let connecting = wire.connect(MEMBER.into());
+            async { connecting.await.map(TokioIo::new) }
+        });
+        let channel = Endpoint::from_static("http://member:1").connect_with_connector_lazy(connector);
+        let mut metadata = MetadataMap::new();
+        if let Some(id) = claim {
+            metadata.insert(gorums_core::wire::NODE_ID, id.into());
+        }
+        Self::Grpc { channel, path, metadata }
+    }
+
+    /// The text of the reply; `None` if the call fails.
+    pub async fn call(&self, call: Call) -> Option<String> {
+        let request = Text { text: call.text, number: call.work.as_millis() as u64 };
+        let reply = match self {
+            Self::Gorums(node) => {
+                let options = CallOptions::new().metadata(token(call.metadata_len)).timeout(call.timeout);
+                node.rpc(&WORK, request).options(options.order_key(call.order_key)).await.ok()?
+            }
+            Self::Grpc { channel, path, metadata } => {
+                let mut request = tonic::Request::new(request);
+                *request.metadata_mut() = metadata.clone();
+                request.metadata_mut().insert(TOKEN, "x".repeat(call.metadata_len).parse().unwrap());
+                let mut client = tonic::client::Grpc::new(channel.clone());
+                let calling = async {
+                    client.ready().await.ok()?;
+                    client
+                        .unary(request, path.parse().unwrap(), ProstCodec::<Text, Text>::default())
+                        .await
+                        .ok()
+                };
+                timeout(call.timeout, calling).await.ok()??.into_inner()
+            }
+            Self::Absent => return None,
+        };
+        Some(reply.text)
+    }
+}
+
+fn token(len: usize) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert(TOKEN, "x".repeat(len).parse().unwrap());
+    metadata
+}
+
+pub fn server_key() -> PrivateKey {
+    PrivateKey::ed25519([1; 32])
+}
+
+/// The cluster that callers expect, or belong to.
+fn callers_cluster() -> ClusterId {
+    "1".repeat(32).parse().unwrap()
+}
