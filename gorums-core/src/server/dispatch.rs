@@ -44,7 +44,7 @@ use crate::server::overload::load::Measurement;
 use crate::server::overload::reporter::Reporter;
 use crate::server::peers::fence::ExpiredRequests;
 use crate::server::session::Session;
-use crate::server::session::drain::{DrainHold, SessionDrain};
+use crate::server::session::drain::DrainHold;
 use crate::wire::{self, LoadReport, Message};
 
 pub(crate) struct Dispatcher {
@@ -112,7 +112,7 @@ impl Dispatcher {
             next_turn: 0,
             slice: TimeSlice::default(),
             methods: MethodCache { services, table: None, last_started: None },
-            drain_hold: session.drain.as_ref().map(SessionDrain::hold),
+            drain_hold: session.drain.as_ref().map(|drain| Box::new(drain.hold())),
             session,
             metering,
         }

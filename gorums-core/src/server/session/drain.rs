@@ -85,8 +85,8 @@ impl Drain {
 }
 
 impl SessionDrain {
-    pub(crate) fn hold(self: &Arc<Self>) -> Box<DrainHold> {
-        Box::new(DrainHold { session: self.clone(), noticed_at: None, _token: self.awaited.token() })
+    pub(crate) fn hold(self: &Arc<Self>) -> DrainHold {
+        DrainHold { session: self.clone(), noticed_at: None, _token: self.awaited.token() }
     }
 
     pub(super) fn is_late(&self, turn: u64) -> bool {

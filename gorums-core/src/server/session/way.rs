@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use super::Peer;
-use super::drain::Drain;
 use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::peer::access::Permit;
+use crate::server::session::drain::Drain;
+use crate::server::session::peer::Peer;
 use crate::transport::PeerCertificates;
 
 /// How the requests of a session arrive.
