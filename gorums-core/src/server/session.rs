@@ -2,8 +2,10 @@
 
 pub(crate) mod cancellations;
 pub(crate) mod delay;
+pub(crate) mod drain;
+mod peer;
+pub(crate) mod way;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
@@ -15,78 +17,33 @@ use bytes::BytesMut;
 use futures_util::task::AtomicWaker;
 use http::HeaderMap;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+pub(crate) use self::peer::Peer;
+#[cfg(feature = "grpc")]
+pub(crate) use self::peer::{PlainGrpcCall, PlainUpload};
 use crate::error::for_remote_caller;
 use crate::id::MessageId;
 use crate::link::channel::Channel;
-use crate::link::node::Node;
 use crate::link::outbox::Outbox;
 use crate::link::router::serving::MAX_REPLY_BYTES;
 use crate::method::CallType;
 use crate::peer::access::Permit;
-use crate::server::peers::fence::RefusedRequests;
 use crate::server::peers::registry::Registry;
 use crate::server::session::cancellations::Cancellations;
 use crate::server::session::delay::Delay;
+use crate::server::session::drain::SessionDrain;
+use crate::server::session::way::Way;
 use crate::server::tasks::{Counted, Tasks};
-use crate::transport::{PeerCertificates, announces};
+use crate::transport::announces;
 use crate::util::sync::Mutex;
+use crate::util::task::Task;
 use crate::wire::{self, LoadReport};
-
-/// The gRPC side of a session that serves one plain gRPC call.
-#[cfg(feature = "grpc")]
-pub(crate) trait PlainGrpcCall: std::any::Any + Send + Sync {
-    /// The longest reply, if the server treats the call as tonic does.
-    fn reply_limit_like_tonic(&self) -> Option<usize>;
-
-    /// Records that the interceptors and limits have let a streaming handler start. If there is a guard, the stream lasts until that
-    /// is dropped.
-    fn start_stream(&self) -> Option<tokio_util::sync::DropGuard>;
-
-    /// Ends the call with an error, after the replies that are in the outbox.
-    fn fail(&self, status: Status);
-
-    /// The encoded requests of an upload. They can be taken once.
-    fn take_upload(self: Arc<Self>) -> Option<PlainUpload>;
-}
-
-#[cfg(feature = "grpc")]
-pub(crate) type PlainUpload = futures_util::stream::BoxStream<'static, Result<bytes::Bytes, Status>>;
-
-/// Who is at the other end of a stream.
-#[derive(Default)]
-pub(crate) struct Peer {
-    pub(crate) address: Option<SocketAddr>,
-    pub(crate) metadata: MetadataMap,
-    pub(crate) certificates: Option<PeerCertificates>,
-    /// It can be called.
-    pub(crate) node: Option<Node>,
-    /// Absent for this process itself.
-    pub(crate) permit: Option<Arc<Permit>>,
-    /// Absent if the peer has no order across its streams.
-    pub(crate) refused: Option<RefusedRequests>,
-    /// Present if the session is that of a plain gRPC call.
-    #[cfg(feature = "grpc")]
-    pub(crate) grpc: Option<Arc<dyn PlainGrpcCall>>,
-    #[cfg(feature = "_mount")]
-    pub(crate) extensions: http::Extensions,
-}
-
-impl Peer {
-    #[cfg_attr(
-        not(feature = "grpc"),
-        expect(clippy::unused_self, reason = "it is no gRPC client without the feature")
-    )]
-    fn reply_limit_like_tonic(&self) -> Option<usize> {
-        #[cfg(feature = "grpc")]
-        return self.grpc.as_ref()?.reply_limit_like_tonic();
-        #[cfg(not(feature = "grpc"))]
-        None
-    }
-}
 
 /// Handlers that wait for calls of their own do not count as running. Including them, there may be this many times the
 /// limit.
@@ -113,6 +70,10 @@ pub(crate) struct Session {
     pub(crate) tasks: Tasks,
     /// Who else is connected to this process.
     registry: Option<Arc<Registry>>,
+    /// Present if a system that stops has to wait for these handlers, because they are not among its server's tasks.
+    pub(crate) drain: Option<Arc<SessionDrain>>,
+    /// Replaces the peer's metadata, once the configuration of the own node has got a new value.
+    pub(crate) renewed_metadata: Mutex<Option<Arc<MetadataMap>>>,
     /// The turn of the request that may start.
     turn: AtomicU64,
     running: AtomicUsize,
@@ -141,12 +102,13 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(
-        peer: Peer,
+        way: Way<'_>,
         channel: Arc<Channel>,
         outbox: Arc<Outbox>,
         tasks: Tasks,
         registry: Option<Arc<Registry>>,
     ) -> Arc<Self> {
+        let (peer, drain) = way.into_parts(&channel);
         let usual_size = channel.pool().options().transport.max_message_size;
         Arc::new(Self {
             max_message_size: peer.reply_limit_like_tonic().unwrap_or(usual_size),
@@ -155,6 +117,8 @@ impl Session {
             supports_load: AtomicBool::new(channel.is_local()),
             handler_limit: channel.pool().options().transport.max_concurrent_requests,
             outbox_limit: if channel.is_local() { 1 } else { MAX_REPLY_BYTES },
+            drain: drain.and_then(|drain| drain.join(channel.pool(), &outbox)),
+            renewed_metadata: Mutex::default(),
             peer,
             channel,
             outbox,
@@ -187,6 +151,33 @@ impl Session {
 
     pub(crate) fn registry(&self) -> Option<&Registry> {
         self.registry.as_deref()
+    }
+
+    /// The drain that waits for the request with this turn, if any.
+    fn drain_for(&self, turn: u64) -> Option<&SessionDrain> {
+        self.drain.as_deref().filter(|drain| !drain.is_late(turn))
+    }
+
+    /// Makes a system that stops wait for the request with this turn, until the token is dropped.
+    #[inline]
+    pub(crate) fn drain_token(&self, turn: u64) -> Option<TaskTrackerToken> {
+        self.drain_for(turn).map(SessionDrain::token)
+    }
+
+    /// Cancelled when a shutdown begins to wait for the request with this turn.
+    pub(crate) fn closing(&self, turn: u64) -> &CancellationToken {
+        self.drain_for(turn).map_or(self.channel.pool().closing(), SessionDrain::closing)
+    }
+
+    /// Runs work that the handler of the request with this turn has detached.
+    pub(crate) fn detach(&self, turn: u64, mut work: Task) -> JoinHandle<()> {
+        if let Some(token) = self.drain_token(turn) {
+            work = Box::pin(async move {
+                work.await;
+                drop(token);
+            });
+        }
+        self.tasks.spawn(Counted::Detached, work)
     }
 
     /// Whether the caller is in this process.

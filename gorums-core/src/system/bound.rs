@@ -4,18 +4,28 @@ use std::error::Error;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::configuration::Configuration;
 use crate::error::SystemError;
 use crate::id::NodeId;
 use crate::server::handler::{Methods, Service};
+use crate::server::session::drain::Drain;
 use crate::server::{BoundServer, Incoming, ServerHandle};
 use crate::system::System;
 use crate::system::current::Current;
+use crate::util::task::Task;
+
+/// Some handlers end only when their calls fail as closed. Without this limit, they would hold up a stop for any drain timeout.
+const MAX_WAIT_FOR_HANDLERS: Duration = Duration::from_secs(10);
+/// What is always left of the drain timeout for the calls that have started while the configuration was still open.
+const MIN_TIME_TO_CLOSE: Duration = Duration::from_secs(1);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type OnStop = BoxFuture<'static, Result<(), BoxError>>;
@@ -27,10 +37,23 @@ pub(crate) struct SystemParts {
     pub(crate) local_addr: Option<SocketAddr>,
     pub(crate) configuration: Current,
     pub(crate) server: ServerHandle,
+    pub(crate) drain: Arc<Drain>,
     pub(crate) on_stop: Vec<OnStop>,
 }
 
 impl SystemParts {
+    /// Waits for the handlers on the configuration's channels, while they can still make calls. This counts towards the drain timeout
+    /// of the configuration, so that a handler which never returns does not delay a stop twice as long.
+    pub(crate) fn finish_handlers(&self) -> Task {
+        let (pool, drain) = (self.configuration.get().pool().clone(), self.drain.clone());
+        Box::pin(async move {
+            let (start, drain_timeout) = (Instant::now(), pool.options().drain_timeout);
+            // Closing the configuration deals with the handlers that are left.
+            _ = timeout(drain_timeout.min(MAX_WAIT_FOR_HANDLERS), drain.run()).await;
+            pool.spend_drain_time(start.elapsed().min(drain_timeout.saturating_sub(MIN_TIME_TO_CLOSE)));
+        })
+    }
+
     /// To be called when the server no longer runs.
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
         self.configuration.get().close().await;

@@ -1,25 +1,30 @@
 //! Lets other tasks run now and then, in a loop whose futures are all ready at once.
 
 use std::future::poll_fn;
+use std::mem;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::task::yield_now;
 
+/// `FuturesUnordered` polls a future that has woken itself again, and returns only after the second time. This many are enough for
+/// one such set inside another.
+const MAX_WAKE_UPS: u8 = 4;
+
 /// Spends one unit of Tokio's cooperative budget before a future returns, unless that future has had to wait anyway.
 ///
 /// Without a budget, it yields in two steps. Tokio's own yield lets the runtime poll its timers and sockets, but its wake-up comes only
-/// after the task has returned, which never happens inside a `block_on`. So the first step wakes the future at once. If the budget is
-/// then renewed, the task does return, and Tokio's yield follows.
+/// after the task has returned, which never happens inside a `block_on`. So the first step wakes the future at once, up to
+/// [`MAX_WAKE_UPS`] times. If the budget is then renewed, the task does return, and Tokio's yield follows.
 ///
 /// After that, the future gets on even if another one in its task always uses up the budget.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) enum Cooperation {
     #[default]
     Unspent,
-    /// The first step has woken the waker at this address. With another one, the future may have moved into a `block_on`.
-    Woken(usize),
+    /// The first step has woken the waker at this address, this often. With another one, the future may have moved into a `block_on`.
+    Woken(usize, u8),
     Done,
 }
 
@@ -42,15 +47,16 @@ impl Cooperation {
 
     #[cold]
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let woken = Self::Woken(cx.waker().data().addr());
-        if *self == Self::Unspent {
-            *self = woken;
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        let has_task_returned = *self == woken && try_spend(cx);
-        *self = Self::Done;
-        if has_task_returned { pin!(yield_now()).poll(cx) } else { Poll::Ready(()) }
+        let waker = cx.waker().data().addr();
+        let wake_ups = match mem::replace(self, Self::Done) {
+            Self::Unspent => 0,
+            Self::Woken(woken, _) if woken == waker && try_spend(cx) => return pin!(yield_now()).poll(cx),
+            Self::Woken(woken, wake_ups) if woken == waker && wake_ups < MAX_WAKE_UPS => wake_ups,
+            Self::Woken(..) | Self::Done => return Poll::Ready(()),
+        };
+        *self = Self::Woken(waker, wake_ups + 1);
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Like [`poll_spend`](Self::poll_spend), for a stream: the next item costs a unit again.

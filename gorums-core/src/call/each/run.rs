@@ -157,7 +157,7 @@ impl<T> Results<T> for Run<'_, T> {
         }
     }
 
-    fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.cooperation.poll_spend(cx)
     }
 

@@ -65,7 +65,7 @@ impl Results<()> for Reading<'_> {
         }
     }
 
-    fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.reader.cooperation.poll_spend(cx)
     }
 
