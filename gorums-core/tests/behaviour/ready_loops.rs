@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use futures_util::future::{LocalBoxFuture, pending};
+use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, Node, Requests, Server, ServerContext, Status, Updates};
@@ -169,4 +171,25 @@ async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
         }
     }
     panic!("without a budget, the calls get nowhere");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_repeated_inside_a_set_of_futures_gives_way() {
+    let (_cluster, nodes) = serve().await;
+    let call = || nodes.ping().threshold(0).into_future().map(drop).boxed_local();
+    assert_all(&[
+        ("one set", repeat(async || beside_idle_futures(call()).await).await),
+        ("two sets", repeat(async || beside_idle_futures(beside_idle_futures(call())).await).await),
+    ]);
+}
+
+/// Runs `work` in a set whose other futures are waiting. Such a set polls a future that wakes itself again at once.
+fn beside_idle_futures(work: LocalBoxFuture<'_, ()>) -> LocalBoxFuture<'_, ()> {
+    async {
+        let mut set: FuturesUnordered<_> = (0..4).map(|_| pending().boxed_local()).collect();
+        assert!(set.next().now_or_never().is_none());
+        set.push(work);
+        set.next().await;
+    }
+    .boxed_local()
 }

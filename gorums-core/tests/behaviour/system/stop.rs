@@ -318,7 +318,8 @@ async fn it_ends_under_a_load_that_keeps_the_clock_still() {
         spawn(async move { while target.relay().all().await.is_ok() && pinned.load(SeqCst) < 1_000 {} })
     });
     eventually("the writers are busy", || pinned.load(SeqCst) > WRITERS).await;
+    let before = pinned.load(SeqCst);
     scene.members[0].take_system().stop().await.unwrap();
     join_all(writers).await;
-    assert!(pinned.load(SeqCst) < 10 * WRITERS, "{pinned:?}");
+    assert!(pinned.load(SeqCst) < before + 10 * WRITERS, "{pinned:?}");
 }
