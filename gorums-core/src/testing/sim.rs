@@ -53,6 +53,7 @@
 //! | iterating over a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
 //! | `rand::rng()`, `SystemTime`, `std::time::Instant` | [`random`], [`Host::clock`], `tokio::time::Instant` |
 //! | `std::thread` | `spawn_blocking`, whose jobs run one at a time and have to end by themselves |
+//! | `std::fs`, `tokio::fs` | [`Host::file`], with [`Simulation::realistic_disks`] |
 //!
 //! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first two, in your dependencies as well.
 //! [`Simulation::check_repeats`] runs each seed twice and shows where the runs part.
@@ -63,6 +64,7 @@ mod activity;
 mod clock;
 mod coverage;
 mod diagram;
+mod disk;
 mod failure;
 mod file;
 #[cfg(feature = "linearizability")]
@@ -73,6 +75,7 @@ mod logs;
 mod nemesis;
 mod payload;
 mod program;
+mod progress;
 mod reduction;
 mod report;
 mod run;

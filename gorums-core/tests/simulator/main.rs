@@ -4,6 +4,8 @@
 extern crate gorums_core as gorums;
 
 mod budget;
+mod disks;
+mod durability;
 mod failures;
 mod histories;
 mod hosts;

@@ -23,6 +23,7 @@ pub(super) struct Coverage {
     pub(super) budgeted_crashes: usize,
     /// How often a host has said that it has recovered from a crash.
     pub(super) recoveries: usize,
+    pub(super) disks: DiskCoverage,
     /// By the kind of operation.
     pub(super) operations: BTreeMap<String, Outcomes>,
     /// The seeds whose history the check could not decide.
@@ -39,7 +40,53 @@ pub(super) struct Outcomes {
     pub(super) returned: usize,
 }
 
+/// What the crashes have tested of the disks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DiskCoverage {
+    /// A simulated file was changed or synced.
+    pub(super) has_files: bool,
+    /// The crashes at which a file had unsynced changes.
+    unsynced_crashes: usize,
+    /// The crashes that came before a queued blocking job.
+    crashes_before_jobs: usize,
+    /// How many files have lost all unsynced changes in a crash, some of them, or none.
+    pub(super) lost: usize,
+    pub(super) torn: usize,
+    pub(super) intact: usize,
+    /// How many files have kept their unsynced changes in the page cache.
+    pub(super) cached: usize,
+    /// How often a stalled disk has held up a sync or a blocking job.
+    pub(super) stalls: usize,
+}
+
 impl Coverage {
+    /// Counts a crash. `unsynced_before` is the number of [unsynced files](DiskCoverage::unsynced_files) before it.
+    pub(super) fn record_crash(&mut self, unsynced_before: usize, has_late_jobs: bool) {
+        self.crashes += 1;
+        self.disks.unsynced_crashes += usize::from(self.disks.unsynced_files() > unsynced_before);
+        self.disks.crashes_before_jobs += usize::from(has_late_jobs);
+    }
+
+    /// One line on what the runs have tested of the disks, and what they have not.
+    pub(super) fn describe_disks(&self, are_realistic: bool) -> String {
+        let DiskCoverage { unsynced_crashes, crashes_before_jobs, lost, torn, cached, stalls, .. } =
+            self.disks;
+        if !self.disks.has_files {
+            return "disks: no simulated file was used, so a missing sync would go unnoticed".to_owned();
+        }
+        let rest = if are_realistic {
+            format!(
+                ", {cached} left in the page cache); {crashes_before_jobs} came before a blocking job; {stalls} syncs stalled"
+            )
+        } else {
+            "); the page cache, blocking syncs and stalls are not tested without `Simulation::realistic_disks`".to_owned()
+        };
+        let crashes = self.crashes;
+        format!(
+            "disks: {unsynced_crashes} of {crashes} crashes met unsynced data ({lost} times lost, {torn} torn{rest}"
+        )
+    }
+
     pub(super) fn add(&mut self, other: &Self) {
         for (name, count) in &other.counts {
             *self.counts.entry(name.clone()).or_default() += count;
@@ -49,6 +96,7 @@ impl Coverage {
         self.crashes += other.crashes;
         self.budgeted_crashes += other.budgeted_crashes;
         self.recoveries += other.recoveries;
+        self.disks.add(&other.disks);
         for (kind, outcomes) in &other.operations {
             let own = self.operations.entry(kind.clone()).or_default();
             own.started += outcomes.started;
@@ -98,6 +146,24 @@ impl Coverage {
         (count > 0).then(|| {
             format!("the history is undecided in {count} of the seeds ({seeds}), so it may be wrong: {UNDECIDED_ADVICE}")
         })
+    }
+}
+
+impl DiskCoverage {
+    /// How often a crash has found a file with unsynced changes.
+    pub(super) fn unsynced_files(&self) -> usize {
+        self.lost + self.torn + self.intact + self.cached
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.has_files |= other.has_files;
+        self.unsynced_crashes += other.unsynced_crashes;
+        self.crashes_before_jobs += other.crashes_before_jobs;
+        self.lost += other.lost;
+        self.torn += other.torn;
+        self.intact += other.intact;
+        self.cached += other.cached;
+        self.stalls += other.stalls;
     }
 }
 

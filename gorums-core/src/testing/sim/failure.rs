@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::diagram;
 use super::reduction::Reduction;
 use super::run::{Run, Runner};
-use super::shrink::shrink;
+use super::shrink::{Shrunk, shrink};
 use super::trace::Trace;
 use super::world::{FaultRecord, Problem};
 
@@ -43,13 +43,19 @@ impl Failure {
                 format!("The seed does not repeat exactly. {}\n", divergence(&run.trace, &again.trace));
             return Self::new(run, &remark);
         }
-        let drawn = run.faults.len();
-        let run = if shrinks && run.reduction == Reduction::default() { shrink(runner, run) } else { run };
-        if run.faults.len() == drawn {
+        if !shrinks || run.reduction != Reduction::default() {
             return Self::new(run, "");
         }
-        let remark =
-            format!("It also fails without the other {} faults of the seed.\n", drawn - run.faults.len());
+        let drawn = run.faults.len();
+        let Shrunk { run, attempts, has_given_up } = shrink(runner, run, test_name().as_deref());
+        let mut remark = match drawn - run.faults.len() {
+            0 => String::new(),
+            others => format!("It also fails without the other {others} faults of the seed.\n"),
+        };
+        if has_given_up {
+            let advice = "some of these faults may not matter, so read the last ones first";
+            remark = format!("{remark}Shrinking gave up after {attempts} attempts: {advice}.\n");
+        }
         Self::new(run, &remark)
     }
 
@@ -128,7 +134,7 @@ impl fmt::Debug for Failure {
 fn fault_lines(run: &Run) -> Vec<String> {
     let mut faults: Vec<_> = run.faults.iter().collect();
     faults.sort_by_key(|(_, fault)| fault.start);
-    let line = |(number, FaultRecord { start, end, text }): (_, &FaultRecord)| {
+    let line = |(number, FaultRecord { start, end, text, .. }): (_, &FaultRecord)| {
         format!("#{number} {:.3} to {:.3} s: {text}", start.as_secs_f64(), end.as_secs_f64())
     };
     faults.into_iter().map(line).collect()
@@ -147,8 +153,8 @@ fn divergence(first: &Trace, second: &Trace) -> String {
     }
     format!(
         "Two runs part at line {} of their traces:\n  both:   {context}\n  first:  {first}\n  second: {second}\n\
-         Look for a `select!` without `biased;`, a `watch` channel with several receivers, a `HashMap`, a thread, or the \
-         system's time or random numbers. RUSTFLAGS=\"--cfg tokio_unstable\" seeds the first two.",
+         Look for a `select!` without `biased;`, a `watch` channel with several receivers, a `HashMap`, a thread, a real \
+         file that an earlier run has left, or the system's time or random numbers. RUSTFLAGS=\"--cfg tokio_unstable\" seeds the first two.",
         common + 1
     )
 }

@@ -1,32 +1,29 @@
 //! Files in memory that lose or tear unsynced writes in a crash.
 
-use std::collections::BTreeSet;
+mod image;
+mod tearing;
+
 use std::io;
-use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-use std::time::Duration;
 
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
+use self::image::{Change, Image};
+pub(super) use self::tearing::Damage;
+use self::tearing::Tearing;
 use super::activity::Action;
-use super::host::Host;
-use super::world::{Command, World};
+use super::disk::wait_for_sync;
+use super::world::World;
 
-/// A disk writes so many bytes entirely or not at all.
-const SECTOR: usize = 512;
-/// From a fast SSD to a hard disk, in milliseconds. A sync may take longer than a round trip.
-const SYNC_TIME: RangeInclusive<u64> = 1..=15;
 /// Turns a wrong offset into an error, before it exhausts the memory.
 const MAX_LEN: usize = 1 << 30;
-/// A file takes memory in blocks of so many bytes.
-const BLOCK: usize = 16 << 10;
-static ZEROS: [u8; BLOCK] = [0; BLOCK];
 
-/// A file on the simulated disk of a host, from [`Host::file`]. Clones are the same handle.
+/// A file on the simulated disk of a host, from [`Host::file`](super::Host::file). Clones are the same handle.
 ///
 /// Reads see all writes at once, but only [synced](Self::sync) writes are sure to survive a crash. Half of the crashes lose all
 /// others. The rest keep a random part of their sectors, which have 512 bytes.
+/// [`Simulation::realistic_disks`](super::Simulation::realistic_disks) adds more ways to fail.
 ///
 /// After a crash, all methods of the old handles fail. Changes also fail if the file would exceed 1 GiB.
 #[derive(Clone, Default)]
@@ -43,38 +40,9 @@ struct Content {
     /// Leads from `durable` to `visible`.
     unsynced: Vec<Change>,
     synced_changes: usize,
+    /// How many changes there had been, synced or not, when a crash last left some of them in the page cache.
+    inherited_changes: usize,
     generation: u64,
-}
-
-/// The bytes of a file. It is sparse, because most of a database's file is zeros.
-#[derive(Clone, Default)]
-struct Image {
-    /// `None` stands for zeros. The rest of the last block is zeros, too.
-    blocks: Vec<Option<Vec<u8>>>,
-    len: usize,
-}
-
-enum Change {
-    Write(usize, Vec<u8>),
-    Resize(usize),
-    Replace(Vec<u8>),
-}
-
-impl Host {
-    /// Opens the file with this name on the host's disk. A new file is empty. Open it again at each start of the program.
-    pub fn file(&self, name: &str) -> File {
-        self.with_state(|host| host.files.entry(name.to_owned()).or_default().clone()).reopen()
-    }
-
-    /// Empties all files of the host, as if its disk were replaced. If the host is up, it [crashes](Self::crash) first.
-    pub fn lose_disk(&self) {
-        self.crash();
-        self.world.announce(format_args!("{self} loses its disk"));
-        for file in self.with_state(|host| host.files.clone()).into_values() {
-            let mut content = file.content.lock();
-            *content = Content { generation: content.generation + 1, ..Content::default() };
-        }
-    }
 }
 
 impl File {
@@ -146,36 +114,81 @@ impl File {
     /// If the future is dropped, nothing is synced.
     pub async fn sync(&self) -> io::Result<()> {
         let changes = self.changes()?;
-        if let Some(world) = World::current() {
-            let time = Duration::from_millis(world.draw(|rng| rng.u64(SYNC_TIME)));
-            let end = world.now() + time;
-            let running = world.trace.lock().running;
-            world.state.lock().commands.extend(running.map(|host| (host, Command::AwaitSync(end))));
-            drop(world);
-            tokio::time::sleep(time).await;
-        }
+        wait_for_sync().await;
         self.sync_first(changes)
     }
 
     /// Syncs in no virtual time, for code that cannot await, such as the backend of an embedded database.
+    ///
+    /// With [realistic disks](super::Simulation::realistic_disks), the nemesis may crash the file's host inside this call. The call
+    /// then fails, and the simulation ignores the errors and panics that follow on that host.
     pub fn sync_blocking(&self) -> io::Result<()> {
-        self.sync_first(self.changes()?)
+        let changes = self.changes()?;
+        if let Some(host) = World::current().and_then(|world| world.running_host()) {
+            host.spring_trap(self);
+        }
+        self.sync_first(changes)
     }
 
-    /// Loses or tears the unsynced changes, and closes all handles. A host does this to its files when it crashes.
+    /// Loses or tears the unsynced changes, and closes all handles. A host does this to its files when it loses power.
     pub fn crash(&self) {
-        let tearing = World::current().and_then(|world| world.draw(|rng| rng.bool().then(|| rng.fork())));
+        let Some(world) = World::current() else { return drop(self.lose_page_cache(Tearing::Never)) };
+        let damage = self.crash_in(&world, || world.draw(Rng::fork));
+        let running = world.trace.lock().running;
+        world.record_damage(running, "a file", damage);
+    }
+
+    /// Does the same as [`crash`](Self::crash). Realistic disks draw the damage from `own_rng`, and others from the running host.
+    pub(super) fn crash_in(&self, world: &World, own_rng: impl FnOnce() -> Rng) -> Option<Damage> {
+        self.lose_page_cache(if world.has_realistic_disks {
+            Tearing::Realistic(own_rng())
+        } else if world.reduction.tears_most {
+            Tearing::Most(own_rng())
+        } else {
+            world.draw(|rng| if rng.bool() { Tearing::Plain(rng.fork()) } else { Tearing::Never })
+        })
+    }
+
+    fn lose_page_cache(&self, tearing: Tearing) -> Option<Damage> {
         let content = &mut *self.content.lock();
         let unsynced = std::mem::take(&mut content.unsynced);
-        if let Some(mut rng) = tearing {
-            apply_some(&unsynced, &mut content.durable, &mut rng);
-        }
+        let damage = (!unsynced.is_empty()).then(|| tearing.apply(&unsynced, &mut content.durable));
         content.visible.clone_from(&content.durable);
+        content.inherited_changes = 0;
         content.generation += 1;
+        damage
+    }
+
+    /// Closes all handles, as the end of a process does. The unsynced changes stay in the page cache.
+    pub(super) fn close(&self) {
+        let content = &mut *self.content.lock();
+        content.inherited_changes = content.synced_changes + content.unsynced.len();
+        content.generation += 1;
+    }
+
+    /// Empties the file, and closes all handles.
+    pub(super) fn erase(&self) {
+        let mut content = self.content.lock();
+        *content = Content { generation: content.generation + 1, ..Content::default() };
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.content, &other.content)
     }
 
     pub(super) fn has_unsynced_changes(&self) -> bool {
         !self.content.lock().unsynced.is_empty()
+    }
+
+    /// Whether changes of an earlier process are still not synced.
+    pub(super) fn has_inherited_changes(&self) -> bool {
+        let content = self.content.lock();
+        content.inherited_changes > content.synced_changes
+    }
+
+    /// Whether a loss of power could keep one part of the unsynced changes, and lose another.
+    pub(super) fn can_tear(&self) -> bool {
+        tearing::can_tear(&self.content.lock().unsynced)
     }
 
     /// Syncs until so many changes are durable in all. A sync that began later may have done that already.
@@ -207,7 +220,9 @@ impl File {
 
     fn open(&self) -> io::Result<MutexGuard<'_, Content>> {
         let content = self.content.lock();
-        if content.generation != self.generation {
+        if content.generation != self.generation
+            || World::current().is_some_and(|world| world.runs_crashed_host())
+        {
             return Err(io::Error::other("the power was lost since this file was opened: open it again"));
         }
         Ok(content)
@@ -215,77 +230,6 @@ impl File {
 }
 
 impl_debug! { File, |file| size = file.size().ok() }
-
-impl Change {
-    fn apply(&self, file: &mut Image) {
-        match self {
-            Self::Write(offset, bytes) => file.write(*offset, bytes),
-            Self::Resize(len) => file.resize(*len),
-            Self::Replace(bytes) => {
-                file.resize(0);
-                file.write(0, bytes);
-            }
-        }
-    }
-}
-
-/// Applies the changes up to a random point. Each sector may stop earlier, because a disk writes them in any order.
-fn apply_some(changes: &[Change], file: &mut Image, rng: &mut Rng) {
-    let mut stopped = BTreeSet::new();
-    for change in &changes[..rng.usize(..=changes.len())] {
-        let Change::Write(start, bytes) = change else {
-            change.apply(file);
-            continue;
-        };
-        let end = start + bytes.len();
-        for sector in start / SECTOR..end.div_ceil(SECTOR) {
-            if stopped.contains(&sector) || rng.bool() {
-                stopped.insert(sector);
-            } else {
-                let (from, to) = ((sector * SECTOR).max(*start), ((sector + 1) * SECTOR).min(end));
-                file.write(from, &bytes[from - start..to - start]);
-            }
-        }
-    }
-}
-
-impl Image {
-    fn read(&self, offset: usize, buffer: &mut [u8]) {
-        for (number, in_block, in_buffer) in pieces(offset, buffer.len()) {
-            buffer[in_buffer].copy_from_slice(&self.blocks[number].as_deref().unwrap_or(&ZEROS)[in_block]);
-        }
-    }
-
-    fn write(&mut self, offset: usize, bytes: &[u8]) {
-        self.resize(self.len.max(offset + bytes.len()));
-        for (number, in_block, in_bytes) in pieces(offset, bytes.len()) {
-            let (block, piece) = (&mut self.blocks[number], &bytes[in_bytes]);
-            if block.is_some() || *piece != ZEROS[..piece.len()] {
-                block.get_or_insert_with(|| ZEROS.to_vec())[in_block].copy_from_slice(piece);
-            }
-        }
-    }
-
-    fn resize(&mut self, len: usize) {
-        self.blocks.resize(len.div_ceil(BLOCK), None);
-        if len < self.len
-            && let Some(Some(last)) = self.blocks.get_mut(len / BLOCK)
-        {
-            last[len % BLOCK..].fill(0);
-        }
-        self.len = len;
-    }
-}
-
-/// Splits `len` bytes from this offset at the ends of blocks. Each piece has the number of its block, its place in the block,
-/// and its place in the bytes.
-fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
-    (offset / BLOCK..(offset + len).div_ceil(BLOCK)).map(move |number| {
-        let start = number * BLOCK;
-        let (from, to) = (start.max(offset), (start + BLOCK).min(offset + len));
-        (number, from - start..to - start, from - offset..to - offset)
-    })
-}
 
 fn end_of(offset: u64, len: usize) -> io::Result<usize> {
     let end = offset.saturating_add(len as u64);
@@ -297,9 +241,10 @@ fn end_of(offset: u64, len: usize) -> io::Result<usize> {
     })
 }
 
-/// Lets the nemesis strike while the running host works on its disk.
+/// Notes that a file is in use, and lets the nemesis strike while the running host works on its disk.
 fn publish_work() {
     let Some(world) = World::current() else { return };
+    world.state.lock().coverage.disks.has_files = true;
     let running = world.trace.lock().running;
     if let Some(host) = running {
         world.activity.lock().publish(&Action::Stored(host));

@@ -1,5 +1,6 @@
 //! A simulated machine that runs one program.
 
+use std::mem::take;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,16 @@ pub struct Host {
     pub(super) id: HostId,
     name: Arc<str>,
     role: Role,
+}
+
+/// The ways in which a host goes down.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Crash {
+    /// Peers notice it at once. A realistic disk keeps its page cache.
+    Process,
+    /// Peers notice it at once, and the page cache is lost.
+    Machine,
+    PowerLoss,
 }
 
 impl Host {
@@ -148,6 +159,9 @@ impl Host {
     }
 
     /// Calls `hook` at the next crash or loss of power, before the tasks are dropped. Use it for a fake disk of your own.
+    ///
+    /// With [realistic disks](super::Simulation::realistic_disks), a crash may find blocking code that the simulation cannot stop. The
+    /// hook then runs after that code, at the same virtual time.
     pub fn on_crash(&self, hook: impl FnOnce() + Send + 'static) {
         self.with_state(|host| host.crash_hooks.push(Box::new(hook)));
     }
@@ -156,36 +170,53 @@ impl Host {
     /// host is down.
     ///
     /// A host that crashes itself goes on until all of its tasks wait, but nothing that it sends arrives.
+    ///
+    /// Its [files](Self::file) lose or tear their unsynced changes. With [realistic disks](super::Simulation::realistic_disks), these
+    /// changes stay in the page cache instead, until they are synced or the host [loses power](Self::lose_power).
     pub fn crash(&self) {
-        self.go_down("crashes", || self.world.links.lock().reset(self.id));
+        self.go_down(Crash::Process, self.damage_seed());
     }
 
     /// Does the same as [`crash`](Self::crash), but tells no peer, and the bytes that the host has sent still arrive.
     ///
     /// Its connections fall silent, and attempts to connect get no answer. After the next [start](Self::start), an old connection
     /// breaks as soon as the peer sends on it.
+    ///
+    /// With [realistic disks](super::Simulation::realistic_disks), it also empties the page cache of a host that is down.
     pub fn lose_power(&self) {
-        self.go_down("loses power", || self.with_state(|host| host.sockets.power_off()));
+        if self.world.has_realistic_disks && !self.is_up() {
+            self.crash_files(Crash::PowerLoss, self.damage_seed());
+        }
+        self.go_down(Crash::PowerLoss, self.damage_seed());
     }
 
-    fn go_down(&self, how: &str, break_connections: impl FnOnce()) {
+    /// Draws the damage to the files in a crash that no nemesis has caused.
+    fn damage_seed(&self) -> u64 {
+        derive_seed(self.world.seed, ("damage", self.name(), self.starts()))
+    }
+
+    /// Does nothing if the host is down. `seed` draws the damage to its files.
+    pub(super) fn go_down(&self, crash: Crash, seed: u64) {
         if !self.is_up() {
             return;
         }
-        self.world.announce(format_args!("{self} {how}"));
+        self.world.announce(format_args!("{self} {crash}"));
         self.with_state(|host| host.is_recovering = true);
-        self.world.state.lock().coverage.crashes += 1;
-        for hook in self.with_state(|host| std::mem::take(&mut host.crash_hooks)) {
-            hook();
+        let (mut hooks, has_late_jobs) =
+            self.with_state(|host| (take(&mut host.crash_hooks), take(&mut host.disk.has_late_jobs)));
+        let unsynced_before = self.world.state.lock().coverage.disks.unsynced_files();
+        if has_late_jobs {
+            self.world.announce(format_args!("{self} has not run its blocking jobs"));
+        } else if !self.world.runs_crashed_host() {
+            hooks.drain(..).for_each(|hook| hook());
         }
-        for (name, file) in self.with_state(|host| host.files.clone()) {
-            if file.has_unsynced_changes() {
-                self.world.announce(format_args!("{self} has not synced the file {name:?}"));
-            }
-            file.crash();
+        self.crash_files(crash, seed);
+        self.world.state.lock().coverage.record_crash(unsynced_before, has_late_jobs);
+        match crash {
+            Crash::Process | Crash::Machine => self.world.links.lock().reset(self.id),
+            Crash::PowerLoss => self.with_state(|host| host.sockets.power_off()),
         }
-        break_connections();
-        self.stop(Status::Crashed);
+        self.stop(Status::Crashed, Command::Kill(hooks));
     }
 
     /// Runs the program again from its beginning. It keeps what its closure has captured. Does nothing if the host is up.
@@ -260,7 +291,7 @@ impl Host {
 
     /// Ends the host after its program has returned. As when a process exits, its tasks end, and what it has sent arrives.
     pub(super) fn finish(&self) {
-        self.stop(Status::Finished);
+        self.stop(Status::Finished, Command::Stop);
         self.world.host_finished.notify_waiters();
     }
 
@@ -279,13 +310,13 @@ impl Host {
         self.with_state(|host| host.status)
     }
 
-    fn stop(&self, status: Status) {
+    fn stop(&self, status: Status, command: Command) {
         let _unused_hooks = self.with_state(|host| {
             (host.status, host.runtime) = (status, None);
             host.sockets.close_all();
-            std::mem::take(&mut host.crash_hooks)
+            take(&mut host.crash_hooks)
         });
-        self.command(Command::Stop);
+        self.command(command);
     }
 
     fn command(&self, command: Command) {
@@ -341,6 +372,17 @@ impl Eq for Host {}
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
+    }
+}
+
+/// Continues a sentence that begins with the name of the host.
+impl fmt::Display for Crash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Process => "crashes",
+            Self::Machine => "crashes, and loses its page cache",
+            Self::PowerLoss => "loses power",
+        })
     }
 }
 

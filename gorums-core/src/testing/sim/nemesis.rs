@@ -1,5 +1,6 @@
 //! Draws a schedule of faults from the seed.
 
+mod blackout;
 mod budget;
 mod burst;
 mod draw;
@@ -35,6 +36,9 @@ const LOST_DISK_SHARE: f64 = 0.5;
 ///
 /// Half of the seeds also fill the time with *bursts*: chains of faults in which each waits for a message or for work on a
 /// disk, and hits the hosts involved. Rare methods are preferred, because elections and recoveries use them.
+///
+/// With [realistic disks](super::Simulation::realistic_disks), a seed also has up to three stalls of disks, and most seeds have
+/// *blackouts*: several hosts crash in the middle of their writes, or just when an operation succeeds although data is not synced.
 #[derive(Clone)]
 #[must_use = "pass it to `Sim::nemesis`"]
 pub struct Nemesis {
@@ -192,6 +196,7 @@ impl Nemesis {
             Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss) => {
                 !host.is_client() || self.crashes_clients
             }
+            Kind::BuiltIn(FaultKind::DiskStall) => sim.world.has_realistic_disks && !host.is_client(),
             Kind::BuiltIn(FaultKind::SwitchTwin) => twins.iter().any(|copies| !copies.contains(&host.id)),
             Kind::BuiltIn(_) | Kind::Skew(_) => true,
         });

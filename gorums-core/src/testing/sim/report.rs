@@ -9,12 +9,16 @@ use super::coverage::Coverage;
 use super::run::Run;
 
 /// The totals of a sweep in which all seeds have passed.
+///
+/// Printing it gives the [summary](Self::summary), the [counts](Self::count), and a line on disks: how many crashes met unsynced
+/// data, or that no simulated file was used.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     fingerprints: BTreeMap<u64, u64>,
     virtual_time: Duration,
     pub(super) real_time: Duration,
     pub(super) coverage: Coverage,
+    pub(super) has_realistic_disks: bool,
 }
 
 impl Report {
@@ -24,12 +28,13 @@ impl Report {
         self.virtual_time += run.trace.now;
     }
 
-    /// Prints the summary and the warnings. The test harness hides `eprintln!` in a test that passes, so warnings and the summary of
+    /// Prints the summary, the line on disks, and the warnings. The test harness hides `eprintln!` in a test that passes, so warnings and the summary of
     /// a workload go to the standard error stream directly.
     pub(super) fn print(&self, test: &str) {
         let warnings: Vec<_> =
             self.warnings().iter().map(|warning| format!("{test}: warning: {warning}\n")).collect();
-        let lines = format!("{test}: {}\n{}", self.summary(), warnings.concat());
+        let disks = self.coverage.describe_disks(self.has_realistic_disks);
+        let lines = format!("{test}: {}\n{test}: {disks}\n{}", self.summary(), warnings.concat());
         if warnings.is_empty() && !self.coverage.has_workload() {
             eprint!("{lines}");
         } else {
@@ -78,6 +83,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.summary())?;
-        self.coverage.counts.iter().try_for_each(|(name, count)| write!(f, "\n{count:>9}  {name}"))
+        self.coverage.counts.iter().try_for_each(|(name, count)| write!(f, "\n{count:>9}  {name}"))?;
+        write!(f, "\n{}", self.coverage.describe_disks(self.has_realistic_disks))
     }
 }

@@ -33,6 +33,7 @@ pub(super) struct Runner {
     script: Script,
     latency: RangeInclusive<Duration>,
     time_limit: Duration,
+    pub(super) has_realistic_disks: bool,
 }
 
 /// What is left of a run.
@@ -53,6 +54,7 @@ impl Runner {
         script: Box<dyn DynAsyncFn<Sim, ()> + Send + Sync>,
         latency: RangeInclusive<Duration>,
         time_limit: Duration,
+        has_realistic_disks: bool,
     ) -> Self {
         install_panic_hook();
         let script = Arc::new(script);
@@ -60,14 +62,14 @@ impl Runner {
             let script = script.clone();
             Box::pin(async move { script.start(sim).await })
         });
-        Self { script, latency, time_limit }
+        Self { script, latency, time_limit, has_realistic_disks }
     }
 
     /// Runs the script for a seed, or for the part of it that shrinking has kept.
     ///
     /// Each run gets a new thread, so that no thread-local state of an earlier run can change its course.
     pub(super) fn run(&self, seed: u64, reduction: Reduction) -> Run {
-        let world = Arc::new(World::new(seed, self.latency.clone(), reduction));
+        let world = Arc::new(World::new(seed, self.latency.clone(), reduction, self.has_realistic_disks));
         let (done, ended) = sync_channel::<()>(0);
         let (runner, shared) = (self.clone(), world.clone());
         let work = move || {
@@ -111,6 +113,11 @@ impl Runner {
     }
 }
 
+/// How many runs go on at once.
+pub(super) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 fn stalled(world: &World) -> Problem {
     let host = world.trace.lock().running_name().to_owned();
     let advice = "look for a loop that never sleeps, or for a blocking job that waits for a task";
@@ -126,7 +133,7 @@ fn install_panic_hook() {
     INSTALLED.call_once(|| {
         let previous = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| match World::current() {
-            Some(world) if world.has_failed() => {}
+            Some(world) if world.has_failed() || world.runs_crashed_host() => {}
             Some(world) => {
                 world.fail(describe(&world, panic));
                 // A sweep would print each run of its shrinking, but whoever repeats one seed may want the backtrace.

@@ -14,7 +14,7 @@ use super::host::Host;
 use super::script::{Sim, names};
 use super::stepper::{Main, Stepper};
 use super::trace::HostId;
-use super::world::{Command, Problem, World, derive_seed};
+use super::world::{Command, CrashHook, Problem, World, derive_seed};
 
 /// The resolution of Tokio's timers.
 const SHORTEST_STEP: Duration = Duration::from_millis(1);
@@ -52,6 +52,8 @@ struct Process {
     dozes_until: Duration,
     /// Until this time, it waits for its disk, and the scheduler does not let it doze.
     syncs_until: Duration,
+    /// When its blocking jobs run, if realistic disks hold some back.
+    jobs_due: Option<Duration>,
     /// When another runtime last woke it, as each message does.
     last_woken: Duration,
     /// The state of `fastrand`'s global generator, from which gorums draws its jitter.
@@ -136,14 +138,8 @@ impl Scheduler {
         match (command, self.hosts.get_mut(id.0).and_then(Option::as_mut)) {
             (Command::Start(stepper), _) => self.start(*stepper, id),
             (_, None) => {}
-            (Command::Stop, Some(_)) => {
-                // Tokio drops the tasks in an order that no seed controls, so what they do then is not traced.
-                self.sim.world.trace.lock().is_muted = true;
-                self.sim.world.trace.lock().running = Some(id);
-                self.hosts[id.0].take().into_iter().for_each(|host| host.stepper.shut_down(host.main));
-                self.sim.world.trace.lock().is_muted = false;
-                self.sim.world.host_finished.notify_waiters();
-            }
+            (Command::Stop, Some(_)) => self.stop(id, false, Vec::new()),
+            (Command::Kill(hooks), Some(_)) => self.stop(id, true, hooks),
             (Command::Pause, Some(host)) => host.is_paused = true,
             (Command::Resume, Some(host)) => {
                 host.is_paused = false;
@@ -154,6 +150,24 @@ impl Scheduler {
                 (host.dozes_until, host.syncs_until) = (Duration::ZERO, host.syncs_until.max(until));
             }
         }
+    }
+
+    fn stop(&mut self, id: HostId, has_crashed: bool, hooks: Vec<CrashHook>) {
+        let (world, Some(mut host)) = (&self.sim.world, self.hosts[id.0].take()) else { return };
+        // Tokio drops the tasks in an order that no seed controls, so what they do then is not traced.
+        world.trace.lock().is_muted = true;
+        world.trace.lock().running = Some(id);
+        world.state.lock().hosts[id.0].disk.has_late_jobs = false;
+        // Tokio cannot drop a queued job without running it.
+        world.set_runs_crashed_host(has_crashed);
+        host.stepper.run_blocking_jobs();
+        world.set_runs_crashed_host(false);
+        for hook in hooks {
+            hook();
+        }
+        host.stepper.shut_down(host.main);
+        world.trace.lock().is_muted = false;
+        world.host_finished.notify_waiters();
     }
 
     fn start(&mut self, stepper: Stepper, id: HostId) {
@@ -192,6 +206,12 @@ impl Scheduler {
             self.has_long_steps = state.delays_messages && nodes_talk;
         }
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
+            if host.jobs_due.is_some() {
+                // Tokio does not move its clock to the next timer while a blocking job is queued.
+                host.stepper.jump_to(self.now + SHORTEST_STEP);
+                next = next.min(host.stepper.clock());
+                continue;
+            }
             if self.nodes_only_answer
                 && !host.is_client
                 && host.stepper.clock() == self.now
@@ -256,7 +276,9 @@ impl Process {
         let (world, last_woken) = (world.clone(), stepper.clock());
         let main = AssertUnwindSafe(main).catch_unwind().map(move |ended| {
             // The panic hook has usually failed the run already, with the place of the panic.
-            if let Err(panic) = ended {
+            if let Err(panic) = ended
+                && !world.runs_crashed_host()
+            {
                 let text = crate::server::handler::replier::panic_text(&*panic);
                 world.fail(Problem::new("panic", format!("panicked: {text}")));
             }
@@ -268,6 +290,7 @@ impl Process {
             is_paused: false,
             dozes_until: Duration::ZERO,
             syncs_until: Duration::ZERO,
+            jobs_due: None,
             last_woken,
             jitter_seed: seed,
         }
@@ -293,15 +316,41 @@ impl Process {
         world.trace.lock().running = host;
         fastrand::seed(self.jitter_seed);
         self.stepper.run_until_idle(&mut self.main);
-        while self.stepper.run_blocking_jobs() {
-            if let Some(host) = host {
-                // The script gets a turn before the tasks go on, so that the host can crash between two jobs.
-                world.activity.lock().publish(&Action::Stored(host));
-                break;
+        match host {
+            // The script gets a turn before the tasks go on, so that the host can crash between two jobs.
+            Some(host) => {
+                if self.are_jobs_due(world, host) && self.stepper.run_blocking_jobs() {
+                    world.activity.lock().publish(&Action::Stored(host));
+                }
             }
-            self.stepper.run_until_idle(&mut self.main);
+            None => {
+                while self.stepper.run_blocking_jobs() {
+                    self.stepper.run_until_idle(&mut self.main);
+                }
+            }
         }
+        world.set_runs_crashed_host(false);
         self.jitter_seed = fastrand::get_seed();
+    }
+
+    /// With realistic disks, blocking jobs wait as long as a sync takes, because most of them work on the disk.
+    fn are_jobs_due(&mut self, world: &World, host: HostId) -> bool {
+        if !world.has_realistic_disks || !self.stepper.has_blocking_jobs() {
+            return true;
+        }
+        let is_killed =
+            |(id, command): &(HostId, Command)| *id == host && matches!(command, Command::Kill(_));
+        if world.state.lock().commands.iter().any(is_killed) {
+            return false;
+        }
+        let now = world.now();
+        self.jobs_due = match self.jobs_due {
+            None => Some(now + world.draw_sync_time()),
+            Some(due) if now < due => return false,
+            Some(_) => world.stall_sync(host).map(|left| now + left),
+        };
+        world.state.lock().hosts[host.0].disk.has_late_jobs = self.jobs_due.is_some();
+        self.jobs_due.is_none()
     }
 }
 

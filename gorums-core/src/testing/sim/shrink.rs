@@ -3,16 +3,19 @@
 //! Leaving out an early fault changes the timing of all that follows, so the failure often vanishes although that fault did not
 //! matter. Each reduction is therefore tried with several timings. That is affordable once the run is short, so time goes first.
 
+mod attempts;
+
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use self::attempts::{Attempts, Progress, Timing};
+use super::nemesis::FaultKind;
+use super::progress::show_during;
 use super::reduction::Reduction;
 use super::run::{Run, Runner};
+use super::world::FaultRecord;
 
-/// All attempts together take at most as much virtual time as so many whole runs.
-const BUDGET: u32 = 150;
-/// Each attempt also costs the time to set up its hosts.
-const MAX_ATTEMPTS: usize = 1_000;
 /// A reader can follow so many faults, so fewer are not worth a long search.
 const FEW_FAULTS: usize = 4;
 /// The search ends after so many rounds without progress: with few faults, and with more.
@@ -23,77 +26,129 @@ const PATIENCE_WITHOUT_WORKLOAD: u32 = 1;
 const WINDOWS_MS: [u64; 8] = [200, 400, 700, 1_100, 1_600, 2_300, 3_300, 4_800];
 /// The faults are split into at most so many groups. With many faults, trying each alone would use up the budget.
 const MAX_GROUPS: usize = 16;
+/// More faults than these hide the cause of a failure, so the search then tries harder.
+const MANY_FAULTS: usize = 10;
+/// With many faults, each round tries the short windows so many times. They cost little, and leave out the most.
+const WINDOW_PASSES: usize = 4;
+/// With many faults, each round tries the crashes alone with so many timings, if a crash has damaged a file.
+const CRASH_TIMINGS: usize = 12;
 
-/// Reduces the run for as long as it still fails in the same way, and returns the last run that did.
-pub(super) fn shrink(runner: &Runner, run: Run) -> Run {
-    let mut search =
-        Search { runner, longest: run.trace.now, spent: Duration::ZERO, tried: Vec::new(), best: run };
-    search.cut_end();
-    search.leave_out_faults(Timing::Same, 2);
-    let mut stale_rounds = 0;
-    loop {
-        let before = search.best.faults.len();
-        let patience = match search.best.timeline {
-            None => PATIENCE_WITHOUT_WORKLOAD,
-            Some(_) if before <= FEW_FAULTS => PATIENCE.0,
-            Some(_) => PATIENCE.1,
-        };
-        if before == 0 || stale_rounds >= patience {
-            break;
+/// The simplest run that still fails in the same way.
+pub(super) struct Shrunk {
+    pub(super) run: Run,
+    pub(super) attempts: usize,
+    /// The budget has run out, or many faults remain.
+    pub(super) has_given_up: bool,
+}
+
+/// Reduces the run for as long as it still fails in the same way.
+pub(super) fn shrink(runner: &Runner, run: Run, test: Option<&str>) -> Shrunk {
+    let (progress, seed) = (Progress::default(), run.seed);
+    let describe = || {
+        let [attempts, faults] = [&progress.attempts, &progress.faults].map(|count| count.load(Relaxed));
+        format!("seed {seed} has failed; shrinking has made {attempts} attempts, and {faults} faults remain")
+    };
+    show_during(test, describe, || Attempts::new(runner, run, &progress).search(runner.has_realistic_disks))
+}
+
+impl Attempts<'_> {
+    fn search(mut self, has_realistic_disks: bool) -> Shrunk {
+        self.cut_end();
+        self.leave_out_faults(Timing::Same, 2);
+        let mut stale_rounds = 0;
+        loop {
+            let before = self.best.faults.len();
+            let patience = match self.best.timeline {
+                None => PATIENCE_WITHOUT_WORKLOAD,
+                Some(_) if before <= FEW_FAULTS => PATIENCE.0,
+                Some(_) => PATIENCE.1,
+            };
+            if before == 0 || stale_rounds >= patience {
+                break;
+            }
+            let timing = if stale_rounds == 0 { Timing::Same } else { Timing::New };
+            self.cut_start(1);
+            if self.has_many_faults() {
+                self.keep_only_crashes(has_realistic_disks);
+            }
+            if self.has_many_faults() {
+                self.cut_start(WINDOW_PASSES);
+            }
+            if self.has_many_faults() {
+                self.leave_out_kinds(timing);
+            }
+            self.leave_out_faults(timing, MAX_GROUPS);
+            stale_rounds = if self.best.faults.len() < before { 0 } else { stale_rounds + 1 };
         }
-        search.cut_start();
-        search.leave_out_faults(if stale_rounds == 0 { Timing::Same } else { Timing::New }, MAX_GROUPS);
-        stale_rounds = if search.best.faults.len() < before { 0 } else { stale_rounds + 1 };
+        let has_given_up = self.has_many_faults() || self.is_budget_spent() && self.best.faults.len() > 1;
+        self.leave_out_clients();
+        // Leaves the numbers of only those faults in the command that have occurred.
+        let faults = Some(self.best.faults.keys().copied().collect());
+        if self.best.reduction != Reduction::default() && self.best.reduction.faults != faults {
+            self.run_first(&[self.changed(|reduction| reduction.faults = faults)]);
+        }
+        Shrunk { attempts: self.count(), run: self.best, has_given_up }
     }
-    search.leave_out_clients();
-    // Leaves the numbers of only those faults in the command that have occurred.
-    let faults = Some(search.best.faults.keys().copied().collect());
-    if search.best.reduction != Reduction::default() && search.best.reduction.faults != faults {
-        search.run(Reduction { faults, ..search.best.reduction.clone() });
+
+    fn has_many_faults(&self) -> bool {
+        self.best.faults.len() > MANY_FAULTS
     }
-    search.best
-}
 
-struct Search<'a> {
-    runner: &'a Runner,
-    best: Run,
-    /// The virtual time of the longest run, and of all attempts together.
-    longest: Duration,
-    spent: Duration,
-    tried: Vec<Reduction>,
-}
-
-#[derive(Clone, Copy)]
-enum Timing {
-    /// Keeps the latencies and random numbers of the best run. The attempt then follows that run up to the first thing left out.
-    Same,
-    /// Draws new latencies and random numbers.
-    New,
-}
-
-impl Search<'_> {
     /// Ends the faults of a workload when the failure shows.
     fn cut_end(&mut self) {
         let Some(timeline) = self.best.timeline.clone() else { return };
         let end =
             timeline.place_of(failure_time(&self.best)).max(timeline.window.start) + Duration::from_millis(1);
         if end < timeline.window.end {
-            self.attempt(Timing::Same, |reduction| reduction.window = Some(timeline.window.start..end));
+            self.first_success([(
+                Timing::Same,
+                self.changed(|reduction| reduction.window = Some(timeline.window.start..end)),
+            )]);
         }
     }
 
-    /// Skips the time before the last faults of a workload.
-    fn cut_start(&mut self) {
+    /// Skips the time before the last faults of a workload. It tries each window up to `passes` times.
+    fn cut_start(&mut self, passes: usize) {
         let Some(window) = self.best.timeline.as_ref().map(|timeline| timeline.window.clone()) else {
             return;
         };
-        for start in WINDOWS_MS.map(|length| window.end.saturating_sub(Duration::from_millis(length))) {
-            if start > window.start
-                && self.attempt(Timing::New, |reduction| reduction.window = Some(start..window.end))
-            {
-                return self.cut_end();
+        let starts =
+            WINDOWS_MS.map(|length| window.end.saturating_sub(Duration::from_millis(length))).repeat(passes);
+        let candidate =
+            |start| (Timing::New, self.changed(|reduction| reduction.window = Some(start..window.end)));
+        let candidates: Vec<_> =
+            starts.into_iter().filter(|start| *start > window.start).map(candidate).collect();
+        if self.first_success(candidates).is_some() {
+            self.cut_end();
+        }
+    }
+
+    /// A bug of durability often needs no fault of the network, but it needs a crash to hit the right write.
+    fn keep_only_crashes(&mut self, has_realistic_disks: bool) {
+        let disks = &self.best.coverage.disks;
+        let is_crash =
+            |fault: &FaultRecord| matches!(fault.kind, Some(FaultKind::Crash | FaultKind::PowerLoss));
+        let crashes = self.without(|_, fault| !is_crash(fault));
+        let Some(crashes) = crashes.filter(|_| disks.lost + disks.torn > 0) else { return };
+        let may_tear = disks.torn > 0 && !has_realistic_disks;
+        // Every third attempt tears as usual, in case the failure needs a lost write.
+        let candidate =
+            |index| (Timing::New, Reduction { tears_most: may_tear && index % 3 != 2, ..crashes.clone() });
+        if self.first_success((0..CRASH_TIMINGS).map(candidate)).is_some() {
+            self.cut_end();
+        }
+    }
+
+    /// Tries to leave out all faults of one kind, for each kind.
+    fn leave_out_kinds(&mut self, timing: Timing) {
+        let mut kinds: Vec<(Option<FaultKind>, BTreeSet<usize>)> = Vec::new();
+        for (number, fault) in &self.best.faults {
+            match kinds.iter_mut().find(|(kind, _)| *kind == fault.kind) {
+                Some((_, numbers)) => _ = numbers.insert(*number),
+                None => kinds.push((fault.kind, [*number].into())),
             }
         }
+        self.leave_out_each(timing, kinds.into_iter().map(|(_, numbers)| numbers).collect());
     }
 
     /// Tries to leave out all faults, then halves, then quarters, and so on, after "Simplifying and Isolating Failure-Inducing
@@ -103,51 +158,39 @@ impl Search<'_> {
         while groups <= max_groups && groups < 2 * self.best.faults.len() {
             let faults: Vec<usize> = self.best.faults.keys().copied().collect();
             // Late faults are the least likely to matter.
-            for left_out in faults.rchunks(faults.len().div_ceil(groups)) {
-                let kept: BTreeSet<_> =
-                    self.best.faults.keys().filter(|fault| !left_out.contains(fault)).copied().collect();
-                if kept.len() < self.best.faults.len() {
-                    self.attempt(timing, |reduction| reduction.faults = Some(kept));
-                }
-            }
+            let chunks = faults.rchunks(faults.len().div_ceil(groups));
+            self.leave_out_each(timing, chunks.map(|chunk| chunk.iter().copied().collect()).collect());
             groups *= 2;
         }
         self.cut_end();
     }
 
+    /// Tries to leave out one group of faults after the other. A group stays out if the run still fails.
+    fn leave_out_each(&mut self, timing: Timing, mut groups: Vec<BTreeSet<usize>>) {
+        loop {
+            groups.retain(|group| group.iter().any(|number| self.best.faults.contains_key(number)));
+            let without =
+                |group: &BTreeSet<usize>| Some((timing, self.without(|number, _| group.contains(&number))?));
+            let candidates: Vec<_> = groups.iter().filter_map(without).collect();
+            let Some(index) = self.first_success(candidates) else { return };
+            groups.drain(..=index);
+        }
+    }
+
     fn leave_out_clients(&mut self) {
         for client in (1..=self.best.timeline.as_ref().map_or(0, |timeline| timeline.clients)).rev() {
-            let _ = [Timing::Same, Timing::New, Timing::New]
-                .into_iter()
-                .any(|timing| self.attempt(timing, |reduction| _ = reduction.idle_clients.insert(client)));
+            let reduction = self.changed(|reduction| _ = reduction.idle_clients.insert(client));
+            self.first_success(
+                [Timing::Same, Timing::New, Timing::New].map(|timing| (timing, reduction.clone())),
+            );
         }
     }
 
-    /// Tries a change of the best run, unless the budget is spent. Returns whether that has given a better one.
-    fn attempt(&mut self, timing: Timing, change: impl FnOnce(&mut Reduction)) -> bool {
-        if self.spent > self.longest * BUDGET || self.tried.len() == MAX_ATTEMPTS {
-            return false;
-        }
-        let mut reduction = self.best.reduction.clone();
-        change(&mut reduction);
-        if matches!(timing, Timing::New) {
-            reduction.timing = self.tried.len() as u64 + 1;
-        }
-        // Each round begins with the same attempts as the last one, and a run always repeats.
-        let is_new = !self.tried.contains(&reduction);
-        self.tried.push(reduction.clone());
-        is_new && self.run(reduction)
-    }
-
-    fn run(&mut self, reduction: Reduction) -> bool {
-        let run = self.runner.run(self.best.seed, reduction);
-        (self.longest, self.spent) = (self.longest.max(run.trace.now), self.spent + run.trace.now);
-        let kind = |run: &Run| run.problem.as_ref().map(|problem| problem.kind.clone());
-        let is_better = kind(&run) == kind(&self.best) && run.faults.len() <= self.best.faults.len();
-        if is_better {
-            self.best = run;
-        }
-        is_better
+    /// The reduction of the best run without some faults. `None` if it has none of these.
+    fn without(&self, is_left_out: impl Fn(usize, &FaultRecord) -> bool) -> Option<Reduction> {
+        let faults = self.best.faults.iter().filter(|(number, fault)| !is_left_out(**number, fault));
+        let kept: BTreeSet<_> = faults.map(|(number, _)| *number).collect();
+        (kept.len() < self.best.faults.len()).then(|| self.changed(|reduction| reduction.faults = Some(kept)))
     }
 }
 

@@ -94,6 +94,11 @@ impl Stepper {
         }));
     }
 
+    /// While it has some, only [`jump_to`](Self::jump_to) can move the clock.
+    pub(super) fn has_blocking_jobs(&self) -> bool {
+        *self.blocking.phase.lock() == Phase::Held
+    }
+
     /// Runs the blocking jobs that the tasks have queued. False if there were none.
     pub(super) fn run_blocking_jobs(&mut self) -> bool {
         let has_run = self.blocking.run();

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::failure::{Failure, save};
+use super::progress::show_during;
 use super::reduction::Reduction;
 use super::report::Report;
-use super::run::Runner;
+use super::run::{Runner, cores};
 use super::script::Sim;
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED};
 
@@ -34,6 +35,7 @@ const SEEDS_PER_UNDECIDED: u64 = 5;
 /// | `GORUMS_FAULTS=2,5` | with `GORUMS_SEED`: the nemesis causes only the faults with these numbers; `none` for none. A failure may add the time, the clients and the timing that it was shrunk to |
 #[derive(Clone, Debug)]
 #[must_use = "call `run` with a script"]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Simulation {
     seeds: Range<u64>,
     follows_environment: bool,
@@ -42,6 +44,7 @@ pub struct Simulation {
     must_reach: Vec<String>,
     checks_repeats: bool,
     shrinks: bool,
+    has_realistic_disks: bool,
 }
 
 impl Default for Simulation {
@@ -61,6 +64,7 @@ impl Simulation {
             must_reach: Vec::new(),
             checks_repeats: false,
             shrinks: true,
+            has_realistic_disks: false,
         }
     }
 
@@ -95,6 +99,23 @@ impl Simulation {
         self
     }
 
+    /// Lets the [files](super::File) of hosts fail as those on real machines do. Use it in each test of code that stores data.
+    ///
+    /// - Unsynced changes outlive a [crash](super::Host::crash) of the process in the page cache. The next start reads them, and a
+    ///   later [loss of power](super::Host::lose_power) can still take them.
+    /// - A loss of power keeps any part of the unsynced sectors and truncations. A file may have its new length, with zeros in
+    ///   place of the new data.
+    /// - A job of `spawn_blocking` runs 1 to 15 ms late, so a crash can come first. Tokio still runs the job when the host has
+    ///   crashed, but all simulated files are closed to it, and its panics are ignored.
+    /// - A [nemesis](super::Nemesis) also [stalls disks](super::FaultKind::DiskStall), and crashes several hosts while they have
+    ///   unsynced data, even inside [`sync_blocking`](super::File::sync_blocking). Most of its crashes lose the page cache.
+    ///
+    /// A seed takes another course with this option than without it.
+    pub fn realistic_disks(mut self) -> Self {
+        self.has_realistic_disks = true;
+        self
+    }
+
     /// Fails the sweep if no run has [reached](super::reached) one of these states. This shows that the faults test what you
     /// think they test. It does not apply if the environment asks for fewer seeds than the test does.
     pub fn must_reach<S: Into<String>>(mut self, states: impl IntoIterator<Item = S>) -> Self {
@@ -109,7 +130,8 @@ impl Simulation {
     }
 
     /// Sets whether a failing run is repeated with fewer faults, and a workload also with less time and fewer clients. That takes
-    /// at most as much virtual time as 150 runs. The default is `true`.
+    /// about as much virtual time as 150 runs at most. It uses all cores, and has the same result on any number of
+    /// them. The default is `true`.
     pub fn shrink(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;
         self
@@ -135,7 +157,12 @@ impl Simulation {
     ///
     /// If an environment variable cannot be read.
     pub fn try_run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Result<Report, Failure> {
-        self.run_and_judge(&Runner::new(Box::new(script), self.latency.clone(), self.time_limit))
+        self.run_and_judge(&Runner::new(
+            Box::new(script),
+            self.latency.clone(),
+            self.time_limit,
+            self.has_realistic_disks,
+        ))
     }
 
     fn run_and_judge(&self, runner: &Runner) -> Result<Report, Failure> {
@@ -187,14 +214,17 @@ impl Simulation {
                 }
             }
         };
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        std::thread::scope(|scope| {
-            for _ in selection.seeds.clone().take(cores) {
-                scope.spawn(work);
-            }
+        let total = selection.seeds.end - selection.seeds.start;
+        let describe = || format!("{} of {total} seeds have passed", report.lock().seeds());
+        show_during(selection.test.as_deref(), describe, || {
+            std::thread::scope(|scope| {
+                for _ in selection.seeds.clone().take(cores()) {
+                    scope.spawn(work);
+                }
+            });
         });
         let mut report = report.into_inner();
-        report.real_time = started.elapsed();
+        (report.real_time, report.has_realistic_disks) = (started.elapsed(), self.has_realistic_disks);
         match failed.into_inner().into_values().next() {
             Some((run, None)) => Err(Failure::of_run(runner, run, self.shrinks)),
             Some((run, Some(again))) => Err(Failure::of_divergence(run, &again)),

@@ -63,7 +63,7 @@ pub(super) enum EventKind {
     Invoked(OperationId, String),
     Returned(OperationId, String),
     Note(String),
-    /// An event of `tracing`. It may mention real times, so it is no part of the fingerprint.
+    /// An event of `tracing`, or the details of a fault. It may mention real times, so it is no part of the fingerprint.
     Log(String),
     Fault(String),
 }
@@ -154,6 +154,11 @@ impl Trace {
 
     /// Records an event of the running host, at the current time.
     pub(super) fn push(&mut self, kind: EventKind) {
+        self.push_at(self.running, kind);
+    }
+
+    /// Records an event of this host, at the current time.
+    pub(super) fn push_at(&mut self, host: Option<HostId>, kind: EventKind) {
         if self.is_muted {
             return;
         }
@@ -163,7 +168,7 @@ impl Trace {
         {
             oldest.hash(&mut self.hasher);
         }
-        self.events.push_back(Event { at: self.now, host: self.running, kind });
+        self.events.push_back(Event { at: self.now, host, kind });
     }
 
     /// Records that the running host begins an operation.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{RangeBounds, RangeInclusive};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,9 +17,9 @@ use tokio::sync::Notify;
 use super::activity::Activity;
 use super::clock::Skew;
 use super::coverage::Coverage;
-use super::file::File;
+use super::disk::Disk;
 use super::links::Links;
-use super::nemesis::Timeline;
+use super::nemesis::{FaultKind, Timeline};
 use super::reduction::Reduction;
 use super::runtimes::Runtimes;
 use super::socket::Sockets;
@@ -40,6 +41,9 @@ pub(super) struct World {
     /// The runtime of the script. It also carries the bytes of all links, so that they move while hosts stand still.
     pub(super) runtime: OnceLock<Handle>,
     pub(super) reduction: Reduction,
+    pub(super) has_realistic_disks: bool,
+    /// See [`runs_crashed_host`](Self::runs_crashed_host). It is outside of the locks, because the panic hook reads it.
+    runs_crashed_host: AtomicBool,
     pub(super) state: Mutex<State>,
     pub(super) links: Mutex<Links>,
     pub(super) trace: Mutex<Trace>,
@@ -90,7 +94,11 @@ pub(super) struct FaultRecord {
     /// While the fault lasts, its latest end.
     pub(super) end: Duration,
     pub(super) text: String,
+    /// `None` for a custom fault, or a skewed clock.
+    pub(super) kind: Option<FaultKind>,
 }
+
+pub(super) type CrashHook = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 pub(super) struct HostState {
@@ -104,10 +112,10 @@ pub(super) struct HostState {
     pub(super) runtime: Option<Handle>,
     /// For its next starts.
     pub(super) runtimes: Runtimes,
-    pub(super) files: BTreeMap<String, File>,
+    pub(super) disk: Disk,
     pub(super) skew: Skew,
     pub(super) sockets: Sockets,
-    pub(super) crash_hooks: Vec<Box<dyn FnOnce() + Send>>,
+    pub(super) crash_hooks: Vec<CrashHook>,
     pub(super) rng: Option<Rng>,
 }
 
@@ -134,7 +142,10 @@ pub(super) enum Status {
 
 pub(super) enum Command {
     Start(Box<Stepper>),
+    /// The program has returned.
     Stop,
+    /// The host has crashed. These hooks have to wait until its last code has run.
+    Kill(Vec<CrashHook>),
     Pause,
     Resume,
     /// The host dozes until this time.
@@ -163,13 +174,20 @@ impl Problem {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, latency: RangeInclusive<Duration>, reduction: Reduction) -> Self {
+    pub(super) fn new(
+        seed: u64,
+        latency: RangeInclusive<Duration>,
+        reduction: Reduction,
+        has_realistic_disks: bool,
+    ) -> Self {
         Self {
             seed,
             network: Network::new(),
             runtime: OnceLock::new(),
             links: Mutex::new(Links::new(latency, derive_seed(reduction.timing_seed(seed), "links"))),
             reduction,
+            has_realistic_disks,
+            runs_crashed_host: AtomicBool::new(false),
             state: Mutex::default(),
             trace: Mutex::default(),
             activity: Mutex::default(),
@@ -200,6 +218,17 @@ impl World {
 
     pub(super) fn has_failed(&self) -> bool {
         self.problem.get().is_some()
+    }
+
+    /// Whether the code that runs now would never have run on a real machine, because its host has crashed. The simulation cannot
+    /// stop a task inside a blocking sync, and Tokio runs queued jobs before it shuts down. Such code finds all files closed, and its
+    /// panics do not count.
+    pub(super) fn runs_crashed_host(&self) -> bool {
+        self.runs_crashed_host.load(SeqCst)
+    }
+
+    pub(super) fn set_runs_crashed_host(&self, is_crashed: bool) {
+        self.runs_crashed_host.store(is_crashed, SeqCst);
     }
 
     /// Writes a fault, or its end, to the trace.

@@ -6,6 +6,7 @@ use tokio::time::timeout;
 
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
+use crate::testing::sim::trace::HostId;
 
 /// How long a crash waits for room in the budget. It then begins at the moment when another node has recovered, which tests
 /// whether that node has said so too early. This is time to reconnect, and for a few round trips.
@@ -13,12 +14,8 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Waits until `victim` may go down, but at most for `limit`. Returns whether it may now.
 pub(super) async fn wait_for_room(sim: &Sim, max_down: usize, victim: &Host, limit: Duration) -> bool {
-    let has_room = || {
-        let others = sim.hosts().into_iter().filter(|host| host != victim && host.is_node());
-        others.filter(|host| !host.is_up() || host.with_state(|host| host.is_recovering)).count() < max_down
-    };
     let room = async {
-        while !has_room() {
+        while !victim.may_go_down(max_down) {
             sim.world.faults_changed.notified().await;
         }
     };
@@ -33,5 +30,13 @@ impl Host {
             self.world.state.lock().coverage.recoveries += 1;
             self.world.announce(format_args!("{self} has recovered"));
         }
+    }
+
+    /// Whether fewer than `max_down` other nodes are down or recovering.
+    pub(in crate::testing::sim) fn may_go_down(&self, max_down: usize) -> bool {
+        let count = self.world.state.lock().hosts.len();
+        let hosts = (0..count).map(|index| Self::new(&self.world, HostId(index)));
+        let others = hosts.filter(|host| host != self && host.is_node());
+        others.filter(|host| !host.is_up() || host.with_state(|host| host.is_recovering)).count() < max_down
     }
 }

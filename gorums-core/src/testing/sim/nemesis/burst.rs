@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::blackout::{self, Blackout};
 use super::draw::{duration_between, outage, part_of, weighted, whole_ms};
 use super::fault::{DiskWait, Fault, Moment, Victim};
 use super::kind::{FaultKind, Kind};
@@ -58,6 +59,7 @@ enum Plan {
     Chain(Vec<Step>),
     Stranding(Box<Stranding>),
     Rotation(Rotation),
+    Blackout(Blackout),
 }
 
 /// The faults that one event sets off.
@@ -126,11 +128,26 @@ impl Burst {
         starts.map_while(burst).collect()
     }
 
+    /// Fills a part of the nemesis's time with blackouts. Returns none if the nemesis may not crash hosts.
+    pub(super) fn draw_blackouts(rng: &mut Rng, nemesis: &Nemesis, targets: &[Target]) -> Vec<Self> {
+        let (length, share) =
+            (blackout::LENGTH.min(nemesis.duration), *weighted(rng, &blackout::TIME_SHARES));
+        let starts =
+            (0..).map(|index| length * index).take_while(|start| *start + length <= nemesis.duration);
+        let burst = |start| {
+            let blackout = Blackout::draw(rng, targets, nemesis.longest.min(length / 2))
+                .filter(|_| rng.f64() < share)?;
+            Some(Self::new(start, length, nemesis, Plan::Blackout(blackout)))
+        };
+        starts.filter_map(burst).collect()
+    }
+
     pub(super) fn faults_mut(&mut self) -> Vec<&mut Fault> {
         match &mut self.plan {
             Plan::Chain(steps) => steps.iter_mut().flat_map(|step| &mut step.faults).collect(),
             Plan::Stranding(stranding) => stranding.faults_mut().collect(),
             Plan::Rotation(rotation) => rotation.faults_mut().collect(),
+            Plan::Blackout(blackout) => blackout.faults_mut().collect(),
         }
     }
 
@@ -145,6 +162,7 @@ impl Burst {
             Plan::Chain(steps) => run_chain(steps, sim, nemesis, hosts, end).await,
             Plan::Stranding(stranding) => stranding.run(sim, nemesis, hosts).await,
             Plan::Rotation(rotation) => rotation.run(sim, nemesis, end).await,
+            Plan::Blackout(blackout) => blackout.run(sim, nemesis, end).await,
         }
     }
 }

@@ -1,5 +1,7 @@
 //! How one fault is caused and ended.
 
+mod crash;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -7,7 +9,6 @@ use fastrand::Rng;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::budget::wait_for_room;
 use super::draw::{log_uniform, part_of};
 use super::kind::{FaultKind, Kind};
 use super::scope::Scope;
@@ -15,8 +16,7 @@ use super::trigger::Cue;
 use super::{Nemesis, Target};
 use crate::testing::Traffic;
 use crate::testing::sim::activity::{Action, STORAGE};
-use crate::testing::sim::file::File;
-use crate::testing::sim::host::Host;
+use crate::testing::sim::host::{Crash, Host};
 use crate::testing::sim::links::{Cause, Disturbance};
 use crate::testing::sim::script::{Sim, names};
 use crate::testing::sim::world::{FaultRecord, Status};
@@ -47,6 +47,8 @@ pub(super) struct Fault {
     /// It first waits for a moment of its victim's work on a disk.
     pub(super) disk_wait: Option<DiskWait>,
     pub(super) kind: Kind,
+    /// How the victim of a crash goes down, and the seed of the damage to its files. If it is `None`, the fault draws both.
+    pub(super) crash: Option<(Crash, u64)>,
     candidates: Vec<Host>,
     pub(super) victim: Victim,
     /// Draws the victim and the details.
@@ -99,7 +101,18 @@ pub(super) enum Victim {
 impl Fault {
     pub(super) fn new(target: &Target, victim: Victim, lasts: Duration, rng: &mut Rng) -> Self {
         let (Target { kind, candidates }, rng) = (target.clone(), rng.fork());
-        Self { number: 0, lasts, cue: None, early_end: None, disk_wait: None, kind, candidates, victim, rng }
+        Self {
+            number: 0,
+            lasts,
+            cue: None,
+            early_end: None,
+            disk_wait: None,
+            kind,
+            crash: None,
+            candidates,
+            victim,
+            rng,
+        }
     }
 
     /// Causes the fault and ends it, unless shrinking has left it out.
@@ -145,7 +158,7 @@ impl Fault {
         if !sim.world.activity.lock().topics.contains_key(STORAGE) {
             return begins_anyway;
         }
-        let is_unsynced = || victim.with_state(|host| host.files.values().any(File::has_unsynced_changes));
+        let is_unsynced = || victim.with_state(|host| host.disk.is_unsynced());
         let mut moments = BTreeSet::new();
         let work = sim.next_action(|action| {
             let is_due = match (moment, action) {
@@ -205,39 +218,17 @@ impl Fault {
                 self.disturb_links(sim, victim, traffic, &format!("limited to {kilobits} kbit/s")).await;
             }
             FaultKind::SwitchTwin => self.switch_twin(sim, victim).await,
+            FaultKind::DiskStall => self.stall_disk(sim, victim).await,
             FaultKind::Reorder => self.reorder(sim).await,
         }
     }
 
-    async fn take_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
-        let (stop, effect): (fn(&Host), _) = if self.kind.is(FaultKind::Crash) {
-            (Host::crash, "is down")
-        } else {
-            (Host::lose_power, "has no power")
-        };
-        let (asked, budget) = (sim.world.now(), nemesis.max_down.filter(|_| victim.is_node()));
-        let spare = nemesis.end.saturating_sub(asked + self.lasts);
-        let has_room = match budget {
-            Some(max_down) => wait_for_room(sim, max_down, victim, spare).await,
-            None => true,
-        };
-        // If the victim is down, another fault has it already.
-        if !has_room || !victim.is_up() {
-            return;
-        }
-        self.cue.take_if(|_| sim.world.now() > asked);
-        sim.world.state.lock().coverage.budgeted_crashes += usize::from(budget.is_some());
-        let loses_disk = victim.is_node() && self.rng.f64() < nemesis.lost_disk_share;
-        let loss = if loses_disk { " and loses its disk" } else { "" };
-        self.record(sim, &format!("{victim} {effect}{loss}"));
-        stop(victim);
-        if loses_disk {
-            victim.lose_disk();
-        }
+    async fn stall_disk(&mut self, sim: &Sim, victim: &Host) {
+        self.begin(sim, &format!("the disk of {victim} stalls"));
+        let end = sim.world.now() + self.lasts;
+        victim.with_state(|host| host.disk.stalled_until = host.disk.stalled_until.max(end));
         self.wait(self.lasts).await;
-        if victim.status() == Status::Crashed {
-            victim.start();
-        }
+        self.end(sim);
     }
 
     fn reset(&mut self, sim: &Sim, victim: &Host) {
@@ -366,7 +357,7 @@ impl Fault {
         let now = sim.world.now();
         let text =
             self.cue.as_ref().map_or_else(|| text.to_owned(), |cue| format!("{text}, just as {}", cue.text));
-        let record = FaultRecord { start: now, end: now + self.lasts, text };
+        let record = FaultRecord { start: now, end: now + self.lasts, text, kind: self.kind.built_in() };
         sim.world.state.lock().record_fault(self.number, record, self.cue.is_some());
     }
 

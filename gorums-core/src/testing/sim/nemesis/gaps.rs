@@ -124,10 +124,11 @@ impl Gaps {
         let (from, to) = if rng.f64() < REPLY_SHARE { (node, caller) } else { (caller, node) };
         let method = call.method.rsplit('.').next().unwrap_or_default().escape_debug();
         let text = format!("traffic from {from} to {to} is {effect}, just as {caller} calls {method}");
+        let kind = Some(if matches!(traffic, Traffic::Hold) { FaultKind::Hold } else { FaultKind::Cut });
         let start = sim.world.now();
         let latest_end = end.min(start + LONGEST_GAP.min(nemesis.longest));
         trace(sim, format!("fault #{number}: {text}"));
-        sim.world.state.lock().record_fault(number, FaultRecord { start, end: latest_end, text }, true);
+        sim.world.state.lock().record_fault(number, FaultRecord { start, end: latest_end, text, kind }, true);
         sim.world.links.lock().disturb(from.id, to.id, traffic, Cause::Fault(number));
         Some(Gap {
             number,

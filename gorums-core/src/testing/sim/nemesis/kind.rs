@@ -38,9 +38,12 @@ pub enum FaultKind {
     PowerLoss,
     /// Hosts handle messages that arrive together on different connections in a random order.
     Reorder,
+    /// The disk of a host finishes no [sync](crate::testing::sim::File::sync) and no blocking job for a while, but its tasks go on.
+    /// It only occurs with [realistic disks](crate::testing::sim::Simulation::realistic_disks).
+    DiskStall,
 }
 
-pub(super) const ALL_KINDS: [FaultKind; 12] = [
+pub(super) const ALL_KINDS: [FaultKind; 13] = [
     FaultKind::Crash,
     FaultKind::Pause,
     FaultKind::Cut,
@@ -53,6 +56,7 @@ pub(super) const ALL_KINDS: [FaultKind; 12] = [
     FaultKind::SwitchTwin,
     FaultKind::PowerLoss,
     FaultKind::Reorder,
+    FaultKind::DiskStall,
 ];
 
 pub(super) type CustomFault = Rc<dyn Fn(Host, Duration) -> LocalBoxFuture<'static, ()>>;
@@ -75,10 +79,16 @@ impl Kind {
             Self::BuiltIn(FaultKind::Pause | FaultKind::Cut) => 4,
             Self::BuiltIn(FaultKind::PowerLoss | FaultKind::Reset | FaultKind::SwitchTwin) => 2,
             Self::BuiltIn(FaultKind::Partition | FaultKind::Delay) => 1,
-            Self::BuiltIn(FaultKind::Jitter | FaultKind::Narrow | FaultKind::Reorder)
+            Self::BuiltIn(
+                FaultKind::Jitter | FaultKind::Narrow | FaultKind::Reorder | FaultKind::DiskStall,
+            )
             | Self::Skew(_)
             | Self::Custom(..) => 0,
         }
+    }
+
+    pub(super) fn built_in(&self) -> Option<FaultKind> {
+        if let Self::BuiltIn(kind) = self { Some(*kind) } else { None }
     }
 
     pub(super) fn is(&self, kind: FaultKind) -> bool {

@@ -36,6 +36,10 @@ const ROTATION_SHARE: f64 = 0.55;
 const AMBUSH_SHARE: f64 = 0.7;
 /// Each node has one ambush in each such period, which waits for half of it.
 const AMBUSH_PERIOD: Duration = Duration::from_secs(1);
+/// How many stalls of disks a seed draws. Writes wait during a stall, so more would leave few writes to lose.
+const STALL_COUNT: std::ops::RangeInclusive<usize> = 0..=3;
+/// Several times as long as the slowest ordinary sync.
+const SHORTEST_STALL: Duration = Duration::from_millis(100);
 /// Shrinking leaves so much time before the faults, to connect, to elect a leader and to write.
 const WARM_UP: Duration = Duration::from_millis(1_200);
 
@@ -105,27 +109,41 @@ impl Schedule {
 impl Nemesis {
     /// Draws all faults at once, so that leaving one out does not change the others.
     pub(super) fn draw(&self, sim: &Sim) -> Schedule {
+        let target = |kind: &Kind| Target { kind: kind.clone(), candidates: self.candidates(sim, kind) };
+        let mut targets: Vec<_> =
+            self.kinds.iter().map(target).filter(|target| !target.candidates.is_empty()).collect();
+        let stall = targets.extract_if(.., |target| target.kind.is(FaultKind::DiskStall)).last();
+        let mut schedule = self.draw_general(sim, &targets);
+        if sim.world.has_realistic_disks && !self.duration.is_zero() {
+            let first_number = sim.world.state.lock().faults_drawn + 1;
+            let mut rng = derive_rng(sim.seed(), ("disks", first_number));
+            schedule.bursts.extend(Burst::draw_blackouts(&mut rng, self, &targets));
+            schedule.timed.extend(stall.iter().flat_map(|stall| self.draw_stalls(&mut rng, stall)));
+            sim.world.state.lock().faults_drawn = schedule.number_faults(first_number) - 1;
+        }
+        schedule
+    }
+
+    /// Draws the faults that do not depend on realistic disks.
+    fn draw_general(&self, sim: &Sim, targets: &[Target]) -> Schedule {
         let first_number = sim.world.state.lock().faults_drawn + 1;
         let mut rng = derive_rng(sim.seed(), ("nemesis", first_number));
-        let target = |kind: &Kind| Target { kind: kind.clone(), candidates: self.candidates(sim, kind) };
-        let targets: Vec<_> =
-            self.kinds.iter().map(target).filter(|target| !target.candidates.is_empty()).collect();
         let time = Duration::ZERO..self.duration;
         if targets.is_empty() || self.duration.is_zero() {
             return Schedule { time, ..Schedule::default() };
         }
-        let mut timed = self.draw_timed(&mut rng, targets.clone());
+        let mut timed = self.draw_timed(&mut rng, targets.to_vec());
         let (mut bursts, mut gaps) = (Vec::new(), None);
         if rng.f64() < if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE } || timed.is_empty() {
-            bursts = Burst::draw_all(&mut rng.fork(), self, &targets);
+            bursts = Burst::draw_all(&mut rng.fork(), self, targets);
             if self.prefers_bursts && rng.f64() < GAP_SHARE {
-                gaps = Gaps::new(&targets);
+                gaps = Gaps::new(targets);
             }
             // Bursts would undo the work of the gaps. But nodes that call one another need long faults to change their roles.
             for burst in &mut bursts {
                 burst.needs_talking_nodes = gaps.is_some().then_some(true);
             }
-            if let Some(target) = Target::find(&targets, FaultKind::Reorder) {
+            if let Some(target) = Target::find(targets, FaultKind::Reorder) {
                 timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, &mut rng)));
             }
         }
@@ -142,7 +160,7 @@ impl Nemesis {
             next += Gaps::count(self);
         }
         if self.workload_clients.is_some() {
-            self.add_workload_patterns(&mut rng, &targets, &mut schedule);
+            self.add_workload_patterns(&mut rng, targets, &mut schedule);
         }
         sim.world.state.lock().faults_drawn = schedule.number_faults(next) - 1;
         schedule
@@ -188,6 +206,26 @@ impl Nemesis {
             (start, Fault::new(target, Victim::Any, lasts, rng))
         };
         starts.into_iter().map(draw).collect()
+    }
+
+    /// Half of the stalls hit one host. The others hit a random group, as when hosts share their storage.
+    fn draw_stalls(&self, rng: &mut Rng, target: &Target) -> Vec<(Duration, Fault)> {
+        let mut faults = Vec::new();
+        for _ in 0..rng.usize(STALL_COUNT) {
+            let start = part_of(rng, self.duration);
+            let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST_STALL, self.longest));
+            let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
+            let victims: Vec<_> = if rng.bool() {
+                vec![Victim::Any]
+            } else {
+                let mut hosts = target.candidates.clone();
+                rng.shuffle(&mut hosts);
+                hosts.truncate(rng.usize(hosts.len().min(2)..=hosts.len()));
+                hosts.into_iter().map(Victim::Host).collect()
+            };
+            faults.extend(victims.into_iter().map(|victim| (start, Fault::new(target, victim, lasts, rng))));
+        }
+        faults
     }
 
     /// Ambushes are losses of power that wait for a node to send a message before it has synced. The message still arrives.

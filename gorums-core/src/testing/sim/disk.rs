@@ -1,0 +1,186 @@
+//! The disk of a host: its files, the time of its syncs, and what a crash does to them.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use super::file::{Damage, File};
+use super::host::{Crash, Host};
+use super::trace::{EventKind, HostId};
+use super::world::{Command, World, derive_rng};
+
+/// From a fast SSD to a hard disk, in milliseconds. A sync may take longer than a round trip.
+const SYNC_TIME: RangeInclusive<u64> = 1..=15;
+
+#[derive(Default)]
+pub(super) struct Disk {
+    files: BTreeMap<String, File>,
+    /// No sync ends before this time, and no blocking job runs.
+    pub(super) stalled_until: Duration,
+    /// Blocking jobs wait for their time to run.
+    pub(super) has_late_jobs: bool,
+    trap: Option<Trap>,
+}
+
+/// Describes the unsynced data for which a fault waits.
+#[derive(Clone, Copy)]
+pub(super) struct Unsynced {
+    /// Only one file counts, by this index modulo the number of files. A file that is seldom written then gets its share of faults.
+    pub(super) file: Option<usize>,
+    pub(super) has_changes: fn(&File) -> bool,
+}
+
+/// A crash that waits for a call of [`File::sync_blocking`]. The nemesis gets no turn there, so the call itself causes the crash.
+pub(super) struct Trap {
+    pub(super) unsynced: Unsynced,
+    /// How many matching calls pass first.
+    pub(super) skips: usize,
+    pub(super) max_down: Option<usize>,
+    pub(super) crash: Crash,
+    /// Draws the damage.
+    pub(super) seed: u64,
+    /// Cancelled when the host has crashed.
+    pub(super) sprung: CancellationToken,
+}
+
+/// Removes the trap of a host when it is dropped.
+pub(super) struct TrapGuard(Host);
+
+impl Drop for TrapGuard {
+    fn drop(&mut self) {
+        self.0.with_state(|host| host.disk.trap = None);
+    }
+}
+
+impl Disk {
+    /// Whether a loss of power now could take data.
+    pub(super) fn is_unsynced(&self) -> bool {
+        self.has_late_jobs || self.files.values().any(File::has_unsynced_changes)
+    }
+
+    /// The files that have such data.
+    pub(super) fn files_with(&self, unsynced: Unsynced) -> impl Iterator<Item = &File> {
+        let is_chosen = move |index| unsynced.file.is_none_or(|file| file % self.files.len() == index);
+        let chosen = self.files.values().enumerate().filter(move |(index, _)| is_chosen(*index));
+        chosen.map(|(_, file)| file).filter(move |file| (unsynced.has_changes)(file))
+    }
+
+    /// Counts a call of [`File::sync_blocking`], and returns the trap if the call has set it off.
+    fn take_trap(&mut self, synced: &File) -> Option<Trap> {
+        self.files_with(self.trap.as_ref()?.unsynced).find(|file| file.is_same(synced))?;
+        self.trap.take_if(|trap| {
+            let is_due = trap.skips == 0;
+            trap.skips = trap.skips.saturating_sub(1);
+            is_due
+        })
+    }
+}
+
+impl Host {
+    /// Opens the file with this name on the host's disk. A new file is empty. Open it again at each start of the program.
+    pub fn file(&self, name: &str) -> File {
+        self.with_state(|host| host.disk.files.entry(name.to_owned()).or_default().clone()).reopen()
+    }
+
+    /// Empties all files of the host, as if its disk were replaced. If the host is up, it [crashes](Self::crash) first.
+    pub fn lose_disk(&self) {
+        self.crash();
+        self.world.announce(format_args!("{self} loses its disk"));
+        self.with_state(|host| host.disk.files.values().for_each(File::erase));
+    }
+
+    /// Closes all files. Unless only the process ends on a realistic disk, it also loses or tears their unsynced changes.
+    ///
+    /// Each file draws its damage from `seed` and its name, so that leaving out one fault does not change the damage of another.
+    pub(super) fn crash_files(&self, crash: Crash, seed: u64) {
+        for (name, file) in self.with_state(|host| host.disk.files.clone()) {
+            let is_unsynced = file.has_unsynced_changes();
+            if is_unsynced {
+                self.world.announce(format_args!("{self} has not synced the file {name:?}"));
+            }
+            if crash != Crash::Process || !self.world.has_realistic_disks {
+                let damage = file.crash_in(&self.world, || derive_rng(seed, &name));
+                self.world.record_damage(Some(self.id), &format!("the file {name:?}"), damage);
+                continue;
+            }
+            file.close();
+            if is_unsynced {
+                self.world.state.lock().coverage.disks.cached += 1;
+                let text = format!("the unsynced changes of the file {name:?} stay in the page cache");
+                self.world.trace.lock().push_at(Some(self.id), EventKind::Log(text));
+            }
+        }
+    }
+
+    pub(super) fn set_trap(&self, trap: Trap) -> TrapGuard {
+        self.with_state(|host| host.disk.trap = Some(trap));
+        TrapGuard(self.clone())
+    }
+
+    /// Crashes the host if a [`Trap`] waits for this sync.
+    pub(super) fn spring_trap(&self, synced: &File) {
+        let Some(max_down) = self.with_state(|host| host.disk.trap.as_ref().map(|trap| trap.max_down)) else {
+            return;
+        };
+        if self.is_up()
+            && max_down.is_none_or(|max_down| self.may_go_down(max_down))
+            && let Some(trap) = self.with_state(|host| host.disk.take_trap(synced))
+        {
+            self.world.set_runs_crashed_host(true);
+            self.go_down(trap.crash, trap.seed);
+            trap.sprung.cancel();
+        }
+    }
+}
+
+impl World {
+    /// The host whose code runs now, unless that host is being shut down.
+    pub(super) fn running_host(self: &Arc<Self>) -> Option<Host> {
+        let trace = self.trace.lock();
+        let id = trace.running.filter(|_| !trace.is_muted)?;
+        drop(trace);
+        Some(Host::new(self, id))
+    }
+
+    /// Counts the damage to a file, and describes it in the trace. As a log line, it leaves the fingerprint as it is.
+    pub(super) fn record_damage(&self, host: Option<HostId>, file: &str, damage: Option<Damage>) {
+        let Some(damage) = damage else { return };
+        self.trace.lock().push_at(host, EventKind::Log(format!("{file} {damage}")));
+        let disks = &mut self.state.lock().coverage.disks;
+        match (damage.is_harmless(), damage.is_torn) {
+            (true, _) => disks.intact += 1,
+            (false, true) => disks.torn += 1,
+            (false, false) => disks.lost += 1,
+        }
+    }
+
+    pub(super) fn draw_sync_time(&self) -> Duration {
+        Duration::from_millis(self.draw(|rng| rng.u64(SYNC_TIME)))
+    }
+
+    /// How much longer the disk of this host stalls. It is asked when a sync is due, and counts that sync as stalled.
+    pub(super) fn stall_sync(&self, host: HostId) -> Option<Duration> {
+        let (now, mut state) = (self.now(), self.state.lock());
+        let left = state.hosts[host.0].disk.stalled_until.checked_sub(now).filter(|left| !left.is_zero())?;
+        state.coverage.disks.stalls += 1;
+        Some(left)
+    }
+}
+
+/// Waits as long as a sync of the running host takes. Returns at once outside of a simulation.
+pub(super) async fn wait_for_sync() {
+    let mut wait = World::current().map(|world| world.draw_sync_time());
+    while let Some(time) = wait {
+        let host = World::current().and_then(|world| {
+            let end = world.now() + time;
+            let host = world.trace.lock().running;
+            world.state.lock().commands.extend(host.map(|host| (host, Command::AwaitSync(end))));
+            host
+        });
+        tokio::time::sleep(time).await;
+        wait = World::current().zip(host).and_then(|(world, host)| world.stall_sync(host));
+    }
+}

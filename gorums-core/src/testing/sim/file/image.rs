@@ -1,0 +1,72 @@
+//! The bytes of a simulated file, and the changes to them.
+
+use std::ops::Range;
+
+/// A file takes memory in blocks of so many bytes.
+const BLOCK: usize = 16 << 10;
+static ZEROS: [u8; BLOCK] = [0; BLOCK];
+
+/// The bytes of a file. It is sparse, because most of a database's file is zeros.
+#[derive(Clone, Default)]
+pub(super) struct Image {
+    /// `None` stands for zeros. The rest of the last block is zeros, too.
+    blocks: Vec<Option<Vec<u8>>>,
+    pub(super) len: usize,
+}
+
+pub(super) enum Change {
+    Write(usize, Vec<u8>),
+    Resize(usize),
+    Replace(Vec<u8>),
+}
+
+impl Change {
+    pub(super) fn apply(&self, file: &mut Image) {
+        match self {
+            Self::Write(offset, bytes) => file.write(*offset, bytes),
+            Self::Resize(len) => file.resize(*len),
+            Self::Replace(bytes) => {
+                file.resize(0);
+                file.write(0, bytes);
+            }
+        }
+    }
+}
+
+impl Image {
+    pub(super) fn read(&self, offset: usize, buffer: &mut [u8]) {
+        for (number, in_block, in_buffer) in pieces(offset, buffer.len()) {
+            buffer[in_buffer].copy_from_slice(&self.blocks[number].as_deref().unwrap_or(&ZEROS)[in_block]);
+        }
+    }
+
+    pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
+        self.resize(self.len.max(offset + bytes.len()));
+        for (number, in_block, in_bytes) in pieces(offset, bytes.len()) {
+            let (block, piece) = (&mut self.blocks[number], &bytes[in_bytes]);
+            if block.is_some() || *piece != ZEROS[..piece.len()] {
+                block.get_or_insert_with(|| ZEROS.to_vec())[in_block].copy_from_slice(piece);
+            }
+        }
+    }
+
+    pub(super) fn resize(&mut self, len: usize) {
+        self.blocks.resize(len.div_ceil(BLOCK), None);
+        if len < self.len
+            && let Some(Some(last)) = self.blocks.get_mut(len / BLOCK)
+        {
+            last[len % BLOCK..].fill(0);
+        }
+        self.len = len;
+    }
+}
+
+/// Splits `len` bytes from this offset at the ends of blocks. Each piece has the number of its block, its place in the block,
+/// and its place in the bytes.
+fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
+    (offset / BLOCK..(offset + len).div_ceil(BLOCK)).map(move |number| {
+        let start = number * BLOCK;
+        let (from, to) = (start.max(offset), (start + BLOCK).min(offset + len));
+        (number, from - start..to - start, from - offset..to - offset)
+    })
+}

@@ -1,0 +1,191 @@
+//! A burst for realistic disks: several hosts crash while they have unsynced data.
+//!
+//! Replication hides most damage to a single disk. So a blackout hits many hosts at nearly the same time, either in the middle of
+//! their writes, or just when a client has been told of a success.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_util::future::{OptionFuture, join, join_all};
+use tokio::time::timeout;
+
+use super::draw::{outage, weighted};
+use super::fault::{Fault, Victim};
+use super::kind::FaultKind;
+use super::trigger::Cue;
+use super::{Nemesis, Target};
+use crate::testing::sim::activity::Action;
+use crate::testing::sim::disk::Unsynced;
+use crate::testing::sim::file::File;
+use crate::testing::sim::host::{Crash, Host};
+use crate::testing::sim::script::Sim;
+
+/// Time for a few writes of a workload, and for a restart.
+pub(super) const LENGTH: Duration = Duration::from_secs(1);
+/// The weights of the shares of a seed's time that have blackouts. Some protocols need longer pauses to elect a leader.
+pub(super) const TIME_SHARES: [(u32, f64); 4] = [(1, 0.0), (1, 0.3), (2, 0.6), (2, 1.0)];
+const PATTERNS: [(u32, Pattern); 4] =
+    [(3, Pattern::MidWrite), (1, Pattern::MidRecovery), (3, Pattern::AfterSuccess), (2, Pattern::PageCache)];
+/// The weights of the numbers of writes that pass before a crash. Later ones reach the second step of an update.
+const SKIPS: [(u32, usize); 3] = [(4, 0), (1, 1), (1, 2)];
+/// How often a crash in the middle of a write spares a host.
+const SPARED_SHARE: f64 = 0.15;
+/// How often all hosts draw the same damage. Independent draws would seldom damage a whole quorum.
+const SAME_DAMAGE_SHARE: f64 = 0.7;
+/// How often a power cut waits for the success of a write, and not of any operation.
+const AFTER_WRITE_SHARE: f64 = 0.6;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Pattern {
+    /// Each host loses its page cache in the middle of a write.
+    MidWrite,
+    /// The same twice, so that the second crash hits the writes that repair the first.
+    MidRecovery,
+    /// All hosts lose their page caches when an operation succeeds although data is not synced.
+    AfterSuccess,
+    /// Each process dies in the middle of a write. If an operation succeeds before that write is synced, the page caches are lost.
+    PageCache,
+}
+
+pub(super) struct Blackout {
+    /// For each host, the crashes that interrupt its writes, one after the other.
+    interruptions: Vec<Vec<Fault>>,
+    /// The write that an interruption waits for, and how many such writes pass first.
+    moment: (Unsynced, usize),
+    power_cut: Option<PowerCut>,
+}
+
+/// Crashes all hosts together, when an operation succeeds.
+struct PowerCut {
+    /// Each host with its crash, in a random order.
+    crashes: Vec<(Host, Fault)>,
+    /// It waits until at least `least` hosts have such data.
+    unsynced: Unsynced,
+    least: usize,
+    /// Blocking jobs that have not run count as unsynced data.
+    counts_jobs: bool,
+    waits_for_write: bool,
+    /// How long the hosts stay down that could repair the loss.
+    absence: Duration,
+}
+
+impl Blackout {
+    /// `None` if the nemesis may not crash the hosts. No host stays down for longer than `longest`.
+    pub(super) fn draw(rng: &mut Rng, targets: &[Target], longest: Duration) -> Option<Self> {
+        let [crash, power] = [FaultKind::Crash, FaultKind::PowerLoss].map(|kind| Target::find(targets, kind));
+        let losses = crash
+            .map(|target| (target, Crash::Machine))
+            .into_iter()
+            .chain(power.map(|target| (target, Crash::PowerLoss)));
+        let loss = rng.choice(losses.collect::<Vec<_>>())?;
+        let mut hosts: Vec<_> = loss.0.candidates.iter().filter(|host| !host.is_client()).cloned().collect();
+        rng.shuffle(&mut hosts);
+        let fault = |rng: &mut Rng, (target, crash), host: &Host, lasts, common_seed: Option<u64>| {
+            let mut fault = Fault::new(target, Victim::Host(host.clone()), lasts, rng);
+            fault.crash = Some((crash, common_seed.unwrap_or_else(|| rng.u64(..))));
+            fault
+        };
+        let (pattern, file) = (*weighted(rng, &PATTERNS), rng.bool().then(|| rng.u16(..).into()));
+        let kinds = match pattern {
+            Pattern::MidWrite => vec![loss],
+            Pattern::MidRecovery => vec![loss, loss],
+            Pattern::AfterSuccess => Vec::new(),
+            Pattern::PageCache => vec![(crash?, Crash::Process)],
+        };
+        // After an instant restart, callers send their requests again, which often repairs the damage.
+        let lasts = if rng.bool() { outage(rng).min(longest / 2) } else { Duration::ZERO };
+        let seeds = [(); 2].map(|()| (rng.f64() < SAME_DAMAGE_SHARE).then(|| rng.u64(..)));
+        let mut interruptions = Vec::new();
+        for host in &hosts {
+            if rng.f64() >= SPARED_SHARE {
+                interruptions.push(
+                    kinds
+                        .iter()
+                        .zip(seeds)
+                        .map(|(kind, seed)| fault(rng, *kind, host, lasts, seed))
+                        .collect(),
+                );
+            }
+        }
+        // Small records seldom cross the end of a sector, so half of the interruptions wait for one that does.
+        let has_changes = if pattern != Pattern::PageCache && rng.bool() {
+            File::can_tear
+        } else {
+            File::has_unsynced_changes
+        };
+        let moment = (Unsynced { file, has_changes }, *weighted(rng, &SKIPS));
+        let is_inherited = pattern == Pattern::PageCache;
+        let has_changes = if is_inherited { File::has_inherited_changes } else { File::has_unsynced_changes };
+        let power_cut = (is_inherited || pattern == Pattern::AfterSuccess).then(|| PowerCut {
+            crashes: hosts
+                .iter()
+                .map(|host| (host.clone(), fault(rng, loss, host, Duration::ZERO, seeds[0])))
+                .collect(),
+            unsynced: Unsynced { file, has_changes },
+            least: rng.usize(1..=hosts.len() / 2 + 1),
+            counts_jobs: !is_inherited,
+            waits_for_write: rng.f64() < AFTER_WRITE_SHARE,
+            absence: longest,
+        });
+        Some(Self { interruptions, moment, power_cut })
+    }
+
+    pub(super) fn faults_mut(&mut self) -> impl Iterator<Item = &mut Fault> {
+        let together = self.power_cut.iter_mut().flat_map(|cut| &mut cut.crashes).map(|(_, fault)| fault);
+        self.interruptions.iter_mut().flatten().chain(together)
+    }
+
+    /// No crash begins after `end`.
+    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, end: Duration) {
+        let Self { interruptions, moment, power_cut } = self;
+        let interrupt = |faults: Vec<Fault>| async move {
+            for fault in faults {
+                let latest = end.min(nemesis.end.saturating_sub(fault.lasts));
+                let Some(patience) = latest.checked_sub(sim.world.now()) else { return };
+                fault.run_when_unsynced(sim, nemesis, moment, patience).await;
+            }
+        };
+        let power_cut = OptionFuture::from(power_cut.map(|cut| cut.run(sim, nemesis, end)));
+        join(join_all(interruptions.into_iter().map(interrupt)), power_cut).await;
+    }
+}
+
+impl PowerCut {
+    async fn run(self, sim: &Sim, nemesis: &Nemesis, end: Duration) {
+        let Self { mut crashes, unsynced, least, counts_jobs, waits_for_write, absence } = self;
+        let is_unsynced = |host: &Host| {
+            host.with_state(|host| {
+                counts_jobs && host.disk.has_late_jobs || host.disk.files_with(unsynced).next().is_some()
+            })
+        };
+        // Only a workload tells when an operation succeeds. Without one, any reply stands for that.
+        let mut reply = None;
+        let success = sim.next_action(|action| {
+            let is_reply = matches!(action, Action::Received(message) if message.is_reply);
+            if is_reply {
+                reply = Some(action.clone());
+            }
+            let is_success = if nemesis.workload_clients.is_some() {
+                matches!(action, Action::Returned { is_write } if *is_write || !waits_for_write)
+            } else {
+                is_reply
+            };
+            let is_due = is_success && crashes.iter().filter(|(host, _)| is_unsynced(host)).count() >= least;
+            is_due.then(|| reply.as_ref().and_then(|reply| Cue::of(sim, reply)))
+        });
+        let Ok(cue) = timeout(end.saturating_sub(sim.world.now()), success).await else { return };
+        // The hosts with unsynced data go first, in case the budget allows only some crashes. A minority of all hosts stays down, so
+        // that the next quorum has to rely on those that have lost data.
+        crashes.sort_by_key(|(host, _)| !is_unsynced(host));
+        let (minority, left) =
+            (crashes.len().saturating_sub(1) / 2, nemesis.end.saturating_sub(sim.world.now()));
+        for (_, fault) in crashes.iter_mut().rev().take(minority) {
+            fault.lasts = absence.min(left);
+        }
+        let crash = |(_, mut fault): (Host, Fault)| {
+            fault.cue.clone_from(&cue);
+            fault.run(sim, nemesis)
+        };
+        join_all(crashes.into_iter().map(crash)).await;
+    }
+}

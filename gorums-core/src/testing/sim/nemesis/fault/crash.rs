@@ -1,0 +1,105 @@
+//! The faults that take a host down, and start it again.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::Fault;
+use crate::testing::sim::activity::Action;
+use crate::testing::sim::disk::{Trap, Unsynced};
+use crate::testing::sim::host::{Crash, Host};
+use crate::testing::sim::nemesis::budget::wait_for_room;
+use crate::testing::sim::nemesis::trigger::Cue;
+use crate::testing::sim::nemesis::{FaultKind, Nemesis};
+use crate::testing::sim::script::Sim;
+use crate::testing::sim::world::{Status, derive_rng, derive_seed};
+
+/// With realistic disks, how often a crash ends only the process. The others lose the page cache, which most bugs need.
+const PROCESS_CRASH_SHARE: f64 = 0.3;
+
+impl Fault {
+    pub(super) async fn take_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
+        let (asked, budget) = (sim.world.now(), nemesis.max_down.filter(|_| victim.is_node()));
+        let spare = nemesis.end.saturating_sub(asked + self.lasts);
+        let has_room = match budget {
+            Some(max_down) => wait_for_room(sim, max_down, victim, spare).await,
+            None => true,
+        };
+        // If the victim is down, another fault has it already.
+        if !has_room || !victim.is_up() {
+            return;
+        }
+        self.cue.take_if(|_| sim.world.now() > asked);
+        self.keep_down(sim, nemesis, victim).await;
+    }
+
+    /// Crashes the victim when it has such unsynced data, unless `patience` runs out first. So many such moments pass before.
+    pub(in crate::testing::sim::nemesis) async fn run_when_unsynced(
+        mut self,
+        sim: &Sim,
+        nemesis: &Nemesis,
+        (unsynced, skips): (Unsynced, usize),
+        patience: Duration,
+    ) {
+        if !sim.world.reduction.allows(self.number) {
+            return;
+        }
+        let (victim, sprung) = (self.choose_victim(nemesis), CancellationToken::new());
+        let (max_down, (crash, seed)) = (nemesis.max_down.filter(|_| victim.is_node()), self.draw_crash(sim));
+        let trap = victim.set_trap(Trap { unsynced, skips, max_down, crash, seed, sprung: sprung.clone() });
+        let mut moments = BTreeSet::new();
+        let work = sim.next_action(|action| {
+            let is_due = matches!(action, Action::Stored(id) if *id == victim.id)
+                && victim.with_state(|host| host.disk.files_with(unsynced).next().is_some())
+                && moments.insert(sim.world.now())
+                && moments.len() > skips;
+            is_due.then_some(())
+        });
+        let has_worked = timeout(patience, sprung.run_until_cancelled(work)).await.is_ok();
+        drop(trap);
+        self.cue = Cue::of(sim, &Action::Stored(victim.id));
+        if sprung.is_cancelled() {
+            self.keep_down(sim, nemesis, &victim).await;
+        } else if has_worked {
+            self.run(sim, nemesis).await;
+        }
+    }
+
+    /// How the victim goes down, and the seed of the damage to its files. Both depend on no other fault.
+    fn draw_crash(&self, sim: &Sim) -> (Crash, u64) {
+        let seed = derive_seed(sim.seed(), ("crash", self.number));
+        let drawn = if self.kind.is(FaultKind::PowerLoss) {
+            Crash::PowerLoss
+        } else if sim.world.has_realistic_disks && derive_rng(seed, ()).f64() >= PROCESS_CRASH_SHARE {
+            Crash::Machine
+        } else {
+            Crash::Process
+        };
+        self.crash.unwrap_or((drawn, seed))
+    }
+
+    /// Crashes the victim, unless a trap has done that already, and starts it again when the fault ends.
+    async fn keep_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
+        let (crash, seed) = self.draw_crash(sim);
+        let effect = match crash {
+            Crash::Process => "is down",
+            Crash::Machine => "is down without its page cache",
+            Crash::PowerLoss => "has no power",
+        };
+        sim.world.state.lock().coverage.budgeted_crashes +=
+            usize::from(nemesis.max_down.is_some() && victim.is_node());
+        let loses_disk = victim.is_node() && self.rng.f64() < nemesis.lost_disk_share;
+        let loss = if loses_disk { " and loses its disk" } else { "" };
+        self.record(sim, &format!("{victim} {effect}{loss}"));
+        victim.go_down(crash, seed);
+        if loses_disk {
+            victim.lose_disk();
+        }
+        self.wait(self.lasts).await;
+        if victim.status() == Status::Crashed {
+            victim.start();
+        }
+    }
+}
