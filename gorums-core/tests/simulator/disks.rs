@@ -155,9 +155,9 @@ fn add_blocking_writer(sim: &Sim, in_job: bool) {
                 published.store(count, Relaxed);
             };
             if in_job {
-                spawn_blocking(write).await.unwrap()
+                spawn_blocking(write).await.unwrap();
             } else {
-                write()
+                write();
             }
             sleep(100 * MS).await;
         }

@@ -55,6 +55,9 @@ impl Failure {
         if has_given_up {
             let advice = "some of these faults may not matter, so read the last ones first";
             remark = format!("{remark}Shrinking gave up after {attempts} attempts: {advice}.\n");
+            if run.coverage.disks.torn > 0 && !runner.has_realistic_disks {
+                remark.push_str("A crash has torn a file. Such failures shrink better with `Simulation::realistic_disks`.\n");
+            }
         }
         Self::new(run, &remark)
     }

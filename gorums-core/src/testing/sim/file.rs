@@ -142,8 +142,6 @@ impl File {
     pub(super) fn crash_in(&self, world: &World, own_rng: impl FnOnce() -> Rng) -> Option<Damage> {
         self.lose_page_cache(if world.has_realistic_disks {
             Tearing::Realistic(own_rng())
-        } else if world.reduction.tears_most {
-            Tearing::Most(own_rng())
         } else {
             world.draw(|rng| if rng.bool() { Tearing::Plain(rng.fork()) } else { Tearing::Never })
         })

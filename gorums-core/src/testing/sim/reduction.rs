@@ -19,8 +19,6 @@ pub(super) struct Reduction {
     pub(super) idle_clients: BTreeSet<usize>,
     /// Each value draws other latencies, and other random numbers on the hosts. The script and the faults stay the same.
     pub(super) timing: u64,
-    /// Each crash tears the unsynced changes as much as it can. Realistic disks do not need this: their faults repeat their damage.
-    pub(super) tears_most: bool,
 }
 
 impl Reduction {
@@ -36,7 +34,6 @@ impl Reduction {
     fn read_word(&mut self, word: &str) -> Option<()> {
         match word.split_once('=') {
             None if word == "none" => _ = self.faults.get_or_insert_default(),
-            None if word == "torn" => self.tears_most = true,
             None => _ = self.faults.get_or_insert_default().insert(word.parse().ok()?),
             Some(("ms", range)) => {
                 let (start, end) = range.split_once("..")?;
@@ -64,7 +61,6 @@ impl fmt::Display for Reduction {
         }
         words.extend(self.idle_clients.iter().map(|client| format!("idle={client}")));
         words.extend((self.timing > 0).then(|| format!("timing={}", self.timing)));
-        words.extend(self.tears_most.then(|| "torn".to_owned()));
         f.write_str(&words.join(","))
     }
 }
@@ -95,7 +91,7 @@ mod tests {
         for wrong in ["2;5", "ms=3", "time=1", "idle=x"] {
             assert!(faults(wrong).unwrap_err().contains(wrong));
         }
-        for text in ["2,5,ms=300..900,idle=1,idle=4,timing=7", "none,idle=2", "3,timing=1,torn", "ms=0..20"] {
+        for text in ["2,5,ms=300..900,idle=1,idle=4,timing=7", "none,idle=2", "ms=0..20"] {
             assert_eq!(text.parse::<Reduction>().unwrap().to_string(), text);
         }
     }

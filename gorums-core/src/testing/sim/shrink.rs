@@ -48,11 +48,11 @@ pub(super) fn shrink(runner: &Runner, run: Run, test: Option<&str>) -> Shrunk {
         let [attempts, faults] = [&progress.attempts, &progress.faults].map(|count| count.load(Relaxed));
         format!("seed {seed} has failed; shrinking has made {attempts} attempts, and {faults} faults remain")
     };
-    show_during(test, describe, || Attempts::new(runner, run, &progress).search(runner.has_realistic_disks))
+    show_during(test, describe, || Attempts::new(runner, run, &progress).search())
 }
 
 impl Attempts<'_> {
-    fn search(mut self, has_realistic_disks: bool) -> Shrunk {
+    fn search(mut self) -> Shrunk {
         self.cut_end();
         self.leave_out_faults(Timing::Same, 2);
         let mut stale_rounds = 0;
@@ -69,7 +69,7 @@ impl Attempts<'_> {
             let timing = if stale_rounds == 0 { Timing::Same } else { Timing::New };
             self.cut_start(1);
             if self.has_many_faults() {
-                self.keep_only_crashes(has_realistic_disks);
+                self.keep_only_crashes();
             }
             if self.has_many_faults() {
                 self.cut_start(WINDOW_PASSES);
@@ -124,17 +124,13 @@ impl Attempts<'_> {
     }
 
     /// A bug of durability often needs no fault of the network, but it needs a crash to hit the right write.
-    fn keep_only_crashes(&mut self, has_realistic_disks: bool) {
+    fn keep_only_crashes(&mut self) {
         let disks = &self.best.coverage.disks;
         let is_crash =
             |fault: &FaultRecord| matches!(fault.kind, Some(FaultKind::Crash | FaultKind::PowerLoss));
         let crashes = self.without(|_, fault| !is_crash(fault));
         let Some(crashes) = crashes.filter(|_| disks.lost + disks.torn > 0) else { return };
-        let may_tear = disks.torn > 0 && !has_realistic_disks;
-        // Every third attempt tears as usual, in case the failure needs a lost write.
-        let candidate =
-            |index| (Timing::New, Reduction { tears_most: may_tear && index % 3 != 2, ..crashes.clone() });
-        if self.first_success((0..CRASH_TIMINGS).map(candidate)).is_some() {
+        if self.first_success(vec![(Timing::New, crashes); CRASH_TIMINGS]).is_some() {
             self.cut_end();
         }
     }

@@ -124,10 +124,10 @@ impl Store {
         match self.bug {
             Some(Bug::AckBeforeSync) => drop(tokio::spawn(async move { store.commit(record).await })),
             Some(Bug::AckBeforeBlockingJob) => {
-                drop(tokio::task::spawn_blocking(move || store.log.sync_blocking()))
+                drop(tokio::task::spawn_blocking(move || store.log.sync_blocking()));
             }
             Some(Bug::SyncTimeoutIsSuccess) => {
-                timeout(100 * MS, self.commit(record)).await.unwrap_or(Ok(()))?
+                timeout(100 * MS, self.commit(record)).await.unwrap_or(Ok(()))?;
             }
             _ => self.commit(record).await?,
         }

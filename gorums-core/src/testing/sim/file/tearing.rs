@@ -16,8 +16,6 @@ const ALL_LOST_SHARE: f64 = 0.35;
 const ALL_KEPT_SHARE: f64 = 0.05;
 /// How often the new length of a torn file reaches the disk, although some of its new data does not.
 const NEW_LENGTH_SHARE: f64 = 0.6;
-/// [`Tearing::Most`] chooses among so many outcomes.
-const CANDIDATES: usize = 64;
 /// A line of the trace names at most so many damaged changes.
 const SHOWN_CHANGES: usize = 4;
 
@@ -27,8 +25,6 @@ pub(super) enum Tearing {
     Never,
     /// The changes up to a random point survive. Each sector may stop earlier, because a disk writes them in any order.
     Plain(Rng),
-    /// The most fragmented of many plain outcomes. Shrinking uses it to bring back a rare tear after it has changed the run.
-    Most(Rng),
     /// Parts survive in order or in any order, and the length of the file may be ahead of its data.
     Realistic(Rng),
 }
@@ -59,10 +55,6 @@ impl Tearing {
         let (survivors, has_new_length) = match self {
             Self::Never => (select(&parts, |_, _| false), false),
             Self::Plain(mut rng) => (draw_plain(&parts, &mut rng), false),
-            Self::Most(mut rng) => {
-                let candidates = (0..CANDIDATES).map(|_| draw_plain(&parts, &mut rng));
-                (candidates.max_by_key(|survivors| fragments(survivors)).unwrap_or_default(), false)
-            }
             Self::Realistic(mut rng) => draw_realistic(&parts, &mut rng),
         };
         let synced_len = file.len;
@@ -138,12 +130,6 @@ fn draw_realistic(parts: &Parts<'_>, rng: &mut Rng) -> (Survivors, bool) {
     let count = parts.iter().flatten().count();
     let mut kept = 0..if count > 1 { rng.usize(1..count) } else { rng.usize(..=1) };
     (select(parts, |_, _| kept.next().is_some()), has_new_length)
-}
-
-/// How often a part that survives lies next to one that does not.
-fn fragments(survivors: &[Vec<bool>]) -> usize {
-    let parts = survivors.iter().flatten();
-    parts.clone().zip(parts.skip(1)).filter(|(one, next)| one != next).count()
 }
 
 /// The length after all changes up to the first replacement that is lost.
