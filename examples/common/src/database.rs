@@ -56,7 +56,8 @@ pub fn on(disk: impl StorageBackend) -> Result<Database, DatabaseError> {
 }
 
 /// Empties a file whose creation was interrupted, which redb would refuse for ever. redb syncs the header before it adds the
-/// magic number, so such a file has a header and otherwise only zeros. Any other file may be damaged data, and stays.
+/// magic number, so such a file has a header and otherwise only zeros, or it ends within its first page. Any other file may be
+/// damaged data, and stays.
 pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> {
     const MAGIC_BYTES: usize = 9;
     const PAGE_BYTES: usize = 4096;
@@ -65,7 +66,13 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
         disk.read(offset, &mut bytes).map(|()| bytes == vec![0; len])
     };
     let len = disk.len()?;
-    if len == 0 || len % PAGE_BYTES as u64 != 0 || !is_zero(0, MAGIC_BYTES)? || is_zero(0, PAGE_BYTES)? {
+    if len < MAGIC_BYTES as u64 || !is_zero(0, MAGIC_BYTES)? {
+        return Ok(());
+    }
+    if len < PAGE_BYTES as u64 {
+        return disk.set_len(0);
+    }
+    if len % PAGE_BYTES as u64 != 0 || is_zero(0, PAGE_BYTES)? {
         return Ok(());
     }
     for offset in (0..len).step_by(PAGE_BYTES).skip(1) {

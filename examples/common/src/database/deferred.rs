@@ -40,13 +40,32 @@ impl Deferred {
     /// straight to the disk, unless this fails.
     pub(crate) fn release(&self) -> io::Result<()> {
         let mut changes = self.changes();
-        changes.iter().flatten().try_for_each(|change| match change {
-            Change::Write(offset, data) => self.disk.write(*offset, data),
-            Change::SetLen(len) => self.disk.set_len(*len),
-            Change::Sync => self.disk.sync_data(),
-        })?;
+        let mut rest = changes.as_deref().unwrap_or_default();
+        while let Some((change, later)) = rest.split_first() {
+            match change {
+                Change::Write(offset, data) => self.disk.write(*offset, data)?,
+                Change::SetLen(len) => {
+                    self.save_header_of_new_file(later)?;
+                    self.disk.set_len(*len)?;
+                }
+                Change::Sync => self.disk.sync_data()?,
+            }
+            rest = later;
+        }
         *changes = None;
         Ok(())
+    }
+
+    /// redb extends a new file before it writes the header. A power failure could then leave only zeros, which look like destroyed
+    /// data. So the header goes to the disk first.
+    fn save_header_of_new_file(&self, later: &[Change]) -> io::Result<()> {
+        match later.first() {
+            Some(Change::Write(0, header)) if self.disk.len()? == 0 => {
+                self.disk.write(0, header)?;
+                self.disk.sync_data()
+            }
+            _ => Ok(()),
+        }
     }
 
     fn changes(&self) -> MutexGuard<'_, Option<Vec<Change>>> {
