@@ -32,16 +32,17 @@ const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
 #[test]
 fn what_clients_see_is_linearizable() {
-    let totals = Simulation::new().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
-        let (cluster, history) = (cluster(&sim, None, chance(0.5)), sim.history());
-        let load = Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false };
-        (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
-        sleep(700 * MS).await;
-        sim.nemesis(cluster.nemesis(FAULTS_END.saturating_sub(elapsed()))).await;
-        sim.join_clients().await;
-        count("operations", history.len() as u64);
-        count("unknown outcomes", history.ambiguous() as u64);
-    });
+    let totals =
+        Simulation::new().realistic_disks().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
+            let (cluster, history) = (cluster(&sim, None, chance(0.5)), sim.history());
+            let load = Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false };
+            (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
+            sleep(700 * MS).await;
+            sim.nemesis(cluster.nemesis(FAULTS_END.saturating_sub(elapsed()))).await;
+            sim.join_clients().await;
+            count("operations", history.len() as u64);
+            count("unknown outcomes", history.ambiguous() as u64);
+        });
     report("simulations", &totals.to_string());
     assert!(totals.count("operations") > 50 * totals.seeds(), "{totals}");
 }
@@ -50,7 +51,7 @@ fn what_clients_see_is_linearizable() {
 /// lost, and the others make progress meanwhile.
 #[test]
 fn one_bad_disk_stops_nothing() {
-    let totals = Simulation::new().seeds(5).run(async |sim| {
+    let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
         let (cluster, history) = (cluster(&sim, None, false), sim.history());
         let victim = cluster.settled_victim().await;
         let end = elapsed() + LASTING_FAULT + MIXED_FAULTS + SECOND;

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use gorums::testing::sim::File;
+use gorums::testing::sim::{File, Host};
 use redb::StorageBackend;
 
 /// A disk that survives the node that uses it.
@@ -31,8 +31,16 @@ impl Disk {
 
     /// A disk with this content, all of it synced.
     pub fn with_bytes(data: Vec<u8>) -> Self {
-        let state = State { file: File::with_bytes(data), ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), changed: Arc::default() }
+        Self::with_file(File::with_bytes(data))
+    }
+
+    /// A file of a simulated host, which the crashes of that host hit. Call it again at each start of the host's program.
+    pub fn of(host: &Host, name: &str) -> Self {
+        Self::with_file(host.file(name))
+    }
+
+    fn with_file(file: File) -> Self {
+        Self { state: Arc::new(Mutex::new(State { file, ..State::default() })), changed: Arc::default() }
     }
 
     /// The content, synced or not.

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use gorums::testing::sim::{Host, Nemesis, Result, Sim, random, reached};
+use gorums::testing::sim::{Host, Nemesis, Result, Sim, chance, random, reached};
 use tokio::time::sleep;
 
 use super::Disk;
@@ -52,7 +52,12 @@ impl MachineFaults {
                 if host.is_up() {
                     disk(&host).fail_after_syncs(random(1..4));
                     sleep(lasts).await;
-                    host.restart();
+                    host.crash();
+                    // Otherwise, the next start finds the unsynced writes in the page cache.
+                    if chance(0.5) {
+                        host.lose_power();
+                    }
+                    host.start();
                 }
             })
             .with("a pause, after which the clock jumps", async |host, lasts| {

@@ -24,7 +24,8 @@ pub struct Simulated {
 /// What outlives the program of a node.
 #[derive(Debug, Default)]
 struct Kept {
-    disks: RefCell<[Disk; 2]>,
+    /// The file of the log, as the latest start has opened it.
+    log: RefCell<Disk>,
     /// The node, while it serves.
     node: RefCell<Option<Node>>,
 }
@@ -81,10 +82,10 @@ impl Simulated {
 
     /// The faults of disks and clocks. Let them hit only a minority: a wiped node never comes back.
     pub fn machine_faults(self: &Rc<Self>) -> MachineFaults {
-        let [wiped, failing, full] = [(); 3].map(|()| self.clone());
+        let [failing, full] = [(); 2].map(|()| self.clone());
         MachineFaults::new(
-            move |host| *wiped.kept(host).disks.borrow_mut() = Default::default(),
-            move |host| failing.kept(host).disks.borrow()[0].clone(),
+            Host::lose_disk,
+            move |host| failing.kept(host).log.borrow().clone(),
             move |host| full.node(host).map(|node| node.disk().clone()),
         )
     }
@@ -113,13 +114,12 @@ impl Machine {
         options
     }
 
-    /// The disks of the node. They lose what is not synced when the host crashes.
+    /// The files of the node, on the simulated disk of its host.
     pub fn storage(&self) -> io::Result<Storage> {
         self.kept.node.take();
-        let disks = self.kept.disks.borrow().clone();
-        let storage = Storage::on(disks[0].backend(), disks[1].backend());
-        self.host.on_crash(move || disks.iter().for_each(Disk::lose_power));
-        storage
+        let [log, state] = ["log", "state"].map(|name| Disk::of(&self.host, name));
+        self.kept.log.replace(log.clone());
+        Storage::on(log.backend(), state.backend())
     }
 
     /// Connects from this host.

@@ -14,7 +14,7 @@ use ::common::testing::model::{Answer, History, Op};
 use ::common::testing::{Disk as Power, MachineFaults, exit_if_disk_failed, report};
 use gorums::membership::{Change, Members, View};
 use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, chance, count, elapsed, random, reached};
-use gorums::{Configuration, Next, Quorum, Server, ServerCall};
+use gorums::{Configuration, Next, NodeId, Quorum, Server, ServerCall};
 use storage::{Disk, Node, Options, Store};
 use tokio::time::sleep;
 
@@ -32,7 +32,7 @@ const HEALED: Duration = Duration::from_millis(700);
 
 #[test]
 fn every_key_is_linearizable() {
-    let totals = Simulation::new().seeds(5).latency(Duration::ZERO..=MS).run(async |sim| {
+    let totals = Simulation::new().realistic_disks().seeds(5).latency(Duration::ZERO..=MS).run(async |sim| {
         let history = sim.history();
         (1..=NODES).for_each(|id| drop(Machine::start(&sim, id)));
         sleep(BEGUN).await;
@@ -59,7 +59,7 @@ fn every_key_is_linearizable() {
 /// lost, and no operation fails.
 #[test]
 fn one_bad_disk_stops_nothing() {
-    let totals = Simulation::new().seeds(5).run(async |sim| {
+    let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| Machine::start(&sim, id));
         let (history, (victim, machine)) = (sim.history(), nodes[random(0..3) as usize].clone());
         sleep(SECOND).await;
@@ -75,9 +75,9 @@ fn one_bad_disk_stops_nothing() {
             }
             Ok(())
         });
-        let [wiped, failing] = [machine.clone(), machine.clone()];
+        let failing = machine.clone();
         let faults = MachineFaults::new(
-            move |_| drop(wiped.disk.take()),
+            Host::lose_disk,
             move |_| failing.disk.borrow().clone(),
             move |_| machine.monitor.borrow().clone(),
         );
@@ -87,10 +87,25 @@ fn one_bad_disk_stops_nothing() {
     report("bad disks", &totals.to_string());
 }
 
+/// The power fails during one of the first syncs of a new database, and again while the next start repairs that.
+#[test]
+fn a_loss_of_power_while_a_database_is_created_leaves_a_file_that_opens() {
+    Simulation::new().realistic_disks().seeds(30).must_reach(["an unfinished file"]).run(async |_| {
+        let (power, id) = (Power::new(), NodeId::new(1).unwrap());
+        for _ in 0..2 {
+            power.fail_after_syncs(random(0..3));
+            drop(Disk::on(power.backend(), id));
+            power.lose_power();
+            count("an unfinished file", (power.bytes().first() == Some(&0)).into());
+        }
+        Disk::on(power.backend(), id).unwrap();
+    });
+}
+
 /// With two members, each call during a replacement needs the node that joins.
 #[test]
 fn calls_go_on_after_a_change_has_failed_before_its_copy() {
-    Simulation::new().seeds(1).run(async |sim| {
+    Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let [.., (_, joiner)] = [1, 2, 3, 4].map(|id| Machine::start(&sim, id));
         sleep(SECOND).await;
         sim.client("client", async move |host| {
@@ -125,10 +140,9 @@ impl Machine {
 
     /// Serves until the node fails. If it is not a founder, it waits until it becomes a member.
     async fn serve(&self, host: &Host) -> Result {
-        let (id, power) = (host.id(), self.disk.borrow().clone());
-        let backend = power.backend();
-        host.on_crash(move || power.lose_power());
-        let disk = Disk::on(backend, id)?;
+        self.disk.replace(Power::of(host, "storage"));
+        let id = host.id();
+        let disk = Disk::on(self.disk.borrow().backend(), id)?;
         let first = View::first(host.nodes().into_iter().take(FOUNDERS));
         let first = if id.get() as usize <= FOUNDERS { first } else { View::default() };
         let options = Options { forget_every: 310 * MS, ..Options::default() };

@@ -27,7 +27,7 @@ const MIXED_FAULTS: Duration = Duration::from_secs(4);
 /// A failover by a crash and one by a partition, and timestamps that grow through both.
 #[test]
 fn many_failovers_in_a_row() {
-    Simulation::new().seeds(2).run(async |sim| {
+    Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let asked = Rc::new(Cell::new(0));
         let next = async || {
@@ -59,7 +59,7 @@ fn many_failovers_in_a_row() {
 
 #[test]
 fn timestamps_grow_under_all_faults_of_hosts_and_links() {
-    Simulation::new().seeds(1).run(async |sim| {
+    Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let oracle = Oracle::start(&sim);
         for name in ["first", "second"] {
             oracle.add_client(&sim, name, FAULTS_END + 20 * SECOND, FAULTS_END);
@@ -70,7 +70,7 @@ fn timestamps_grow_under_all_faults_of_hosts_and_links() {
 
 #[test]
 fn one_bad_disk_or_clock_stops_nothing() {
-    let totals = Simulation::new().seeds(6).run(async |sim| {
+    let totals = Simulation::new().realistic_disks().seeds(6).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let victim = oracle.cluster.settled_victim().await;
         oracle.add_client(
