@@ -9,6 +9,15 @@ use crate::membership::format;
 use crate::membership::view::View;
 use crate::util::sync::Mutex;
 
+/// The errors of a directory that cannot be synced at all, such as a read-only copy. No [`File`] can be saved there, but a tool may
+/// load one.
+const CANNOT_SYNC: [io::ErrorKind; 4] = [
+    io::ErrorKind::PermissionDenied,
+    io::ErrorKind::ReadOnlyFilesystem,
+    io::ErrorKind::InvalidInput,
+    io::ErrorKind::Unsupported,
+];
+
 /// Stores the persistent state of a [`Member`](crate::membership::Member): a few hundred bytes, which it saves a few times
 /// in each change.
 ///
@@ -38,6 +47,9 @@ use crate::util::sync::Mutex;
 /// thread for blocking work.
 pub trait Storage: Send + 'static {
     /// Returns the state that was saved last, or `None` if there is none.
+    ///
+    /// The node acts on this state, so it must survive a power failure, too. If the previous process may have died in the middle
+    /// of [`save`](Self::save), sync the state before you return it.
     ///
     /// # Errors
     ///
@@ -91,13 +103,25 @@ impl File {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
+
+    /// On Unix, a rename survives a power failure only after a sync of the directory.
+    fn sync_folder(&self) -> io::Result<()> {
+        let Some(folder) = self.path.parent().filter(|_| cfg!(unix)) else { return Ok(()) };
+        let folder = if folder.as_os_str().is_empty() { ".".as_ref() } else { folder };
+        fs::File::open(folder)?.sync_all()
+    }
 }
 
 impl Storage for File {
     fn load(&mut self) -> io::Result<Option<Vec<u8>>> {
         match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some),
+            Err(error) => Err(error),
+            // The previous process may have died between its rename and its sync.
+            Ok(state) => match self.sync_folder() {
+                Err(error) if !CANNOT_SYNC.contains(&error.kind()) => Err(error),
+                _ => Ok(Some(state)),
+            },
         }
     }
 
@@ -108,13 +132,7 @@ impl Storage for File {
         file.write_all(state)?;
         file.sync_all()?;
         fs::rename(&new, &self.path)?;
-        // On Unix, the rename survives a power failure only after a sync of the directory.
-        #[cfg(unix)]
-        if let Some(folder) = self.path.parent() {
-            let folder = if folder.as_os_str().is_empty() { ".".as_ref() } else { folder };
-            fs::File::open(folder)?.sync_all()?;
-        }
-        Ok(())
+        self.sync_folder()
     }
 }
 

@@ -16,7 +16,7 @@ use gorums::testing::sim::{self, History, Host, Nemesis, Sim, Simulation};
 use gorums::{Backoff, Configuration, Quorum, Server};
 use tokio::time::sleep;
 
-use self::register::{Disk, KEYS, OneCopy, Op, RegistersServer, WriteAs, Writer};
+use self::register::{Disk, KEYS, OneCopy, Op, RegistersServer, SavedView, WriteAs, Writer};
 use crate::draw::{chance, millis, number, one_of};
 use crate::verdict::{Reach, Verdict};
 use crate::{MS, SECOND};
@@ -71,7 +71,7 @@ fn the_same_seed_changes_the_same_members() {
 }
 
 fn simulation() -> Simulation {
-    Simulation::new().latency(MS..=3 * MS).time_limit(3 * LIMIT)
+    Simulation::new().realistic_disks().latency(MS..=3 * MS).time_limit(3 * LIMIT)
 }
 
 async fn script(sim: Sim) {
@@ -188,7 +188,7 @@ impl Shared {
     async fn serve(&self, host: &Host, disk: Disk) -> sim::Result {
         let id = host.id().get();
         let first = if id <= FOUNDERS { View::first(founders()) } else { View::default() };
-        let member = Member::open(id, self.members(host)?, disk.membership.clone(), first)?;
+        let member = Member::open(id, self.members(host)?, SavedView(host.file("membership")), first)?;
         let server = Server::builder().keepalive(SILENCE, SILENCE).add_service(RegistersServer::new(disk));
         let server = server.add_service(member.transfer(register::transfer));
         let port = self.port(id).get();

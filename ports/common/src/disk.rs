@@ -19,10 +19,18 @@ pub enum Disk {
 
 impl Disk {
     /// Reads the state that was saved last, or `None` at the first start.
+    ///
+    /// The previous process may have died in the middle of that save, so this makes the state durable before the node acts on it.
     pub async fn load<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
         let bytes = match self {
-            Self::Simulated(file) => file.read()?,
-            Self::Real(path) if fs::try_exists(path).await? => fs::read(path).await?,
+            Self::Simulated(file) => {
+                file.sync_blocking()?;
+                file.read()?
+            }
+            Self::Real(path) if fs::try_exists(path).await? => {
+                sync_folder(path).await?;
+                fs::read(path).await?
+            }
             Self::Real(_) => Vec::new(),
         };
         (!bytes.is_empty()).then(|| postcard::from_bytes(&bytes).map_err(io::Error::other)).transpose()
@@ -52,7 +60,11 @@ async fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.flush().await?;
     file.sync_all().await?;
     fs::rename(&temporary, path).await?;
-    // The new name is durable once its folder is synced. Only Unix can open a folder for that.
+    sync_folder(path).await
+}
+
+/// Makes the name of a file durable. Only Unix can open a folder for that.
+async fn sync_folder(path: &Path) -> io::Result<()> {
     if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
         fs::File::open(folder).await?.sync_all().await?;
     }

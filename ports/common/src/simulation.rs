@@ -31,9 +31,9 @@ async fn script(sim: Sim, port: impl Port) {
     .await;
 }
 
-/// Asserts that the port passes the default seeds, or those of `GORUMS_SEEDS`.
+/// Asserts that the port passes the default seeds, or those of `GORUMS_SEEDS`, on realistic disks.
 pub fn passes(port: impl Port) {
-    Simulation::new().run(async move |sim| script(sim, port).await);
+    Simulation::new().realistic_disks().run(async move |sim| script(sim, port).await);
 }
 
 /// Asserts that some seed fails with a reason that contains `symptom`, and prints its report. It skips other failures.
@@ -60,7 +60,7 @@ pub fn finds(symptom: &str, port: impl Port) {
 /// the current test again.
 pub fn repeats(port: impl Port) {
     let fingerprint = |seed| {
-        let simulation = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false);
+        let simulation = Simulation::new().realistic_disks().fixed_seeds(seed..seed + 1).shrink(false);
         match simulation.try_run(async move |sim| script(sim, port).await) {
             Ok(report) => report.fingerprints().next().map(|(_, fingerprint)| fingerprint),
             Err(failure) => failure.seed().map(|_| failure.trace().fingerprint()),

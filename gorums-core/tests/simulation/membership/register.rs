@@ -1,11 +1,12 @@
 //! Registers with a copy on each member, and their clients, after Attiya, Bar-Noy and Dolev.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use gorums::membership::{Members, Memory};
+use gorums::membership::{Members, Storage};
 use gorums::testing::sim::{self, Model};
 use gorums::{Node, QuorumError, Requests, ServerContext, Status};
 use tokio::time::sleep;
@@ -68,10 +69,24 @@ pub trait Registers {
 /// What survives a crash of a node.
 #[derive(Clone, Default)]
 pub struct Disk {
-    pub membership: Memory,
     entries: Arc<Mutex<BTreeMap<u32, Entry>>>,
     /// The versions that `store_once` has stored.
     stored_once: Arc<Mutex<BTreeSet<u64>>>,
+}
+
+/// Takes the same steps on a simulated file as `membership::File` on a real one.
+pub struct SavedView(pub sim::File);
+
+impl Storage for SavedView {
+    fn load(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.0.sync_blocking()?;
+        Ok(Some(self.0.read()?).filter(|state| !state.is_empty()))
+    }
+
+    fn save(&mut self, state: &[u8]) -> io::Result<()> {
+        self.0.replace(state)?;
+        self.0.sync_blocking()
+    }
 }
 
 /// Refuses some requests, so that the nodes differ, and delays others, so that the members change meanwhile.
