@@ -1,0 +1,21 @@
+//! The write-ahead log of the page "Hosts and faults in a simulation". The page includes the three modules.
+
+pub mod files;
+pub mod log;
+mod simulation;
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_real_file_keeps_its_records_and_loses_a_tail_of_zeros() {
+    use self::log::{Log, LogFile};
+
+    let directory = tempfile::tempdir().unwrap();
+    let (open, mut expected) = (|| files::open_real(directory.path()).unwrap(), Vec::<&[u8]>::new());
+    for record in [&b"first"[..], b"", b"third", b"last"] {
+        let (log, records) = Log::open(open()).await.unwrap();
+        assert_eq!(records, expected);
+        log.append(record).await.unwrap();
+        expected.push(record);
+        open().append(&[0; 30]).unwrap();
+    }
+}
