@@ -20,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use smallvec::SmallVec;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(crate) use self::closing::{KeepOpenGuard, NEVER};
@@ -80,6 +81,8 @@ struct Liveness {
     is_connection_requested: AtomicBool,
     /// Whether the dialler should skip its back-off and reconnect at once.
     is_redial_requested: AtomicBool,
+    /// Notified when a call asks for this channel while it has no stream. The main channel uses that of the endpoint instead.
+    demand: Notify,
     /// The metadata that the node has refused, if that is why there is no stream.
     refused_metadata: Mutex<Option<RefusedMetadata>>,
 }

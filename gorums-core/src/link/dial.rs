@@ -7,7 +7,7 @@ mod open;
 pub(crate) mod redial;
 mod stream;
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -25,7 +25,6 @@ use crate::error::NodeErrorKind;
 use crate::link::channel::{Channel, NEVER, RefusedMetadata};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
-use crate::link::queue::Queue;
 use crate::link::router::serving::Callbacks;
 use crate::link::stream::driver::End;
 use crate::peer::identity::Token;
@@ -208,6 +207,10 @@ impl Dialler {
         let least_pause = sleep(pause_on_demand);
         let demanded = async {
             self.channel.demanded().await;
+            if pause == NEVER {
+                // This channel waits for the connection of the main one, which now knows of the demand.
+                pending::<()>().await;
+            }
             least_pause.await;
             self.has_dialled_on_demand = true;
         };
@@ -229,7 +232,7 @@ impl Dialler {
             if self.last_refusal.is_none() {
                 self.redial_state.reset_backoff();
             }
-            self.channel.with_queue(Queue::resume_accepting);
+            self.channel.resume_accepting();
             self.publish_main_connection(MainConnection::Dialling);
         }
     }

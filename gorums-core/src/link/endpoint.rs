@@ -71,6 +71,16 @@ impl Endpoint {
         );
     }
 
+    /// Lets the queues of all order keys accept requests again, if they fail them for lack of a connection.
+    pub(crate) fn resume_failing_queues(&self) {
+        for key in self.order_keys.lock().values() {
+            let mut queue = key.queue.lock();
+            if queue.is_failing_fast() {
+                queue.resume_accepting();
+            }
+        }
+    }
+
     pub(crate) fn set_reported_wait(&self, order_key: u8, wait: Duration) {
         if let Some(key) = self.order_keys.lock().get_mut(&order_key) {
             key.reported_wait = wait;

@@ -181,7 +181,7 @@ impl Node {
     /// Ends the back-off of a node whose last dial has failed, because the next one may now be accepted.
     pub(crate) fn redial_if_unreachable(&self) {
         if self.connect_error().is_some() {
-            self.channel().request_redial();
+            self.main_channel().request_redial();
         }
     }
 

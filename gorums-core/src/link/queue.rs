@@ -361,6 +361,10 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready)
     }
 
+    pub(crate) fn is_failing_fast(&self) -> bool {
+        matches!(self.accept_state, AcceptState::Down(_))
+    }
+
     pub(crate) fn close_cause(&self) -> Option<Source> {
         if let AcceptState::Closed(cause) = &self.accept_state { cause.clone() } else { None }
     }
@@ -368,7 +372,7 @@ impl Queue {
     /// Accepts all requests again, and resets the budget, because there is a new connection or soon will be.
     pub(crate) fn resume_accepting(&mut self) {
         self.backlog.budget.reset();
-        if matches!(self.accept_state, AcceptState::Down(_)) {
+        if self.is_failing_fast() {
             self.accept_state = AcceptState::Open;
         }
     }

@@ -1,6 +1,7 @@
 //! Whether a channel has a stream, and whether it needs one.
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -20,7 +21,7 @@ const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 impl Channel {
     /// Marks the channel as connected, so that its queue accepts requests again.
     pub(super) fn mark_connected(&self) {
-        self.with_queue(Queue::resume_accepting);
+        self.resume_accepting();
         self.set_connectivity(Connectivity::Up);
         // Only now, so that the queue takes the messages with which a program reacts to the new connection.
         self.endpoint.record_opened_stream();
@@ -108,19 +109,42 @@ impl Channel {
         })
     }
 
-    /// Resolves on the main channel when a call with any order key waits for the node, or has failed for lack of it. Other
-    /// channels only pass their demand on, because the main one dials.
+    /// Records that a call needs this channel, which has no stream. The main channel learns of it too, because the others need its
+    /// connection.
+    pub(super) fn record_demand(&self) {
+        self.endpoint.demand.notify_one();
+        self.liveness.demand.notify_one();
+    }
+
+    /// Resolves when a call waits for this channel, or has failed for lack of it. On the main channel, calls with any order key count.
     pub(crate) async fn demanded(&self) {
-        let queued = poll_fn(|cx| self.poll_queue_until(cx, |queue| !queue.is_empty()));
-        if !self.is_main() {
-            queued.await;
-            self.endpoint.demand.notify_one();
-            return pending().await;
-        }
+        let demand = if self.is_main() { &self.endpoint.demand } else { &self.liveness.demand };
         tokio::select! {
             biased;
-            () = self.endpoint.demand.notified() => {}
-            () = queued => {}
+            () = demand.notified() => {}
+            () = poll_fn(|cx| self.poll_queue_until(cx, |queue| !queue.is_empty())) => {}
+        }
+        if !self.is_main() {
+            self.endpoint.demand.notify_one();
+        }
+    }
+
+    /// Resolves when the channel has a stream again, or is closed. Until then, the node is dialled as for a request that waits.
+    pub(crate) async fn reconnected(self: Arc<Self>) {
+        let mut connectivity = self.endpoint.connectivity();
+        while !self.is_up() && !self.is_closed() {
+            self.record_demand();
+            // Never an error, because this channel keeps the sender.
+            let _ = connectivity.changed().await;
+        }
+    }
+
+    /// Lets requests wait instead of failing, because there is a new connection or soon will be. The channels of the other order keys
+    /// follow the main one at once, because a call may come before their tasks have run.
+    pub(crate) fn resume_accepting(&self) {
+        self.with_queue(Queue::resume_accepting);
+        if self.is_main() {
+            self.endpoint.resume_failing_queues();
         }
     }
 
@@ -129,7 +153,7 @@ impl Channel {
     pub(crate) fn request_redial(&self) {
         if !self.is_up() {
             self.liveness.is_redial_requested.store(true, Relaxed);
-            self.with_queue(Queue::resume_accepting);
+            self.resume_accepting();
             self.wake_tasks();
         }
     }

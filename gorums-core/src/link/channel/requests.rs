@@ -41,7 +41,7 @@ impl Channel {
             }
             Push::Refused(kind, source) => {
                 if matches!(kind, NodeErrorKind::Unavailable) {
-                    self.endpoint.demand.notify_one();
+                    self.record_demand();
                 }
                 self.counters().record_failure(kind.clone());
                 return Err(Fault::unsent(kind, source));
