@@ -78,7 +78,7 @@ impl<'a, T, E> Each<'a, T, E> {
     }
 
     /// Ends the call and its stragglers after this time. The default is the timeout of the configuration, and 5 s for
-    /// [`Clients`]. Calls that the function makes keep their own timeouts.
+    /// [`Clients`]. Calls that the function makes keep their own timeouts, so give a long one to them, too.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = Some(timeout);
         self
@@ -99,7 +99,7 @@ impl<'a, T, E> Each<'a, T, E> {
     }
 
     /// Runs the function for a quorum first, and for other nodes only if these fail or are slow. As with
-    /// [`QuorumCall::staged`](crate::QuorumCall::staged), there are no retries. Stragglers are dropped.
+    /// [`QuorumCall::staged`](crate::QuorumCall::staged), only a `Retry` with [rounds](Retry::rounds) applies. Stragglers are dropped.
     pub fn staged(mut self, stage: Stage) -> Self {
         self.options.stage = Some(stage);
         self

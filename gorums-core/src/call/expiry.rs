@@ -23,7 +23,7 @@ pub(super) struct Expiry {
 }
 
 /// The handler that made a call. Cancelling that handler cancels the call. While it waits for the call, it does not
-/// count towards `max_concurrent_handlers`.
+/// count towards `max_concurrent_requests`.
 struct CallingHandler {
     /// Resolves when the request that the handler serves is cancelled; `None` if the call ignores that.
     caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,

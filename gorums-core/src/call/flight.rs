@@ -16,6 +16,7 @@ use tonic::Code;
 
 use crate::call::detach::{PendingDetach, left_behind};
 use crate::call::expiry::Expiry;
+use crate::call::ignored_options;
 use crate::call::observed::CallTelemetry;
 use crate::call::stage::Order;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
@@ -325,7 +326,11 @@ impl Flight {
             fault.source = Some(Arc::new(status.clone()));
             fault.kind = NodeErrorKind::DeadlineExceeded;
         }
-        fault.into_node_error(self.node(target))
+        let mut error = fault.into_node_error(self.node(target));
+        if matches!(error.kind(), NodeErrorKind::DeadlineExceeded) {
+            ignored_options::note_timeout_of_each(self, &mut error);
+        }
+        error
     }
 
     /// Takes an error for each node that was not asked because it lags, or because the call was refused.

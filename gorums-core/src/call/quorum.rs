@@ -165,7 +165,8 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     ///   later. Later stages are sent only while the call is polled.
     /// - *Reach*: when the quorum is reached, unsent requests are withdrawn. Nodes that have already received the
     ///   request handle it, and their late replies still count towards their latency.
-    /// - *Retries*: none. The next node is asked instead.
+    /// - *Retries*: the next node is asked instead. Failed nodes are asked again only if the `Retry` has
+    ///   [rounds](crate::Retry::rounds).
     ///
     /// If the call fails, its error lists the nodes that were never asked as [`NodeErrorKind::Cancelled`].
     /// These errors are not ambiguous, and their text says that the node was not asked.

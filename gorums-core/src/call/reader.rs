@@ -75,7 +75,7 @@ pub(super) struct Reader {
     /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
     /// the caller later uses a terminal, such as `majority()`.
     succeeded_nodes: Vec<NodeId>,
-    /// The latest error of each node, among the results that were already read. A failover keeps only its last error here.
+    /// The latest error of each node, among the results that were already read.
     pub(super) failures: Vec<NodeError>,
     /// How many streamed replies had been replaced by newer ones when the call was closed.
     replaced_reply_count: usize,

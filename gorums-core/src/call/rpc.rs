@@ -11,14 +11,14 @@ use tonic::Code;
 
 use crate::call::decoder::Decoding;
 use crate::call::description::Description;
+use crate::call::failover::{Hint, set_up_failover};
 use crate::call::future::Lazy;
 use crate::call::intercept::{ReplyInterceptorFn, call_interceptors};
 use crate::call::reader::{AnyDecoder, Reader, with_reply};
 use crate::call::replies::Replies;
-use crate::call::schedule::Schedule;
-use crate::call::stage::{NO_RULE, Stage, failover_order};
-use crate::call::start::{Setup, Start};
-use crate::error::{Fault, NodeError, NodeErrorKind, never_sent};
+use crate::call::stage::NO_RULE;
+use crate::call::start::Start;
+use crate::error::{NodeError, never_sent};
 use crate::id::NodeId;
 use crate::link::calls::options::{common_options, single_reply_options};
 use crate::link::node::Node;
@@ -122,17 +122,6 @@ impl<Req, Resp> Rpc<Req, Resp> {
     }
 }
 
-/// Makes a call ask its own node first, and then the other `nodes`.
-fn set_up_failover(setup: &mut Setup, nodes: &Members) {
-    let first = setup.targets.get(0).clone();
-    setup.options.order_key = setup.options.order_key.or(first.order_key());
-    let mut all = Vec::with_capacity(nodes.nodes().len() + 1);
-    all.push(first.clone());
-    failover_order(nodes.nodes(), &first).iter().for_each(|index| all.push(nodes.nodes()[*index].clone()));
-    setup.targets = Targets::Many(Arc::new(nodes.with_nodes(all, None)));
-    setup.stage = Some(Box::new(Stage::failover(setup.method.idempotent)));
-}
-
 impl<Req, Resp> Unpin for Rpc<Req, Resp> {}
 
 impl<Req, Resp> Future for Rpc<Req, Resp> {
@@ -185,33 +174,23 @@ impl<Resp> Future for RpcFuture<Resp> {
     }
 }
 
-/// Names the node that a failover asks after an error.
-type Hint<'a> = &'a mut dyn FnMut(&NodeError) -> Option<NodeId>;
-
 impl Reader {
     /// Drives an rpc to the answer of its node or, with a failover, of the first node that has one. Returns the node that has replied.
     fn poll_answer(
         &mut self,
         decoder: &mut dyn AnyDecoder,
-        mut hint: Option<Hint<'_>>,
+        mut hint: Option<&mut Hint<'_>>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<NodeId, NodeError>> {
         let result = loop {
             match ready!(self.poll_result(decoder, NO_RULE, cx)) {
                 Some((node, Ok(()))) => break Ok(node),
-                Some((_, Err(error))) => {
-                    let hint = hint.as_mut().filter(|_| !self.has_call_ended && !error.is_left_out());
-                    let hinted = hint.and_then(|hint| hint(&error));
-                    let error = error.after(self.failures.pop());
-                    let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref_mut() else {
+                Some((node, Err(error))) => {
+                    if let Some(error) = self.fail_over(decoder, (node, error), hint.as_deref_mut()) {
                         break Err(error);
-                    };
-                    if !attempts.try_fail_over(&self.flight, &error, hinted) {
-                        break Err(self.end_with_doubt_of_others(decoder, error));
                     }
-                    self.failures.push(error);
                 }
-                None => match self.failures.pop() {
+                None => match self.end_failover(decoder) {
                     Some(error) => break Err(error),
                     None => return Poll::Pending,
                 },
@@ -223,22 +202,5 @@ impl Reader {
         flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
         flight.end();
         Poll::Ready(result)
-    }
-
-    /// Ends a call with `error`. Makes it ambiguous if another node, such as a silent one that the failover has passed, may have
-    /// handled the request.
-    #[cold]
-    fn end_with_doubt_of_others(&mut self, decoder: &mut dyn AnyDecoder, error: NodeError) -> NodeError {
-        if self.flight.node_count() == 1 {
-            return error;
-        }
-        let (unread, _) = self.flight.close_and_take_unread();
-        let silent = self.flight.take_unanswered_errors(&NodeErrorKind::Cancelled, &|_| None);
-        let mut may_have_run = silent.iter().any(|(_, error)| error.is_ambiguous())
-            || unread.iter().any(|reply| reply.result.as_ref().err().is_none_or(Fault::is_ambiguous));
-        while let Some((_, result)) = self.take_buffered(decoder) {
-            may_have_run |= result.err().is_none_or(|error| error.is_ambiguous());
-        }
-        if may_have_run { error.after_earlier() } else { error }
     }
 }

@@ -1,7 +1,13 @@
-//! Decides when a call asks which node: in [stages](crate::Stage), one after the other, or [again](Retry) after a failure.
+//! Decides which node a call asks next, and when. Calls and [`each`](crate::Each) share it.
 //!
-//! Calls and [`each`](crate::Each) share it. It sends nothing itself: it names the [steps](Step) that are due, and has one timer for
-//! the next ones. Nodes are identified by their index.
+//! | the call | begins with | after a failure |
+//! |---|---|---|
+//! | has [retries](Retry) | all nodes | asks the same node again, after a back-off of that node |
+//! | is [staged](crate::Stage), or a failover | a quorum, or one node | asks another node at once |
+//! | also has [rounds](Retry::rounds) | the same | *defers* the node, and asks it again when no other is left, after a back-off of the call |
+//!
+//! It sends nothing itself: it names the [steps](Step) that are due, and has one timer for the next ones. Nodes are identified by their
+//! index.
 
 use std::task::Context;
 use std::time::Duration;
@@ -9,12 +15,13 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::call::stage::{Selection, WouldDecide};
-use crate::error::{Fault, NodeError};
+use crate::call::stage::{Hedge, Order, Stages, WouldDecide};
+use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::link::calls::options::Retry;
-use crate::util::alarm::Alarm;
-use crate::util::ordered::OrderedMap;
+use crate::link::endpoint::stats::Counters;
+use crate::util::alarm::{Alarm, earlier};
+use crate::util::ordered::{OrderedMap, sort_by_key};
 
 /// What is due at a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,82 +36,36 @@ pub(super) type Steps = SmallVec<[(usize, Step); 4]>;
 
 /// The attempts of one call.
 pub(super) struct Scheduler {
-    plan: Plan,
+    /// `None` if the call has asked all its nodes at its start.
+    pub(super) stages: Option<Stages>,
+    pub(super) policy: Retry,
+    /// The nodes that have failed, or whose attempts are watched.
+    nodes: OrderedMap<usize, NodeAttempts>,
+    /// A seeded source of jitter, for tests that must be reproducible.
+    jitter: Option<fastrand::Rng>,
     alarm: Alarm,
 }
 
-/// A staged call has no retries, because it asks the next node instead.
-#[allow(clippy::large_enum_variant, reason = "a call keeps its scheduler in a box")]
-enum Plan {
-    Stages(Stages),
-    Retries(Retries),
-}
-
-struct Stages {
-    selection: Selection,
-    /// When more nodes are asked although none has failed.
-    next_stage_at: Option<Instant>,
-    hedge: Hedge,
-    deadline: Option<Instant>,
-}
-
-/// Which nodes a call asks if those that it has asked are slow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hedge {
-    /// All others, after this delay.
-    AllAfter(Duration),
-    /// The next one, when the last has had its share of the time that is left.
-    OneByOne,
-    /// None, because the request must not run twice.
-    Never,
-}
-
-impl Hedge {
-    pub(super) fn is_failover(self) -> bool {
-        matches!(self, Self::OneByOne | Self::Never)
-    }
-}
-
-struct Retries {
-    policy: Retry,
-    /// The nodes that have failed, or whose attempts are watched.
-    nodes: OrderedMap<usize, NodeRetries>,
-    /// A seeded source of jitter, for tests that must be reproducible.
-    jitter: Option<fastrand::Rng>,
-}
-
 #[derive(Default)]
-struct NodeRetries {
+struct NodeAttempts {
     /// How many attempts have failed and were followed by another.
     retried_failures: u32,
-    last_fault: Option<Fault>,
+    /// The last fault that was not final, and the back-off that has followed it.
+    last_failure: Option<(Fault, Duration)>,
     next_step: Option<(Instant, Step)>,
 }
 
 impl Scheduler {
-    /// Schedules a call that starts `now`. The nodes of its first stage are due at once.
-    pub(super) fn staged(
-        selection: Selection,
-        hedge: Hedge,
-        now: Instant,
-        deadline: Option<Instant>,
-    ) -> Self {
-        let next_stage_at = match hedge {
-            // Leave half of the time to the other nodes.
-            Hedge::AllAfter(delay) => {
-                now.checked_add(deadline.map_or(delay, |deadline| delay.min((deadline - now) / 2)))
-            }
-            Hedge::OneByOne | Hedge::Never => None,
-        };
-        let stages = Stages { selection, next_stage_at, hedge, deadline };
-        Self { plan: Plan::Stages(stages), alarm: Alarm::default() }
-    }
-
-    /// Schedules a call that has asked all its nodes.
-    pub(super) fn retried(policy: Retry, jitter_seed: Option<u64>) -> Self {
-        let jitter = jitter_seed.map(fastrand::Rng::with_seed);
-        let retries = Retries { policy, nodes: OrderedMap::default(), jitter };
-        Self { plan: Plan::Retries(retries), alarm: Alarm::default() }
+    /// Schedules a call that starts now. The nodes of its first stage are due at once.
+    pub(super) fn new(stages: Option<Stages>, retry: Option<&Retry>, jitter_seed: Option<u64>) -> Self {
+        let policy = retry.filter(|retry| stages.is_none() || retry.has_rounds());
+        Self {
+            policy: policy.copied().unwrap_or(Retry::up_to(1)),
+            stages,
+            nodes: OrderedMap::default(),
+            jitter: jitter_seed.map(fastrand::Rng::with_seed),
+            alarm: Alarm::default(),
+        }
     }
 
     /// Takes the steps that are due. Call it until there are none: only then is the timer set for the next.
@@ -113,129 +74,154 @@ impl Scheduler {
         successes_and_failures: (usize, usize),
         cx: &mut Context<'_>,
     ) -> Steps {
-        let has_fired = self.alarm.poll_at(self.next_step_at(), cx).is_ready();
-        match &mut self.plan {
-            Plan::Stages(stages) => {
-                if has_fired {
-                    let is_last_stage = matches!(stages.hedge, Hedge::AllAfter(_));
-                    stages.selection.raise_wanted_node_count(if is_last_stage { usize::MAX } else { 1 });
-                }
-                self.take_stage(successes_and_failures)
+        let mut steps = self.take_stage(successes_and_failures);
+        while steps.is_empty() {
+            let of_nodes = self.nodes.values().filter_map(|node| Some(node.next_step?.0)).min();
+            let of_stages = self.stages.as_ref().and_then(Stages::next_change_at);
+            let due = earlier(of_nodes, of_stages);
+            if self.alarm.poll_at(due, cx).is_pending() {
+                break;
             }
-            Plan::Retries(retries) if has_fired => retries.take_steps(Some(Instant::now())),
-            Plan::Retries(_) => Steps::new(),
+            if due == of_nodes {
+                return self.take_steps_of_nodes(due.max(Some(Instant::now())));
+            }
+            if let Some(stages) = &mut self.stages {
+                // A node that has been silent would hold up the others again.
+                let was_silent = |node: &usize| {
+                    let failure = self.nodes.get(node).and_then(|node| node.last_failure.as_ref());
+                    failure.is_some_and(|(fault, _)| matches!(fault.kind, NodeErrorKind::DeadlineExceeded))
+                };
+                let mut deferred = Order::from_slice(stages.selection.deferred());
+                sort_by_key(&mut deferred, was_silent);
+                stages.advance(&deferred, successes_and_failures);
+            }
+            steps = self.take_stage(successes_and_failures);
         }
-    }
-
-    fn next_step_at(&self) -> Option<Instant> {
-        match &self.plan {
-            Plan::Stages(stages) => stages.next_stage_at.filter(|_| stages.selection.unasked_count() > 0),
-            Plan::Retries(retries) => retries.nodes.values().filter_map(|node| Some(node.next_step?.0)).min(),
-        }
+        steps
     }
 
     /// Takes the nodes that a staged call has to ask by now, without a look at the timer.
     pub(super) fn take_stage(&mut self, successes_and_failures: (usize, usize)) -> Steps {
         let mut steps = Steps::new();
-        let Plan::Stages(stages) = &mut self.plan else { return steps };
-        for node in stages.selection.take_nodes_to_ask(successes_and_failures) {
-            steps.push((*node, Step::Start));
-        }
-        if stages.hedge == Hedge::OneByOne && !steps.is_empty() {
-            let (now, shares) = (Instant::now(), stages.selection.unasked_count() as u32 + 1);
-            stages.next_stage_at = stages.deadline.map(|deadline| now + (deadline - now) / shares);
+        if let Some(stages) = &mut self.stages {
+            for node in stages.take_nodes_to_ask(successes_and_failures) {
+                steps.push((node, Step::Start));
+            }
         }
         steps
     }
 
-    /// Lets a staged call ask other nodes instead of the `failed` ones.
-    pub(super) fn replace_failed(&mut self, ids: &[NodeId], failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Plan::Stages(stages) = &mut self.plan {
-            stages.selection.select_minimal_quorum(ids, failed, rule);
-        }
-    }
-
-    /// Makes `node` the next one that a staged call asks, unless it was asked already.
-    pub(super) fn ask_next(&mut self, node: usize) {
-        if let Plan::Stages(stages) = &mut self.plan {
-            stages.selection.ask_next(node);
-        }
-    }
-
-    /// Whether the call asks one node after the other.
-    pub(super) fn is_failover(&self) -> bool {
-        matches!(&self.plan, Plan::Stages(stages) if stages.hedge.is_failover())
-    }
-
-    /// When an attempt that starts `now` is given up.
-    pub(super) fn attempt_deadline(&self, now: Instant) -> Option<Instant> {
-        let Plan::Retries(retries) = &self.plan else { return None };
-        retries.policy.attempt_deadline(now)
-    }
-
-    /// Schedules the timeout of an attempt that starts `now`, if attempts have one.
-    pub(super) fn watch_attempt(&mut self, node: usize, now: Instant) {
-        if let (Some(deadline), Plan::Retries(retries)) = (self.attempt_deadline(now), &mut self.plan) {
-            retries.nodes.get_or_insert_with(node, NodeRetries::default).next_step =
-                Some((deadline, Step::TimeOut));
-        }
-    }
-
-    /// Cancels the timeout of an attempt that has ended.
-    pub(super) fn end_attempt(&mut self, node: usize) {
-        if let Plan::Retries(retries) = &mut self.plan
-            && let Some(node) = retries.nodes.get_mut(&node)
-        {
-            node.next_step.take_if(|(_, step)| *step == Step::TimeOut);
-        }
-    }
-
-    /// Schedules another attempt after this error, if the policy wants one, and then `is_allowed` agrees. Returns its back-off.
-    pub(super) fn try_retry(
-        &mut self,
-        node: usize,
-        error: &NodeError,
-        is_allowed: impl FnOnce() -> bool,
-    ) -> Option<Duration> {
-        let Plan::Retries(Retries { policy, nodes, jitter }) = &mut self.plan else { return None };
-        let node = nodes.get_or_insert_with(node, NodeRetries::default);
-        let failures = node.retried_failures.saturating_add(1);
-        if !policy.wants_retry(error, failures) || !is_allowed() {
-            return None;
-        }
-        let delay =
-            policy.retry_delay(failures, jitter.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64));
-        *node = NodeRetries {
-            retried_failures: failures,
-            last_fault: Some(error.fault().clone()),
-            next_step: Some((Instant::now() + delay, Step::Start)),
-        };
-        Some(delay)
-    }
-
-    /// The fault after which a node was last scheduled for a retry.
-    pub(super) fn last_fault(&self, node: usize) -> Option<&Fault> {
-        let Plan::Retries(retries) = &self.plan else { return None };
-        retries.nodes.get(&node)?.last_fault.as_ref()
-    }
-
-    /// Takes all retries and timeouts that are scheduled, if there are any, and then `is_cancelled` returns true.
-    pub(super) fn cancel_retries_if(&mut self, is_cancelled: impl FnOnce() -> bool) -> Steps {
-        let has_steps = self.next_step_at().is_some();
-        let Plan::Retries(retries) = &mut self.plan else { return Steps::new() };
-        if has_steps && is_cancelled() { retries.take_steps(None) } else { Steps::new() }
-    }
-}
-
-impl Retries {
-    /// Takes the steps that are due `by` this time, or all steps.
-    fn take_steps(&mut self, by: Option<Instant>) -> Steps {
+    /// Takes the retries and timeouts that are due `by` this time, or all of them.
+    fn take_steps_of_nodes(&mut self, by: Option<Instant>) -> Steps {
         let mut steps = Steps::new();
         self.nodes.for_each_mut(|index, node| {
             if let Some((_, step)) = node.next_step.take_if(|(due, _)| by.is_none_or(|by| *due <= by)) {
                 steps.push((index, step));
             }
         });
+        steps
+    }
+
+    /// Lets a staged call ask other nodes instead of the `failed` ones.
+    pub(super) fn replace_failed(&mut self, ids: &[NodeId], failed: &[NodeError], rule: WouldDecide<'_>) {
+        if let Some(stages) = &mut self.stages {
+            stages.selection.select_minimal_quorum(ids, failed, rule);
+        }
+    }
+
+    /// Whether the call asks one node after the other.
+    pub(super) fn is_failover(&self) -> bool {
+        self.stages.as_ref().is_some_and(|stages| !matches!(stages.hedge, Hedge::AllAfter(_)))
+    }
+
+    /// Schedules the timeout of an attempt that starts `now`, if attempts have one.
+    pub(super) fn watch_attempt(&mut self, node: usize, now: Instant) {
+        if let Some(deadline) = self.policy.attempt_deadline(now) {
+            self.nodes.get_or_insert_with(node, NodeAttempts::default).next_step =
+                Some((deadline, Step::TimeOut));
+        }
+    }
+
+    /// Cancels the timeout of an attempt that has ended.
+    pub(super) fn end_attempt(&mut self, node: usize) {
+        if let Some(node) = self.nodes.get_mut(&node) {
+            node.next_step.take_if(|(_, step)| *step == Step::TimeOut);
+        }
+    }
+
+    /// Makes later calls prefer other nodes to one whose attempt has timed out, if they choose their nodes as this call does.
+    pub(super) fn record_timed_out_attempt(&self, counters: &Counters) {
+        if let Some(timeout) = self.policy.timeout_of_attempts().filter(|_| self.stages.is_some()) {
+            counters.record_latency_lower_bound(timeout);
+            if self.is_failover() {
+                counters.latency.record_unanswered_failover();
+            }
+        }
+    }
+
+    /// Schedules another attempt after this error, if the policy wants one, and `take_token` then finds one in the retry budget.
+    /// `has_hint` says that the error has named another node to ask. Returns whether there will be another attempt.
+    pub(super) fn try_retry(
+        &mut self,
+        index: usize,
+        error: &NodeError,
+        has_hint: bool,
+        take_token: &dyn Fn() -> bool,
+    ) -> bool {
+        // The next round may find another leader, or a node that has been upgraded.
+        let may_help_in_next_round =
+            has_hint || error.class() == ErrorClass::SteppedDown || error.fault().is_unhandled();
+        let (attempts, may_help) = match &self.stages {
+            Some(stages) => (stages.round, may_help_in_next_round),
+            None => (self.nodes.get(&index).map_or(0, |node| node.retried_failures).saturating_add(1), false),
+        };
+        if !(may_help || error.is_transient()) || !self.policy.allows_retry(error, attempts) {
+            return false;
+        }
+        if !take_token() {
+            // The overloaded node may be the only one that can answer, so rounds among the others would only use up the time.
+            if self.is_failover() {
+                self.policy = self.policy.without_retries();
+            }
+            return false;
+        }
+        let jitter = self.jitter.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
+        let mut delay = self.policy.retry_delay(attempts, jitter);
+        let mut next_step = None;
+        match &mut self.stages {
+            Some(stages) => delay = stages.defer_to_next_round(index, delay),
+            None => next_step = Some((Instant::now() + delay, Step::Start)),
+        }
+        let last_failure = Some((error.fault().clone(), delay));
+        self.nodes.insert(index, NodeAttempts { retried_failures: attempts, last_failure, next_step });
+        true
+    }
+
+    /// Defers a node that is down, without asking for another round. The call has to [recall](Stages::recall) it when it is back.
+    pub(super) fn defer_until_ready(&mut self, index: usize, fault: &Fault) {
+        if let Some(stages) = &mut self.stages {
+            stages.selection.defer(index);
+            let node = self.nodes.get_or_insert_with(index, NodeAttempts::default);
+            node.last_failure = Some((fault.clone(), Duration::ZERO));
+        }
+    }
+
+    /// The fault after which a node was last scheduled for another attempt, and the back-off before that attempt.
+    pub(super) fn last_failure(&self, node: usize) -> Option<&(Fault, Duration)> {
+        self.nodes.get(&node)?.last_failure.as_ref()
+    }
+
+    /// Takes all further attempts and timeouts that are scheduled, if there are any, and then `is_cancelled` returns true.
+    pub(super) fn cancel_retries_if(&mut self, is_cancelled: impl FnOnce() -> bool) -> Steps {
+        let has_steps = self.nodes.values().any(|node| node.next_step.is_some())
+            || self.stages.as_ref().is_some_and(|stages| !stages.selection.deferred().is_empty());
+        if !has_steps || !is_cancelled() {
+            return Steps::new();
+        }
+        let mut steps = self.take_steps_of_nodes(None);
+        if let Some(stages) = &mut self.stages {
+            stages.selection.take_deferred().iter().for_each(|node| steps.push((*node, Step::Start)));
+        }
         steps
     }
 }

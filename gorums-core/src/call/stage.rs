@@ -5,6 +5,7 @@
 //! `rpc_helper`.
 
 mod rank;
+mod rounds;
 mod selection;
 
 use std::ops::RangeInclusive;
@@ -13,9 +14,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) use self::rank::{Rank, failover_order};
+pub(super) use self::rounds::{Hedge, Stages};
+use self::selection::Selection;
 pub(crate) use self::selection::WouldDecide;
-pub(super) use self::selection::{NO_RULE, Order, Selection};
-use crate::call::scheduler::Hedge;
+pub(super) use self::selection::{NO_RULE, Order};
 use crate::id::NodeId;
 use crate::quorum::tally::Quorum;
 use crate::util::ordered::sort_by_key;
@@ -47,7 +49,7 @@ use crate::util::ordered::sort_by_key;
 /// Nodes of equal rank keep the order of the configuration.
 ///
 /// The other nodes are asked after a delay. This delay is at most half of the call's timeout, so that the other nodes
-/// have time to answer.
+/// have time to answer. Each node is asked once, unless the call has a `Retry` with [rounds](crate::Retry::rounds).
 ///
 /// # Trials
 ///
@@ -100,6 +102,10 @@ impl Stage {
         Self { delay: Delay::Failover(hedge), size: Some(1), in_order: true }
     }
 
+    pub(super) fn is_failover(self) -> bool {
+        matches!(self.delay, Delay::Failover(_))
+    }
+
     /// Asks this number of nodes in the first stage. The default is the size of the quorum, which is also the
     /// minimum.
     ///
@@ -117,15 +123,15 @@ impl Stage {
         Self { in_order: true, ..self }
     }
 
-    /// Chooses the nodes to ask first. Returns that selection, and when the other nodes are asked.
+    /// Chooses the nodes to ask first. The call starts `now`.
     pub(super) fn select_first_stage(
         self,
         ids: &[NodeId],
         ranks: &[Rank<'_>],
         has_request: &dyn Fn(usize) -> bool,
         (quorum, rule): (Option<Quorum>, WouldDecide<'_>),
-        now: Instant,
-    ) -> (Selection, Hedge) {
+        (now, deadline): (Instant, Option<Instant>),
+    ) -> Stages {
         let mut order: Order = (0..ids.len()).collect();
         order.retain(|target| has_request(*target));
         match (self.delay, self.in_order) {
@@ -144,7 +150,7 @@ impl Stage {
         {
             selection.raise_wanted_node_count(usize::MAX);
         }
-        (selection, hedge)
+        Stages::new(selection, hedge, now, deadline)
     }
 
     /// Returns how many of the `node_count` nodes are in the first stage. `quorum` is `None` if the rule is not a simple

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::call::expiry::Expiry;
 use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
+use crate::call::ignored_options::warn_of_staged_call;
 use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::prepared::PreparedRequests;
 use crate::call::reader::Reader;
@@ -109,32 +110,36 @@ impl Setup {
         quorum: Option<Quorum>,
         rule: WouldDecide<'_>,
     ) -> Option<Reader> {
-        if let Some(stage) = self.stage.take() {
-            let prepared = self.prepare_requests(self.targets.has_local_node(), requests);
-            let ranks: SmallVec<[_; 8]> = self.targets.iter().map(Rank::of).collect();
-            let has_request = |index| prepared.has_request_for(Target::at(index));
-            let now = Instant::now();
-            let (selection, hedge) = self
-                .targets
-                .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), now));
-            drop(ranks);
-            let mut call = self.unregistered_call(Kind::Unary, requests, now);
-            let later = selection.first_and_later_stages().1.iter().copied().map(Target::at);
-            let staging = if hedge.is_failover() { Staging::Failover } else { Staging::Quorum };
-            self.register(&mut call.flight, Mode::Each, &|entry| {
-                entry.hold_for_later_stage(staging, later.clone());
-            });
-            let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
-            let mut attempts = Attempts::new(scheduler, prepared, &call.flight);
-            attempts.offer_first_stage(&mut call.flight);
+        let jitter_seed = self.targets.pool().and_then(|pool| pool.options().jitter_seed);
+        let has_local_node = self.targets.has_local_node();
+        let Some(stage) = self.stage.take() else {
+            let retry =
+                self.options.retry.as_deref().filter(|retry| retry.has_retries_or_attempt_timeout())?;
+            let scheduler = Scheduler::new(None, Some(retry), jitter_seed);
+            let mut call = self.start(Kind::Unary, Mode::Each, requests);
+            let prepared = self.prepare_requests(has_local_node, requests);
+            let attempts = Attempts::start(scheduler, prepared, &mut call.flight);
             call.set_schedule(Schedule::Attempts(attempts));
             return Some(call);
-        }
-        let retry = *self.options.retry.as_deref().filter(|retry| retry.has_retries_or_attempt_timeout())?;
-        let scheduler = Scheduler::retried(retry, self.targets.pool()?.options().jitter_seed);
-        let mut call = self.start(Kind::Unary, Mode::Each, requests);
-        let requests = self.prepare_requests(call.flight.targets.has_local_node(), requests);
-        call.set_schedule(Schedule::Attempts(Attempts::new(scheduler, requests, &call.flight)));
+        };
+        warn_of_staged_call(&self.targets, &self.options, self.method.name, stage.is_failover());
+        let prepared = self.prepare_requests(has_local_node, requests);
+        let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
+        let flight = &mut call.flight;
+        let stages = {
+            let ranks: SmallVec<[_; 8]> = flight.targets.iter().map(Rank::of).collect();
+            let has_request = |index| prepared.has_request_for(Target::at(index));
+            let times = (flight.started, flight.deadline());
+            flight
+                .targets
+                .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), times))
+        };
+        let later = stages.selection.first_and_later_stages().1.iter().copied().map(Target::at);
+        let staging = if stage.is_failover() { Staging::Failover } else { Staging::Quorum };
+        self.register(flight, Mode::Each, &|entry| entry.hold_for_later_stage(staging, later.clone()));
+        let scheduler = Scheduler::new(Some(stages), self.options.retry.as_deref(), jitter_seed);
+        let attempts = Attempts::start(scheduler, prepared, flight);
+        call.set_schedule(Schedule::Attempts(attempts));
         Some(call)
     }
 

@@ -36,8 +36,15 @@ impl<Req, Resp> Rpc<Req, Resp> {
     ///   breaks. The error is then [ambiguous](crate::NodeError::is_ambiguous), and no other node has got the
     ///   request.
     ///
-    /// If no node answers, the error is that of the node that failed last. It is ambiguous if the request may have
-    /// taken effect on any node. The call makes no [retries](crate::Retry).
+    /// If no node answers, the error is that of the node that failed last, and [has the errors](NodeError::earlier_errors) of the
+    /// others. It is ambiguous if the request may have taken effect on any node.
+    ///
+    /// The call asks each node once. To outlast an election or a restart, give it a `Retry` with [rounds](crate::Retry::rounds); it
+    /// ignores any other. It also passes a node that is down. With [`wait_for_ready`](Self::wait_for_ready), it waits for such nodes
+    /// once no other is left.
+    ///
+    /// The call has the options of an rpc, and not those that `nodes` has from [`with_options`](Configuration::with_options). To use
+    /// these, too, pass them to [`options`](Self::options).
     ///
     /// `nodes` has to be the configuration that this node is from, or one that was derived from it. Otherwise,
     /// the call fails with the status `INVALID_ARGUMENT`, and nothing is sent.
@@ -49,27 +56,40 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// its error. Returns the node that has replied, and its reply.
     ///
     /// ```
-    /// # use gorums::{Configuration, NodeError, NodeId};
+    /// # use std::time::Duration;
+    /// # use gorums::{Configuration, NodeError, NodeId, Retry};
     /// # trait Log { fn append(&self, _: u64) -> gorums::Rpc<u64, u64>; }
     /// # impl Log for gorums::Node { fn append(&self, _: u64) -> gorums::Rpc<u64, u64> { unreachable!() } }
-    /// async fn append(nodes: &Configuration, leader: &mut NodeId, entry: u64) -> Result<u64, NodeError> {
+    /// async fn append(nodes: &Configuration, first: &mut NodeId, entry: u64) -> Result<u64, NodeError> {
     ///     let hint = |error: &NodeError| error.status()?.metadata().get("leader")?.to_str().ok()?.parse().ok();
-    ///     let (replier, index) = nodes.node(*leader).unwrap().append(entry).failover_with(nodes, hint).await?;
-    ///     *leader = replier; // the next call starts there
-    ///     Ok(index)
+    ///     let retry = Retry::until_deadline().rounds().attempt_timeout(Duration::from_secs(1));
+    ///     let result = nodes.node(*first).unwrap().append(entry).retry(retry).failover_with(nodes, hint).await;
+    ///     *first = match &result {
+    ///         Ok((leader, _)) => *leader,
+    ///         // That node may stay silent, so the next call starts at the one after it.
+    ///         Err(error) => {
+    ///             let later = nodes.node_ids().skip_while(|id| *id != error.node()).nth(1);
+    ///             later.unwrap_or(nodes.nodes()[0].id())
+    ///         }
+    ///     };
+    ///     result.map(|(_, index)| index)
     /// }
     /// ```
+    ///
+    /// The [rounds](crate::Retry::rounds) let this call outlast an election. If the leader falls silent, the call fails after a second
+    /// with an ambiguous error, because `append` is not idempotent and the leader may have handled it. The next call then learns
+    /// the new leader from another node. A call of an idempotent method would go on to that node by itself.
     ///
     /// `hint` gets the error of each node that fails before the deadline:
     ///
     /// | it returns | the call |
     /// |---|---|
-    /// | a node of `nodes` that was not asked yet | asks that node next, whatever the class of the error is |
+    /// | a node of `nodes` that was not asked yet in this round | asks that node next, whatever the class of the error is |
     /// | any other node | asks the next node in the usual order, whatever the class of the error is |
     /// | `None` | goes on as `failover` does |
     ///
-    /// So the call asks each node at most once, even if the hints form a loop. During an election, it may find no leader: call again
-    /// after a pause.
+    /// So a round asks each node at most once, even if the hints form a loop. With `wait_for_ready`, `hint` does not get the errors
+    /// of nodes that are down, because the call still waits for these.
     ///
     /// A hint does not change the rules for **a request that may have taken effect**: it goes to no other node unless its method is
     /// idempotent, and the error of the call is [ambiguous](NodeError::is_ambiguous). A [`ServiceError`](crate::ServiceError) is

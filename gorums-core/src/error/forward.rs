@@ -18,6 +18,9 @@ impl NodeError {
     /// If this error [is ambiguous](Self::is_ambiguous), so is that of the handler's caller. gorums' own details are left
     /// out, because they are true only of the nested call. An error without a status is converted as by `?`.
     ///
+    /// The ambiguity travels in the details of the status. If these are yours, they stay unchanged, and the status gets the
+    /// metadata entry `gorums-ambiguous` instead.
+    ///
     /// ```
     /// # use gorums::{NodeError, Rpc, Status};
     /// # trait Log { fn append(&self, _: u64) -> Rpc<u64, ()>; }

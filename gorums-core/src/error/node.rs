@@ -169,6 +169,8 @@ impl Fault {
             left_out: false,
             address,
             fault: self,
+            earlier_errors: Vec::new(),
+            note: String::new(),
             #[cfg(feature = "testing")]
             requests: Box::default(),
         }))
@@ -178,7 +180,7 @@ impl Fault {
 /// Why a call failed on one node.
 ///
 /// It prints on one line: which node, and what happened there. The [source](Error::source) says why it happened.
-/// `{error:#}` prints the source, too.
+/// `{error:#}` prints the source, too, and the [earlier errors](Self::earlier_errors) of a failover.
 ///
 /// ```
 /// # trait Register { fn add(&self, _: u64) -> gorums::Rpc<u64, ()>; }
@@ -202,6 +204,10 @@ struct Details {
     left_out: bool,
     address: Arc<str>,
     fault: Fault,
+    /// The errors of the other nodes of a failover.
+    earlier_errors: Vec<NodeError>,
+    /// Advice on the options of the call; usually empty.
+    note: String,
     /// The requests that this error stands for, so that a test cluster can trace it to a panic.
     #[cfg(feature = "testing")]
     requests: Box<[crate::probe::RequestId]>,
@@ -218,14 +224,25 @@ impl NodeError {
         self
     }
 
-    /// The error of a call that has failed on another node before.
-    pub(crate) fn after(self, other: Option<Self>) -> Self {
-        let Some(other) = other else { return self };
-        // This node was not asked any more.
-        if matches!(self.0.fault.kind, NodeErrorKind::Cancelled) {
-            return other;
-        }
-        if other.is_ambiguous() { self.after_earlier() } else { self }
+    /// The error of a failover whose other nodes have ended with these `errors`.
+    pub(crate) fn with_earlier_errors(mut self, mut errors: Vec<Self>) -> Self {
+        errors.retain(|error| {
+            let Fault { kind, sent, .. } = &error.0.fault;
+            self.0.fault.earlier |= error.is_ambiguous();
+            // Leave out the nodes that the call has not asked.
+            *sent
+                || !matches!(
+                    kind,
+                    NodeErrorKind::Cancelled | NodeErrorKind::Overloaded | NodeErrorKind::Skipped
+                )
+        });
+        self.0.earlier_errors = errors;
+        self
+    }
+
+    /// Adds advice to the text of the error.
+    pub(crate) fn set_note(&mut self, note: String) {
+        self.0.note = note;
     }
 
     /// The same error, where an earlier attempt of the call may have taken effect.
@@ -307,6 +324,25 @@ impl NodeError {
         self.0.fault.source.as_ref()?.downcast_ref::<StreamStatus>().map(|ended| &ended.status)
     }
 
+    /// If this is the error of a [failover](crate::Rpc::failover), the errors of the other nodes that it has asked. Empty for
+    /// all other calls.
+    ///
+    /// A failover fails with the error of its last node, which may only be a follower. The leader's reason is then here:
+    ///
+    /// ```
+    /// # fn show(error: gorums::NodeError) {
+    /// let mut all = error.earlier_errors().iter().chain([&error]);
+    /// let reason = all.find(|error| error.status().is_some_and(|status| status.code() == gorums::Code::Aborted));
+    /// # }
+    /// ```
+    ///
+    /// They are in the order in which the nodes have failed. A node that was still silent is listed as
+    /// [`Cancelled`](NodeErrorKind::Cancelled). After several [rounds](crate::Retry::rounds), each node has its latest error. If the
+    /// end of the call has caused that error, the node's error from the round before is listed too.
+    pub fn earlier_errors(&self) -> &[Self] {
+        &self.0.earlier_errors
+    }
+
     /// The first of the [sources](Error::source) that has this type, such as the error of the function of
     /// [`each`](crate::Each).
     pub fn find_source<E: Error + 'static>(&self) -> Option<&E> {
@@ -339,7 +375,7 @@ impl NodeError {
 
 impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Details { node, address, fault, .. } = &*self.0;
+        let Details { node, address, fault, earlier_errors, note, .. } = &*self.0;
         let earlier = if fault.earlier { ", where an earlier attempt may have taken effect" } else { "" };
         let what: &dyn fmt::Display = match &fault.kind {
             NodeErrorKind::Cancelled if !fault.sent => &"not asked, as the call had ended already",
@@ -349,7 +385,12 @@ impl fmt::Display for NodeError {
         // `{:#}` has printed the method with the cause.
         let cause = self.source().filter(|_| matches!(fault.kind, NodeErrorKind::Encode) && !f.alternate());
         let method = cause.and_then(|cause| cause.downcast_ref::<MessageError>()?.method());
-        method.map_or(Ok(()), |method| write!(f, ": {method}"))
+        method.map_or(Ok(()), |method| write!(f, ": {method}"))?;
+        if !note.is_empty() {
+            write!(f, " ({note})")?;
+        }
+        let shown = if f.alternate() { &earlier_errors[..] } else { &[] };
+        shown.iter().try_for_each(|error| write!(f, "; earlier, {error:#}"))
     }
 }
 

@@ -6,4 +6,5 @@ mod equivalence;
 mod failover;
 mod figures;
 mod intercepted;
+mod rounds;
 mod stages;

@@ -56,7 +56,10 @@ impl<'a, T> Run<'a, T> {
     /// Calls the user's function for one node, and adds its future to the running attempts.
     fn start_attempt(&mut self, target: usize, now: Instant) {
         let (recorder, deadline) = self.state.begin_attempt(target, now);
-        let attempt = Attempt::start(target, || (self.function)(target), recorder, deadline);
+        let mut attempt = Attempt::start(target, || (self.function)(target), recorder, deadline);
+        if self.state.outlasts_steps {
+            attempt = attempt.naming_timeout(self.state.options.timeout);
+        }
         #[cfg(feature = "testing")]
         let attempt = attempt.collecting(self.state.requests(target));
         self.running_attempts.push(attempt);

@@ -15,11 +15,12 @@ use crate::call::each::Peers;
 use crate::call::each::admission::{Admission, NestedMethodRecorder};
 use crate::call::each::peer::{Peer, StragglerPermit};
 use crate::call::expiry::Expiry;
+use crate::call::ignored_options::{default_timeout, warn_if_retry_lacks_rounds};
 use crate::call::scheduler::{Scheduler, Steps};
 use crate::call::stage::{Stage, WouldDecide};
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::NodeId;
-use crate::link::calls::options::Retry;
+use crate::link::calls::options::{Retry, Timeout};
 use crate::link::channel::Channel;
 use crate::quorum::tally::Quorum;
 use crate::util::outlined::Outlined;
@@ -51,6 +52,8 @@ pub(super) struct RunState {
     /// Why the call fails, if it ends without a result.
     failure_kind: QuorumErrorKind,
     pub(super) has_succeeded: bool,
+    /// Whether the call has more time than its steps have by default.
+    pub(super) outlasts_steps: bool,
     admission: Option<Admission>,
     /// Set if the call was refused as overloaded: when it reports that.
     refused_until: Option<Instant>,
@@ -105,6 +108,7 @@ impl RunState {
             failures: 0,
             failure_kind: QuorumErrorKind::Incomplete,
             has_succeeded: false,
+            outlasts_steps: false,
             admission,
             refused_until: None,
         }
@@ -116,23 +120,30 @@ impl RunState {
         self.expiry =
             Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
         let (now, deadline) = (self.started, self.expiry.deadline);
+        let timeout = self.options.timeout.map_or(Timeout::Never, Timeout::After);
+        self.outlasts_steps =
+            self.first_channel().is_some_and(|channel| timeout > default_timeout(channel.pool()));
         let admission = self.admission.as_mut();
         if let Some(pause) =
             admission.and_then(|admission| admission.admit_or_refusal_delay(quorum, now, deadline))
         {
             self.refused_until = Some(now + pause);
-        } else if let Some(stage) = self.options.stage {
-            let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
-            let (selection, hedge) =
-                stage.select_first_stage(&self.node_ids, &ranks, &|_| true, (quorum, rule), now);
-            self.scheduler =
-                Outlined::new(Some(Box::new(Scheduler::staged(selection, hedge, now, deadline))));
-        } else {
-            let seed = || self.first_channel()?.pool().options().jitter_seed;
-            self.scheduler =
-                Outlined::new(self.options.retry.map(|retry| Box::new(Scheduler::retried(retry, seed()))));
+        } else if self.options.stage.is_some() || self.options.retry.is_some() {
+            self.scheduler = Outlined::new(Some(self.new_scheduler(quorum, rule)));
         }
         self.refused_until.is_none() && self.options.stage.is_none()
+    }
+
+    fn new_scheduler(&self, quorum: Option<Quorum>, rule: WouldDecide<'_>) -> Box<Scheduler> {
+        let retry = self.options.retry.as_ref();
+        let stages = self.options.stage.map(|stage| {
+            retry.inspect(|retry| warn_if_retry_lacks_rounds(retry, "each"));
+            let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
+            let times = (self.started, self.expiry.deadline);
+            stage.select_first_stage(&self.node_ids, &ranks, &|_| true, (quorum, rule), times)
+        });
+        let jitter_seed = self.first_channel().and_then(|channel| channel.pool().options().jitter_seed);
+        Box::new(Scheduler::new(stages, retry, jitter_seed))
     }
 
     /// `None` if the call is not on a configuration.
@@ -149,7 +160,7 @@ impl RunState {
         now: Instant,
     ) -> (Option<NestedMethodRecorder>, Option<Instant>) {
         self.nodes[target].state = State::Running(now);
-        let deadline = self.scheduler.as_ref().and_then(|scheduler| scheduler.attempt_deadline(now));
+        let deadline = self.scheduler.as_ref().and_then(|scheduler| scheduler.policy.attempt_deadline(now));
         let recorder = self.admission.as_ref().and_then(|admission| admission.nested_method_recorder.clone());
         (recorder, deadline)
     }
@@ -193,11 +204,15 @@ impl RunState {
         node.straggler_permit.take().into_iter().for_each(|permit| permit.finish(error.is_none()));
         let has_token =
             || self.admission.as_ref().is_none_or(|admission| admission.try_take_retry_token(target));
-        if let (Some(error), Some(scheduler)) = (&error, &mut *self.scheduler)
-            && scheduler.try_retry(target, error, has_token).is_some()
-        {
-            node.state = State::Waiting;
-            return None;
+        if let (Some(error), Some(scheduler)) = (&error, &mut *self.scheduler) {
+            // The errors of the function itself have another kind.
+            if matches!(error.kind(), NodeErrorKind::DeadlineExceeded) {
+                scheduler.record_timed_out_attempt(node.peer.counters());
+            }
+            if scheduler.try_retry(target, error, false, &has_token) {
+                node.state = State::Waiting;
+                return None;
+            }
         }
         if error.is_none() {
             (node.state, self.successes) = (State::Succeeded, self.successes + 1);
@@ -219,8 +234,8 @@ impl RunState {
                     Fault::unsent(NodeErrorKind::Overloaded, None)
                 }
                 State::Waiting => {
-                    let last_fault = scheduler.as_ref().and_then(|scheduler| scheduler.last_fault(target));
-                    last_fault.cloned().unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None))
+                    let failure = scheduler.as_ref().and_then(|scheduler| scheduler.last_failure(target));
+                    failure.map_or(Fault::unsent(NodeErrorKind::Cancelled, None), |(fault, _)| fault.clone())
                 }
                 State::Running(since) => {
                     if self.options.stage.is_some() {

@@ -78,10 +78,13 @@ impl Reader {
     }
 
     /// Takes an error for each node that had not answered when the call was closed for the reason `kind`.
-    fn take_unanswered_errors(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
+    pub(in crate::call) fn take_unanswered_errors(
+        &mut self,
+        kind: &NodeErrorKind,
+    ) -> Vec<(Target, NodeError)> {
         self.flight.take_unanswered_errors(kind, &|target| {
             let Schedule::Attempts(attempts) = self.schedule.as_deref()? else { return None };
-            attempts.scheduler.last_fault(target.index()).cloned()
+            attempts.fault_of_held_request(target, kind)
         })
     }
 }

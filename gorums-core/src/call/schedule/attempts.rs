@@ -1,5 +1,6 @@
 //! Sends, and times out, the requests of a call with stages or retries, whenever its [`Scheduler`] says so.
 
+use std::mem;
 use std::pin::Pin;
 use std::task::Context;
 
@@ -11,40 +12,58 @@ use crate::call::flight::Flight;
 use crate::call::prepared::PreparedRequests;
 use crate::call::scheduler::{Scheduler, Step};
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
-use crate::id::NodeId;
+use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::{Progress, RawReply};
 use crate::link::ids::Target;
+
+/// Resolves when a node that was down is back.
+type Reconnect = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 pub(in crate::call) struct Attempts {
     pub(in crate::call) scheduler: Scheduler,
     requests: PreparedRequests,
     /// For each target, whether it may have executed the last attempt: it has replied, or its error was ambiguous.
     may_have_run: SmallVec<[bool; 8]>,
+    /// Whether the call is a failover with `wait_for_ready`. Its requests do not wait in the queue of one node, because another node
+    /// may be up, or come back first. The call defers the nodes that are down, and waits for all of them at once.
+    defers_down_nodes: bool,
+    /// By target. Empty until the call has to wait for such nodes.
+    reconnects: Vec<Option<Reconnect>>,
     /// Wakes a call that waits for a retry when its nodes are closed.
     pool_closing: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 impl Attempts {
-    /// Takes over a call that has just started. If it has retries, it has asked all its nodes, so their attempts are watched.
-    pub(in crate::call) fn new(
+    /// Takes over a call that has just been registered. If it is staged, queues the requests of its first stage. Otherwise, it has
+    /// asked all its nodes already.
+    pub(in crate::call) fn start(
         mut scheduler: Scheduler,
-        requests: PreparedRequests,
-        flight: &Flight,
+        mut requests: PreparedRequests,
+        flight: &mut Flight,
     ) -> Self {
-        (0..flight.node_count()).for_each(|index| scheduler.watch_attempt(index, flight.started));
-        Self { scheduler, requests, may_have_run: smallvec![false; flight.node_count()], pool_closing: None }
-    }
-
-    /// Queues the requests of the first stage. Nodes whose request was skipped or could not be encoded fail at once.
-    pub(in crate::call) fn offer_first_stage(&mut self, flight: &mut Flight) {
-        let first_stage = self.scheduler.take_stage(flight.success_and_failure_counts());
+        let defers_down_nodes = scheduler.is_failover() && mem::take(&mut requests.template.wait_for_ready);
         let now = flight.started;
         for target in Target::all(flight.node_count()) {
-            if !self.requests.has_request_for(target) {
-                self.requests.offer(flight, target, now);
+            if scheduler.stages.is_none() {
+                scheduler.watch_attempt(target.index(), now);
+            } else if !requests.has_request_for(target) {
+                // It was skipped or could not be encoded, and fails at once.
+                requests.offer(flight, target, now);
             }
         }
-        first_stage.iter().for_each(|(index, _)| self.requests.offer(flight, Target::at(*index), now));
+        for (index, _) in scheduler.take_stage(flight.success_and_failure_counts()) {
+            scheduler.watch_attempt(index, now);
+            requests.offer(flight, Target::at(index), now);
+        }
+        let may_have_run = smallvec![false; flight.node_count()];
+        Self {
+            scheduler,
+            requests,
+            may_have_run,
+            defers_down_nodes,
+            reconnects: Vec::new(),
+            pool_closing: None,
+        }
     }
 
     /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
@@ -56,43 +75,98 @@ impl Attempts {
         }
         self.may_have_run[target.index()] = fault.is_none_or(Fault::is_ambiguous);
         fault.is_some_and(|fault| {
-            self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))
+            self.try_defer_until_ready(flight, target, fault)
+                || self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))
         })
     }
 
-    /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did.
-    pub(in crate::call) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
-        let may_have_run = self.may_have_run[target.index()];
-        let delay = self.scheduler.try_retry(target.index(), error, || {
-            (self.requests.template.idempotent || !may_have_run)
-                && self.requests.has_request_for(target)
-                && !flight.node(target).channel().pool().closing().is_cancelled()
-                && flight.try_take_retry_token(target)
-                && flight.with_entry(|entry| entry.reopen_for_retry(target, may_have_run)).is_some()
-        });
-        if let (Some(delay), Some(telemetry)) = (delay, &*flight.telemetry) {
-            telemetry.record_retry(error, delay);
+    fn try_defer_until_ready(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
+        // A request that loses a second connection may itself be what breaks them.
+        let is_suspect = matches!(fault.kind, NodeErrorKind::ConnectionLost)
+            && self.scheduler.last_failure(target.index()).is_some_and(|(last, _)| last.is_ambiguous());
+        let is_deferred = self.waits_after(fault) && !is_suspect && self.may_ask_again(flight, target);
+        if is_deferred {
+            self.scheduler.defer_until_ready(target.index(), fault);
+            self.hold_request(flight, target);
         }
-        delay.is_some()
+        is_deferred
     }
 
-    /// Returns whether the call is a failover that goes on after this error. If so, it asks the `hinted` node next, unless it has
-    /// asked it already.
+    /// Whether the fault says that the node is down, and the call waits for such nodes.
+    fn waits_after(&self, fault: &Fault) -> bool {
+        self.defers_down_nodes
+            && matches!(fault.kind, NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost)
+    }
+
+    /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did. A failover decides that later, in
+    /// [`try_fail_over`](Self::try_fail_over), because its hint has to see each error.
+    pub(in crate::call) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
+        !self.scheduler.is_failover() && self.try_ask_again(flight, target, error, false)
+    }
+
+    /// Returns whether a failover goes on after this error of `node`. If so, it asks the `hinted` node next, unless it has asked it in
+    /// this round already.
     pub(in crate::call) fn try_fail_over(
         &mut self,
-        flight: &Flight,
+        flight: &mut Flight,
+        node: NodeId,
         error: &NodeError,
         hinted: Option<NodeId>,
     ) -> bool {
-        if let Some(node) = flight.targets.iter().position(|node| Some(node.id()) == hinted) {
-            self.scheduler.ask_next(node);
-        }
         // A permanent error would be the same at other nodes, unless this node lacks the method, as in a rolling upgrade.
         let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
             && !error.fault().is_unhandled();
-        self.scheduler.is_failover()
-            && (hinted.is_some() || !is_answer)
-            && (self.requests.template.idempotent || !error.is_ambiguous())
+        if is_answer && hinted.is_none() || error.is_ambiguous() && !self.requests.template.idempotent {
+            return false;
+        }
+        let index_of = |id| flight.targets.iter().position(|node| node.id() == id);
+        if let (Some(index), Some(stages)) = (hinted.and_then(index_of), &mut self.scheduler.stages) {
+            stages.selection.ask_next(index);
+        }
+        if let Some(index) = index_of(node)
+            && !error.was_left_out()
+            && self.try_ask_again(flight, Target::at(index), error, hinted.is_some())
+        {
+            // The reader has counted the error as final.
+            flight.result_counts.failures -= 1;
+        }
+        true
+    }
+
+    fn try_ask_again(&mut self, flight: &Flight, target: Target, error: &NodeError, has_hint: bool) -> bool {
+        let take_token = || flight.try_take_retry_token(target);
+        let is_asked_again = self.may_ask_again(flight, target)
+            && self.scheduler.try_retry(target.index(), error, has_hint, &take_token);
+        if is_asked_again {
+            self.hold_request(flight, target);
+        }
+        is_asked_again
+    }
+
+    /// Whether another attempt at this node is safe and possible.
+    fn may_ask_again(&self, flight: &Flight, target: Target) -> bool {
+        (self.requests.template.idempotent || !self.may_have_run[target.index()])
+            && self.requests.has_request_for(target)
+            && flight.id().is_some()
+            && !flight.node(target).channel().pool().closing().is_cancelled()
+    }
+
+    fn hold_request(&self, flight: &Flight, target: Target) {
+        flight.with_entry(|entry| entry.reopen_for_retry(target, self.may_have_run[target.index()]));
+    }
+
+    /// The fault to report for a node that was to be asked again, when the call ends for the reason `kind`.
+    pub(in crate::call) fn fault_of_held_request(
+        &self,
+        target: Target,
+        kind: &NodeErrorKind,
+    ) -> Option<Fault> {
+        let (fault, _) = self.scheduler.last_failure(target.index())?;
+        if self.waits_after(fault) && matches!(kind, NodeErrorKind::DeadlineExceeded) {
+            return Some(Fault { kind: kind.clone(), ..fault.clone() });
+        }
+        // A failover has reported all other faults already.
+        (self.waits_after(fault) || !self.scheduler.is_failover()).then(|| fault.clone())
     }
 
     /// Takes the steps that are due, until the scheduler has set its timer for the next.
@@ -101,23 +175,56 @@ impl Attempts {
         loop {
             self.fail_retries_if_closing(flight, cx);
             let steps = self.scheduler.poll_steps(flight.success_and_failure_counts(), cx);
-            if steps.is_empty() {
+            if steps.is_empty() && !self.recall_reconnected_node(flight, cx) {
                 return;
             }
-            let now = Instant::now();
             for (index, step) in steps {
-                let target = Target::at(index);
-                if step == Step::TimeOut {
-                    time_out_attempt(flight, target);
-                    continue;
+                match step {
+                    Step::Start => self.start_attempt(flight, id, Target::at(index)),
+                    Step::TimeOut => self.time_out_attempt(flight, id, Target::at(index)),
                 }
-                if self.scheduler.last_fault(index).is_some() {
-                    flight.node(target).channel().forget_deferred_cancellation(id);
-                }
-                self.scheduler.watch_attempt(index, now);
-                self.requests.offer_held_request(flight, target, now);
             }
         }
+    }
+
+    fn start_attempt(&mut self, flight: &mut Flight, id: MessageId, target: Target) {
+        let (node, now) = (flight.node(target), Instant::now());
+        if let Some((fault, backoff)) = self.scheduler.last_failure(target.index()) {
+            node.channel().forget_deferred_cancellation(id);
+            if let Some(telemetry) = flight.telemetry.as_deref().filter(|_| !self.waits_after(fault)) {
+                telemetry.record_retry(&fault.clone().into_node_error(node), *backoff);
+            }
+        }
+        self.scheduler.watch_attempt(target.index(), now);
+        self.requests.offer_held_request(flight, target, now);
+    }
+
+    /// Fails an attempt that has taken too long, and withdraws or cancels its request.
+    fn time_out_attempt(&self, flight: &Flight, id: MessageId, target: Target) {
+        let channel = flight.node(target).channel();
+        if flight.with_entry(|entry| entry.progress(target)) == Some(Progress::Queued) {
+            channel.withdraw(id, flight.queue_place(target));
+        }
+        if channel.pool().pending().time_out_attempt(id, channel.ordinal()) {
+            channel.cancel(id);
+        }
+        self.scheduler.record_timed_out_attempt(channel.counters());
+    }
+
+    /// If the call has only nodes left that were down, and one of them is back, makes that node due. Returns whether it did.
+    fn recall_reconnected_node(&mut self, flight: &Flight, cx: &mut Context<'_>) -> bool {
+        let Some(stages) = &mut self.scheduler.stages else { return false };
+        let counts = flight.success_and_failure_counts();
+        let is_back = |index: &usize| {
+            self.reconnects.resize_with(flight.node_count(), || None);
+            let reconnect =
+                || -> Reconnect { Box::pin(flight.targets.get(*index).channel().clone().reconnected()) };
+            self.reconnects[*index].get_or_insert_with(reconnect).as_mut().poll(cx).is_ready()
+        };
+        let Some(index) = stages.awaited_nodes(counts).iter().copied().find(is_back) else { return false };
+        self.reconnects[index] = None;
+        stages.recall(&[index], counts);
+        true
     }
 
     /// While the pool closes, each channel fails its own requests. That leaves those that wait for a retry.
@@ -130,16 +237,5 @@ impl Attempts {
                 flight.node(target).channel().fail(id, Fault::unsent(NodeErrorKind::Closed, None));
             }
         }
-    }
-}
-
-/// Fails an attempt that has taken too long, and withdraws or cancels its request.
-fn time_out_attempt(flight: &Flight, target: Target) {
-    let (Some(id), channel) = (flight.id(), flight.node(target).channel()) else { return };
-    if flight.with_entry(|entry| entry.progress(target)) == Some(Progress::Queued) {
-        channel.withdraw(id, flight.queue_place(target));
-    }
-    if channel.pool().pending().time_out_attempt(id, channel.ordinal()) {
-        channel.cancel(id);
     }
 }

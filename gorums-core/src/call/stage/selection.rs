@@ -23,6 +23,8 @@ pub(in crate::call) struct Selection {
     /// The order in which the nodes are preferred.
     preference_order: Order,
     asked_count: usize,
+    /// The asked nodes that have failed, but may be asked again. The call does not count them among its failures.
+    deferred: Order,
     /// How many nodes the call should have asked by now, not counting nodes that have failed.
     wanted_node_count: usize,
     /// The size of the first stage that the user has set, or 0. It is the lower bound when a quorum is selected.
@@ -45,6 +47,7 @@ impl Selection {
             preference_order: Order::from_slice(&order),
             ask_order: order,
             asked_count: 0,
+            deferred: Order::new(),
             wanted_node_count,
             min_node_count,
             is_threshold_rule: false,
@@ -65,6 +68,9 @@ impl Selection {
         let mut quorum: OrderedSet<_> = self.ask_order.iter().map(|target| ids[*target]).collect();
         for error in failed {
             quorum.remove(&error.node());
+        }
+        for target in &self.deferred {
+            quorum.remove(&ids[*target]);
         }
         let decides =
             |quorum: &OrderedSet<NodeId>| rule(ids, &|node| quorum.contains_key(&node)) == Some(true);
@@ -103,20 +109,61 @@ impl Selection {
 
     /// Lets the call ask up to `additional` more nodes.
     pub(in crate::call) fn raise_wanted_node_count(&mut self, additional: usize) {
-        self.wanted_node_count = self.wanted_node_count.saturating_add(additional).min(self.ask_order.len());
+        self.wanted_node_count = self.wanted_node_count.saturating_add(additional);
+    }
+
+    /// Lets the call ask one node besides those that have yet to answer.
+    pub(super) fn want_one_more_node(&mut self, failures: usize) {
+        self.wanted_node_count = self.asked_count.saturating_sub(self.count_replaced(failures)) + 1;
     }
 
     /// Takes the nodes to ask now, given the numbers of successes and failures so far.
-    pub(in crate::call) fn take_nodes_to_ask(&mut self, (successes, failures): (usize, usize)) -> &[usize] {
-        let due = if successes >= self.wanted_node_count {
-            // All selected nodes have succeeded and the rule is still undecided, so ask all remaining nodes.
-            self.ask_order.len()
-        } else {
-            self.wanted_node_count + failures.saturating_sub(self.skipped_node_count)
-        };
+    pub(super) fn take_nodes_to_ask(&mut self, successes_and_failures: (usize, usize)) -> &[usize] {
         let from = self.asked_count;
-        self.asked_count = due.clamp(from, self.ask_order.len());
+        self.asked_count = self.count_due(successes_and_failures).clamp(from, self.ask_order.len());
         &self.ask_order[from..self.asked_count]
+    }
+
+    /// How many nodes the call should have asked by now. That may be more than it has.
+    fn count_due(&self, (successes, failures): (usize, usize)) -> usize {
+        if successes >= self.wanted_node_count {
+            // All selected nodes have succeeded and the rule is still undecided, so ask all remaining nodes.
+            return usize::MAX;
+        }
+        self.wanted_node_count.saturating_add(self.count_replaced(failures))
+    }
+
+    /// How many of the asked nodes have failed, so that others have to take their place.
+    fn count_replaced(&self, failures: usize) -> usize {
+        failures.saturating_sub(self.skipped_node_count) + self.deferred.len()
+    }
+
+    /// Records that a node has failed, but may be [recalled](Self::recall).
+    pub(in crate::call) fn defer(&mut self, node: usize) {
+        self.deferred.push(node);
+    }
+
+    /// The deferred nodes, in the order in which they have failed.
+    pub(in crate::call) fn deferred(&self) -> &[usize] {
+        &self.deferred
+    }
+
+    /// Whether the call needs another node, and has only deferred ones left.
+    pub(super) fn needs_deferred(&self, successes_and_failures: (usize, usize)) -> bool {
+        !self.deferred.is_empty() && self.count_due(successes_and_failures) > self.ask_order.len()
+    }
+
+    /// Makes a deferred node the last of those that were not asked yet.
+    pub(super) fn recall(&mut self, node: usize) {
+        self.deferred.retain(|other| *other != node);
+        self.ask_order.retain(|other| *other != node);
+        self.ask_order.push(node);
+        self.asked_count -= 1;
+    }
+
+    /// Takes the deferred nodes, whose failures the call then has to count.
+    pub(in crate::call) fn take_deferred(&mut self) -> Order {
+        std::mem::take(&mut self.deferred)
     }
 }
 

@@ -17,8 +17,8 @@ pub use self::retry::Retry;
 use crate::link::calls::entry::MailboxOverflow;
 use crate::link::queue::Overflow;
 
-/// How long a call may take.
-#[derive(Clone, Copy, Debug)]
+/// How long a call may take. A longer timeout compares as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timeout {
     After(Duration),
     Never,
@@ -103,6 +103,9 @@ impl CallOptions {
 
     /// Sets whether requests wait, within their deadline, for a node that is known to be down. By default, they
     /// fail at once on such a node, so quorum calls decide early.
+    ///
+    /// A [failover](crate::Rpc::failover) passes such a node either way. With this option, it waits once no other node is left,
+    /// and asks the first node that comes back.
     #[must_use]
     pub fn wait_for_ready(mut self, wait: bool) -> Self {
         self.wait_for_ready = Some(wait);
@@ -266,7 +269,8 @@ macro_rules! single_reply_options {
             self.configure_call(|description| description.setup.options.essential = Some(is_essential))
         }
 
-        /// Asks nodes again after transient errors, where that is safe. See [`Retry`](crate::Retry).
+        /// Asks nodes again after transient errors, where that is safe. See [`Retry`](crate::Retry). A staged call or a failover
+        /// needs a `Retry` with [rounds](crate::Retry::rounds).
         pub fn retry(self, retry: crate::link::calls::options::Retry) -> Self {
             self.configure_call(|description| {
                 description.setup.options.retry = Some(::std::sync::Arc::new(retry))

@@ -23,8 +23,8 @@ use crate::link::backoff::Backoff;
 /// While a node is [overloaded](crate::NodeErrorKind::Overloaded), retries have a budget: one for every ten calls of the
 /// method, and ten that can be saved up. Without budget, the failure stands.
 ///
-/// Only rpcs and quorum calls are retried. One-way and streaming calls are not, nor are
-/// [staged](crate::QuorumCall::staged) ones and failovers, which ask the next node instead. Unsent requests, and
+/// Only rpcs and quorum calls are retried; one-way calls, streaming calls and uploads are not. [Staged](crate::QuorumCall::staged)
+/// calls and failovers ask the next node instead, and ignore a `Retry` unless it has [`rounds`](Self::rounds). Unsent requests, and
 /// idempotent ones whose connection broke, are sent after a reconnect even without a `Retry`.
 ///
 /// - *Order*: a node that is asked again gets the request at that time, which may be after calls that were
@@ -50,6 +50,7 @@ pub struct Retry {
     attempt_timeout: Option<Duration>,
     backoff: Backoff,
     filter: Option<fn(&NodeError) -> bool>,
+    has_rounds: bool,
 }
 
 /// The shortest delay before a retry.
@@ -62,7 +63,7 @@ impl Retry {
     /// and the longest up to 1 s.
     pub fn up_to(attempts: u32) -> Self {
         let backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
-        Self { attempts, attempt_timeout: None, backoff, filter: None }
+        Self { attempts, attempt_timeout: None, backoff, filter: None, has_rounds: false }
     }
 
     /// Asks each node again until the deadline of the call. Use it where nodes restart or elect a leader, which
@@ -95,6 +96,49 @@ impl Retry {
         self
     }
 
+    /// Applies this policy to [failovers](crate::Rpc::failover) and [staged](crate::QuorumCall::staged) calls, too. When such a call
+    /// has no node left to ask, it pauses for the [back-off](Self::backoff), and then asks the failed nodes in another *round*. So it
+    /// outlasts an election or a restart.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # trait Register { fn version(&self, _: ()) -> gorums::Rpc<(), u64>; }
+    /// # async fn run(node: impl Register, nodes: gorums::Configuration) -> Result<(), gorums::NodeError> {
+    /// let retry = gorums::Retry::until_deadline().rounds().attempt_timeout(Duration::from_secs(1));
+    /// let version = node.version(()).retry(retry).failover(&nodes).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// - A node is asked again after the errors that a failover passes: transient ones, `FAILED_PRECONDITION`, `UNIMPLEMENTED`, and
+    ///   those with a [hint](crate::Rpc::failover_with). [`only`](Self::only) narrows them down.
+    /// - [`up_to`](Self::up_to) counts the rounds, including the first. [`attempt_timeout`](Self::attempt_timeout) limits the wait
+    ///   for each node.
+    /// - A round asks the nodes in the order in which they have failed, but those that have timed out come last. It does not ask
+    ///   a node that has replied, or that is still working on the request.
+    /// - A request that may have taken effect is sent again only if its method is idempotent. Otherwise, a failover ends with an
+    ///   [ambiguous](NodeError::is_ambiguous) error, and a staged call goes on without that node.
+    /// - A node that the retry budget has no room for is not asked again. A failover then makes at most one more round.
+    ///
+    /// Other calls retry as they do without this method.
+    #[must_use]
+    pub fn rounds(mut self) -> Self {
+        self.has_rounds = true;
+        self
+    }
+
+    pub(crate) fn has_rounds(&self) -> bool {
+        self.has_rounds
+    }
+
+    /// The same policy, except that each failure is final.
+    pub(crate) fn without_retries(self) -> Self {
+        Self { attempts: 1, ..self }
+    }
+
+    pub(crate) fn timeout_of_attempts(&self) -> Option<Duration> {
+        self.attempt_timeout
+    }
+
     pub(crate) fn has_retries_or_attempt_timeout(&self) -> bool {
         self.attempts > 1 || self.attempt_timeout.is_some()
     }
@@ -106,7 +150,12 @@ impl Retry {
 
     /// Whether the policy wants another attempt, after `attempts` attempts of which the last failed with `error`.
     pub(crate) fn wants_retry(&self, error: &NodeError, attempts: u32) -> bool {
-        attempts < self.attempts && error.is_transient() && self.filter.is_none_or(|picks| picks(error))
+        error.is_transient() && self.allows_retry(error, attempts)
+    }
+
+    /// Like [`wants_retry`](Self::wants_retry), whatever the class of the error is.
+    pub(crate) fn allows_retry(&self, error: &NodeError, attempts: u32) -> bool {
+        attempts < self.attempts && self.filter.is_none_or(|picks| picks(error))
     }
 
     /// The back-off before the next attempt at a node that has failed `failures` times.

@@ -1,0 +1,82 @@
+//! An rpc that asks one node after the other: which nodes it has, what it does after an error, and the error that it ends with.
+
+use std::mem;
+use std::sync::Arc;
+
+use crate::call::ignored_options;
+use crate::call::reader::{AnyDecoder, Reader};
+use crate::call::schedule::Schedule;
+use crate::call::stage::{Stage, failover_order};
+use crate::call::start::Setup;
+use crate::error::{NodeError, NodeErrorKind};
+use crate::id::NodeId;
+use crate::link::node::members::{Members, Targets};
+
+/// Names the node that a failover asks after an error.
+pub(super) type Hint<'a> = dyn FnMut(&NodeError) -> Option<NodeId> + 'a;
+
+/// Makes a call ask its own node first, and then the other `nodes`.
+pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
+    let first = setup.targets.get(0).clone();
+    setup.options.order_key = setup.options.order_key.or(first.order_key());
+    let mut all = Vec::with_capacity(nodes.nodes().len() + 1);
+    all.push(first.clone());
+    failover_order(nodes.nodes(), &first).iter().for_each(|index| all.push(nodes.nodes()[*index].clone()));
+    // The call has its options already. Those of `nodes` are kept only to tell the user that they do not apply.
+    setup.targets = Targets::Many(Arc::new(nodes.with_nodes(all, nodes.call_options().cloned())));
+    setup.stage = Some(Box::new(Stage::failover(setup.method.idempotent)));
+}
+
+impl Reader {
+    /// Handles the error of a node of an rpc. Returns the error of the call, unless it is a failover that goes on.
+    #[cold]
+    pub(super) fn fail_over(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        (node, error): (NodeId, NodeError),
+        hint: Option<&mut Hint<'_>>,
+    ) -> Option<NodeError> {
+        let hint = hint.filter(|_| !self.has_call_ended && !error.is_left_out());
+        let hinted = hint.and_then(|hint| hint(&error));
+        let attempts = match self.schedule.as_deref_mut() {
+            Some(Schedule::Attempts(attempts)) if attempts.scheduler.is_failover() => attempts,
+            _ => return Some(error),
+        };
+        let goes_on = attempts.try_fail_over(&mut self.flight, node, &error, hinted);
+        // That the call has ended says less about a node than its error in the round before, so keep both.
+        if self.has_call_ended || self.flight.is_near_or_past_deadline() {
+            self.failures.push(error);
+        } else {
+            error.replace_in(&mut self.failures);
+        }
+        if goes_on { None } else { self.end_failover(decoder) }
+    }
+
+    /// Ends a failover with the error of the node that has failed last, and adds those of the other nodes. `None` if there is no
+    /// error, because the call has returned already.
+    #[cold]
+    pub(super) fn end_failover(&mut self, decoder: &mut dyn AnyDecoder) -> Option<NodeError> {
+        let has_failed = |error: &NodeError| !matches!(error.kind(), NodeErrorKind::Cancelled);
+        let mut others = mem::take(&mut self.failures);
+        let last = others.iter().rposition(has_failed).or(others.len().checked_sub(1))?;
+        let mut error = others.remove(last);
+        // A node that the call has passed may be silent still, or may have answered just now.
+        for reply in self.flight.close_and_take_unread().0 {
+            match reply.result {
+                Ok(_) => error = error.after_earlier(),
+                Err(fault) => others.push(self.flight.node_error(reply.target, fault)),
+            }
+        }
+        for (_, unanswered) in self.take_unanswered_errors(&NodeErrorKind::Cancelled) {
+            others.push(unanswered);
+        }
+        while let Some((_, result)) = self.take_buffered(decoder) {
+            match result {
+                Ok(()) => error = error.after_earlier(),
+                Err(other) => others.push(other),
+            }
+        }
+        ignored_options::note_timeout_of_failover(&self.flight, &mut error);
+        Some(error.with_earlier_errors(others))
+    }
+}

@@ -1,0 +1,131 @@
+//! Tells users about options that seem to apply to a call, but do not. Released programs may rely on that, so they stay ignored.
+
+use std::sync::{Arc, Once};
+
+use futures_util::future::BoxFuture;
+use tonic::metadata::MetadataMap;
+
+use crate::call::flight::Flight;
+use crate::error::NodeError;
+use crate::link::calls::options::{CallOptions, Retry, Timeout};
+use crate::link::node::members::Targets;
+use crate::link::pool::Pool;
+
+/// The start of the metadata keys that `Members` adds to its configurations.
+const OWN_KEY_PREFIX: &str = "gorums-";
+
+tokio::task_local! {
+    /// The timeout of the `each` whose function is being polled, if it is longer than the default of the function's calls.
+    static TIMEOUT_OF_EACH: Timeout;
+}
+
+/// Warns of the options that a staged call or a failover ignores. `options` are those of the call.
+pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, method: &str, is_failover: bool) {
+    let of_configuration = targets.call_options();
+    let of_builder = targets.nodes().first().and_then(|node| node.default_options());
+    if let Some(retry) = &options.retry {
+        // A default is meant for the calls that can use it.
+        let has_it = |defaults: Option<&CallOptions>| {
+            defaults
+                .and_then(|defaults| defaults.retry.as_ref())
+                .is_some_and(|other| Arc::ptr_eq(other, retry))
+        };
+        if !has_it(of_configuration) && !has_it(of_builder) {
+            warn_if_retry_lacks_rounds(retry, method);
+        }
+    }
+    if is_failover && let Some(key) = dropped_key(options, of_configuration, of_builder) {
+        static WARNED: Once = Once::new();
+        warn_once(
+            &WARNED,
+            method,
+            format_args!(
+                "a failover does not send the metadata that its configuration has from `with_options`, such as `{key}`: \
+                 pass the same options to the call, with `.options(..)`"
+            ),
+        );
+    }
+}
+
+/// Warns if a staged call or a failover has to ignore the `retry` that was set on it.
+pub(super) fn warn_if_retry_lacks_rounds(retry: &Retry, method: &str) {
+    static WARNED: Once = Once::new();
+    if retry.has_retries_or_attempt_timeout() && !retry.has_rounds() {
+        let text = format_args!(
+            "a staged call or a failover ignores its `retry`: add `.rounds()` to the `Retry`, so that the call asks \
+             its nodes again"
+        );
+        warn_once(&WARNED, method, text);
+    }
+}
+
+fn warn_once(warned: &Once, method: &str, text: std::fmt::Arguments<'_>) {
+    warned.call_once(|| tracing::warn!(method, "{text}"));
+}
+
+/// A key of the user for which the configuration has other values than the call, although the call has set none of its own.
+fn dropped_key<'a>(
+    of_call: &CallOptions,
+    of_configuration: Option<&'a CallOptions>,
+    of_builder: Option<&CallOptions>,
+) -> Option<&'a str> {
+    fn headers(options: Option<&CallOptions>) -> Option<&http::HeaderMap> {
+        options?.metadata.as_deref().map(MetadataMap::as_ref)
+    }
+    let configured = headers(of_configuration)?;
+    configured.keys().map(http::HeaderName::as_str).find(|key| {
+        let values =
+            |options| headers(options).map(|all| all.get_all(*key)).filter(|all| all.iter().next().is_some());
+        let sent = values(Some(of_call));
+        !key.starts_with(OWN_KEY_PREFIX) && sent != values(of_configuration) && sent == values(of_builder)
+    })
+}
+
+/// The timeout of a call on one node of this pool, unless the call sets its own.
+pub(super) fn default_timeout(pool: &Pool) -> Timeout {
+    let options = pool.options();
+    options
+        .call_options
+        .as_ref()
+        .and_then(|options| options.timeout)
+        .unwrap_or(Timeout::After(options.timeout))
+}
+
+/// Lets the calls that a function of `each` makes name its `timeout` in their errors.
+pub(super) fn with_timeout_of_each<T: 'static>(
+    timeout: Timeout,
+    function: BoxFuture<'static, T>,
+) -> BoxFuture<'static, T> {
+    Box::pin(TIMEOUT_OF_EACH.scope(timeout, function))
+}
+
+/// If a step of `each` has run out of its default time, adds the longer timeout of `each` to its error.
+#[cold]
+pub(super) fn note_timeout_of_each(flight: &Flight, error: &mut NodeError) {
+    let timeout = TIMEOUT_OF_EACH.try_with(|timeout| *timeout).ok();
+    note_longer_timeout(flight, error, timeout, "`each` does not apply to its steps");
+}
+
+/// If a failover has run out of its default time, adds the longer timeout of its configuration to its error.
+pub(super) fn note_timeout_of_failover(flight: &Flight, error: &mut NodeError) {
+    let timeout = flight.targets.call_options().and_then(|options| options.timeout);
+    note_longer_timeout(flight, error, timeout, "the configuration does not apply to a failover");
+}
+
+fn note_longer_timeout(flight: &Flight, error: &mut NodeError, ignored: Option<Timeout>, why: &str) {
+    let (Some(ignored), Some(deadline), Some(pool)) = (ignored, flight.deadline(), flight.targets.pool())
+    else {
+        return;
+    };
+    let applied = deadline - flight.started;
+    let default = default_timeout(pool);
+    if Timeout::After(applied) == default && ignored > default && flight.is_near_or_past_deadline() {
+        let (ignored, remedy) = match ignored {
+            Timeout::After(timeout) => (format!("timeout of {timeout:?}"), "timeout(..)"),
+            Timeout::Never => ("`no_timeout`".to_owned(), "no_timeout()"),
+        };
+        error.set_note(format!(
+            "the call had {applied:?}, because the {ignored} of {why}: add `.{remedy}` to the call"
+        ));
+    }
+}

@@ -1,0 +1,121 @@
+//! When a staged call or a failover asks more nodes, and when it begins another round.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::selection::{Order, Selection};
+
+/// Which nodes a call asks if those that it has asked are slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::call) enum Hedge {
+    /// All others, after this delay.
+    AllAfter(Duration),
+    /// The next one, when the last has had its share of the time that is left.
+    OneByOne,
+    /// None, because the request must not run twice.
+    Never,
+}
+
+/// The progress of a call that does not ask all its nodes at once.
+pub(in crate::call) struct Stages {
+    pub(in crate::call) selection: Selection,
+    pub(in crate::call) hedge: Hedge,
+    deadline: Option<Instant>,
+    /// When more nodes are asked although none has failed.
+    next_stage_at: Option<Instant>,
+    /// The number of the current round, from 1 up.
+    pub(in crate::call) round: u32,
+    /// The pause before the next round; `None` while no failure has asked for that round.
+    backoff: Option<Duration>,
+    /// When the next round begins. It is set once the call needs another node, and has only deferred ones left.
+    next_round_at: Option<Instant>,
+}
+
+impl Stages {
+    pub(in crate::call) fn new(
+        selection: Selection,
+        hedge: Hedge,
+        now: Instant,
+        deadline: Option<Instant>,
+    ) -> Self {
+        let mut stages = Self {
+            selection,
+            hedge,
+            deadline,
+            next_stage_at: None,
+            round: 1,
+            backoff: None,
+            next_round_at: None,
+        };
+        stages.schedule_last_stage(now);
+        stages
+    }
+
+    fn schedule_last_stage(&mut self, now: Instant) {
+        if let Hedge::AllAfter(delay) = self.hedge {
+            // Leave half of the time to the other nodes.
+            let delay = self.deadline.map_or(delay, |deadline| delay.min((deadline - now) / 2));
+            self.next_stage_at = now.checked_add(delay);
+        }
+    }
+
+    /// Takes the nodes to ask now. If the call needs more than are left, the back-off before its next round begins.
+    pub(in crate::call) fn take_nodes_to_ask(&mut self, successes_and_failures: (usize, usize)) -> Order {
+        let nodes = Order::from_slice(self.selection.take_nodes_to_ask(successes_and_failures));
+        if self.hedge == Hedge::OneByOne && !nodes.is_empty() {
+            // The deferred nodes get one share together.
+            let others = self.selection.unasked_count() + self.selection.deferred().len().min(1);
+            let now = Instant::now();
+            self.next_stage_at = self.deadline.map(|deadline| now + (deadline - now) / (others as u32 + 1));
+        }
+        if let Some(backoff) = self.backoff
+            && self.selection.needs_deferred(successes_and_failures)
+        {
+            self.next_round_at.get_or_insert_with(|| Instant::now() + backoff);
+        }
+        nodes
+    }
+
+    /// Keeps a failed node for the next round. The first failure of a round chooses the back-off, which this returns.
+    pub(in crate::call) fn defer_to_next_round(&mut self, node: usize, backoff: Duration) -> Duration {
+        self.selection.defer(node);
+        *self.backoff.get_or_insert(backoff)
+    }
+
+    /// The nodes that are down and that the call has to wait for, because no other node and no further round is left.
+    pub(in crate::call) fn awaited_nodes(&self, successes_and_failures: (usize, usize)) -> &[usize] {
+        let is_waiting = self.backoff.is_none() && self.selection.needs_deferred(successes_and_failures);
+        if is_waiting { self.selection.deferred() } else { &[] }
+    }
+
+    /// When the call has to [advance](Self::advance).
+    pub(in crate::call) fn next_change_at(&self) -> Option<Instant> {
+        let has_more_nodes = self.selection.unasked_count() + self.selection.deferred().len() > 0;
+        self.next_round_at.or(self.next_stage_at.filter(|_| has_more_nodes))
+    }
+
+    /// Begins the next stage or, after a back-off, the next round, which asks the `deferred` nodes in this order.
+    pub(in crate::call) fn advance(&mut self, deferred: &[usize], successes_and_failures: (usize, usize)) {
+        self.next_stage_at = None;
+        if self.next_round_at.take().is_some() {
+            (self.round, self.backoff) = (self.round.saturating_add(1), None);
+            self.recall(deferred, successes_and_failures);
+            self.schedule_last_stage(Instant::now());
+        } else {
+            let is_last_stage = matches!(self.hedge, Hedge::AllAfter(_));
+            self.selection.raise_wanted_node_count(if is_last_stage { usize::MAX } else { 1 });
+        }
+    }
+
+    /// Lets the call ask these deferred nodes again.
+    pub(in crate::call) fn recall(&mut self, nodes: &[usize], (_, failures): (usize, usize)) {
+        for node in nodes {
+            self.selection.recall(*node);
+        }
+        if self.hedge == Hedge::OneByOne {
+            // Silent nodes that the call has passed may have failed since. It still asks only one node at a time.
+            self.selection.want_one_more_node(failures);
+        }
+    }
+}
