@@ -59,6 +59,7 @@ mod postcard;
 mod ready_loops;
 mod reasons;
 mod recovery;
+mod retry_budget;
 mod shutdown;
 mod staged;
 mod streaming_calls;

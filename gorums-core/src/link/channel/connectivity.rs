@@ -168,3 +168,24 @@ impl Channel {
         self.poll_queue_until(cx, |_| self.take_redial_request())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::link::node::Node;
+
+    #[tokio::test]
+    async fn order_keys_accept_requests_as_soon_as_the_main_channel_does() {
+        for resume in [Channel::request_redial, Channel::mark_connected] {
+            let nodes = Node::detached(1);
+            let main = nodes.nodes()[0].channel();
+            let secondary = main.new_for_order_key(1);
+            for channel in [main, &secondary] {
+                channel.mark_disconnected(Arc::new(std::io::Error::other("refused")), true);
+            }
+            assert!(secondary.with_queue(|queue| queue.is_failing_fast()));
+            resume(main);
+            assert!(!secondary.with_queue(|queue| queue.is_failing_fast()));
+        }
+    }
+}

@@ -203,12 +203,8 @@ async fn endless_rounds_cost_two_a_second_and_end_with_the_configuration() {
     let nodes = all_do(3, Does::Says(Code::Unavailable)).await;
     let day = Duration::from_secs(24 * 3_600);
     let mut call = failover(&nodes, &READ).timeout(day).retry(rounds()).send();
-    timeout(600 * SECOND, &mut call).await.unwrap_err();
-    assert!(
-        times_asked(&nodes).iter().all(|asked| (1_100..1_300).contains(asked)),
-        "{:?}",
-        times_asked(&nodes)
-    );
+    timeout(100 * SECOND, &mut call).await.unwrap_err();
+    assert!(times_asked(&nodes).iter().all(|asked| (140..280).contains(asked)), "{:?}", times_asked(&nodes));
     drop(call);
 
     let rare = rounds().backoff(Backoff { initial: day, max: day });

@@ -117,6 +117,7 @@ impl Retry {
     ///   a node that has replied, or that is still working on the request.
     /// - A request that may have taken effect is sent again only if its method is idempotent. Otherwise, a failover ends with an
     ///   [ambiguous](NodeError::is_ambiguous) error, and a staged call goes on without that node.
+    /// - A staged call replaces a node that it may ask again by the next one in its order, even if its rule has no use for that node.
     /// - A node that the retry budget has no room for is not asked again. A failover then makes at most one more round.
     ///
     /// Other calls retry as they do without this method.
