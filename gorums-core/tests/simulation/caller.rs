@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use gorums::quorum::{self, QuorumRule};
-use gorums::testing::catalog::CallOption;
+use gorums::testing::catalog::{CallOption, ConfigurationSetting};
 use gorums::testing::sim;
 use gorums::{
     CallOptions, Configuration, MailboxOverflow, MetadataMap, Node, NodeError, NodeId, NodeReply, NodeTarget,
@@ -219,7 +219,7 @@ impl Calling {
 
     async fn follow_hints(&self, rpc: Rpc<Work, Done>, step: u32) {
         let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scene.plan.swarm.nodes + 2));
-        let mut answered = Vec::new();
+        let (mut answered, started) = (Vec::new(), sim::elapsed());
         let hint = |error: &NodeError| {
             // A request that cannot be encoded fails for all nodes at once, and none of them is asked.
             if !matches!(error.kind(), gorums::NodeErrorKind::Encode) {
@@ -229,15 +229,33 @@ impl Calling {
         };
         let result = rpc.failover_with(&self.nodes, hint).await;
         answered.extend(result.as_ref().map(|(node, _)| *node));
+        let call = self.call();
+        let times = |node, answers: &[NodeId]| answers.iter().filter(|other| **other == node).count();
+        // Without admission control there is no retry budget, so only the deadline can cut the rounds of such a call short.
+        let has_all_rounds =
+            self.scene.plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
+                && !call.is_idempotent
+                && !call.options.waits_for_ready
+                && call.timeout().is_none_or(|timeout| sim::elapsed() + oracle::SLACK < started + timeout);
+        if let Err(error) = &result
+            && has_all_rounds
+            && oracle::is_refusal(error)
+            && times(error.node(), &answered) != call.attempts()
+        {
+            let how = format_args!("call {} was answered by {answered:?}", self.number);
+            self.scene.violation("a failover makes all its rounds", how);
+        }
         for (position, &node) in answered.iter().enumerate().skip(1) {
             let earlier = &answered[..position];
             let hinted = hint_of(earlier[position - 1]).filter(|id| self.nodes.node(*id).is_some());
-            let due = hinted.filter(|id| !earlier.contains(id));
-            // An idempotent call passes silent nodes, so their answers may come in any order.
-            let is_ignored = due.is_some_and(|due| due != node) && !self.call().is_idempotent;
-            if is_ignored || earlier.contains(&node) {
+            let due = hinted.filter(|id| times(*id, earlier) == 0);
+            // An idempotent call passes silent nodes, so their answers may come in any order. With `wait_for_ready`, the hint does not
+            // hear of a node that is down.
+            let is_ignored =
+                due.is_some_and(|due| due != node) && !call.is_idempotent && !call.options.waits_for_ready;
+            if is_ignored || times(node, earlier) >= call.attempts() {
                 let how = format_args!("call {} was answered by {answered:?}", self.number);
-                self.scene.violation("a failover follows hints, and asks each node once", how);
+                self.scene.violation("a failover follows hints, and asks each node once in a round", how);
             }
             sim::reached(if due == Some(node) { "a hint was followed" } else { "a hint was of no use" });
         }
@@ -398,7 +416,7 @@ impl Calling {
         match result {
             Ok(replies) => self.decided(Ok(replies)),
             Err(error) => {
-                self.failed(&error);
+                error.earlier_errors().iter().chain([&error]).for_each(|error| self.failed(error));
                 self.set_result(CallResult::NodeFailed(error));
             }
         }
@@ -478,6 +496,7 @@ impl Calling {
 
 fn retry(retries: Retries) -> Retry {
     let retry = Retry::up_to(retries.attempts);
+    let retry = if retries.has_rounds { retry.rounds() } else { retry };
     match retries.attempt_timeout {
         Some(timeout) => retry.attempt_timeout(timeout),
         None => retry,

@@ -24,6 +24,7 @@ mod plain;
 mod plan;
 mod record;
 mod recovery;
+mod redial;
 mod service;
 #[path = "../common/tonic_client.rs"]
 mod tonic_client;

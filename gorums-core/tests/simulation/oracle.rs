@@ -3,6 +3,7 @@
 mod effects;
 mod ends;
 mod errors;
+mod failover;
 mod limits;
 mod missed;
 mod order;
@@ -12,6 +13,7 @@ use std::fmt::Display;
 use gorums::testing::sim;
 use gorums::{Code, Configuration, NodeError, NodeErrorKind};
 
+pub use self::ends::SLACK;
 use self::limits::Load;
 pub use self::limits::is_exhausted;
 use crate::plan::Plan;
@@ -71,6 +73,7 @@ pub fn judge(plan: &Plan, record: &mut Record) {
         case.called.nodes.values().for_each(count_fate);
         ends::judge(case, &record.runs, &mut verdict);
         effects::judge(case, &mut verdict);
+        failover::judge(case, &mut verdict);
         errors::judge(case, &cases, &load, &mut verdict);
     }
     order::judge(plan, &record.runs, &mut verdict);
@@ -125,7 +128,7 @@ pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
 }
 
 /// Whether a handler has refused as it was told to.
-fn is_refusal(error: &NodeError) -> bool {
+pub fn is_refusal(error: &NodeError) -> bool {
     error.status().is_some_and(|status| REFUSALS.contains(&status.code()))
 }
 

@@ -28,6 +28,12 @@ pub(crate) enum Call {
     IdempotentFailover,
     /// A read that starts at a faulty node.
     FailoverFromFaulty,
+    /// A [`Failover`](Self::Failover) with `wait_for_ready`.
+    WaitingFailover,
+    /// A [`FailoverFromFaulty`](Self::FailoverFromFaulty) with `wait_for_ready`.
+    WaitingFailoverFromFaulty,
+    /// A [`Failover`](Self::Failover) with a `Retry` that it has to ignore.
+    RetriedFailover,
     /// A staged read, and then a [`Failover`](Self::Failover). Both choose their nodes by latency.
     StagedAndFailover,
     /// To a faulty node.
@@ -43,7 +49,7 @@ pub(crate) struct Failure {
 }
 
 impl Call {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::Majority,
         Self::Ordered,
         Self::OrderKey,
@@ -57,6 +63,9 @@ impl Call {
         Self::Failover,
         Self::IdempotentFailover,
         Self::FailoverFromFaulty,
+        Self::WaitingFailover,
+        Self::WaitingFailoverFromFaulty,
+        Self::RetriedFailover,
         Self::StagedAndFailover,
         Self::Unicast,
         Self::Multicast,
@@ -82,6 +91,11 @@ impl Call {
             Self::Failover => _ = follower.write(true).failover(nodes).await?,
             Self::IdempotentFailover => _ = follower.read(true).failover(nodes).await?,
             Self::FailoverFromFaulty => _ = faulty.read(false).failover(nodes).await?,
+            Self::WaitingFailover => _ = follower.write(true).wait_for_ready(true).failover(nodes).await?,
+            Self::WaitingFailoverFromFaulty => {
+                _ = faulty.read(false).wait_for_ready(true).failover(nodes).await?
+            }
+            Self::RetriedFailover => _ = follower.write(true).retry(Retry::up_to(3)).failover(nodes).await?,
             Self::StagedAndFailover => {
                 staged_read().await?;
                 follower.write(true).failover(nodes).await?;

@@ -64,9 +64,14 @@ fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
         case.violates(verdict, "G10 the right server", format_args!("was handled by node {node}"));
     }
     sim::count("a request was repeated", (runs > 1).into());
+    if case.call.is_staged() && case.call.attempts() > 1 {
+        let is_failover = case.call.kind == CallKind::Rpc;
+        let state =
+            if is_failover { "a failover made another round" } else { "a staged call made another round" };
+        sim::count(state, (runs > 1).into());
+    }
     // A retry may repeat a request that was refused.
-    let counted = if case.call.options.retry.is_some() { effects } else { runs };
-    if counted > 1 && !case.call.may_repeat() {
+    if (effects > 1 || runs > case.call.attempts()) && !case.call.may_repeat() {
         case.violates(verdict, "G5 no silent repeat", format_args!("ran {runs} times at node {node}"));
     }
 }

@@ -141,6 +141,8 @@ pub enum Timeout {
 pub struct Retries {
     pub attempts: u32,
     pub attempt_timeout: Option<Duration>,
+    /// Without rounds, failovers and staged calls ignore their retries.
+    pub has_rounds: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -193,7 +195,7 @@ pub enum Outcome {
 impl Call {
     pub fn draw(swarm: &Swarm, client: usize) -> Self {
         let (kind, size) = (one_of(&swarm.kinds), draw_size(swarm));
-        let handler = Handler::draw(swarm);
+        let mut handler = Handler::draw(swarm);
         let caller = match () {
             () if swarm.uses(Feature::DroppedCalls, 0.2) => Caller::DropsAfter(millis(0..=400)),
             () if swarm.uses(Feature::StalledCallers, 0.1) => {
@@ -203,6 +205,10 @@ impl Call {
         };
         let shape = Shape::draw(swarm, kind, size, handler.reply_size);
         let mut options = Options::draw(swarm, shape);
+        // Rounds need nodes that refuse, as in an election.
+        if shape.is_staged() && options.retry.is_some() && chance(0.5) {
+            handler.outcome = one_of(&[Outcome::Refuses, Outcome::IsBusyOnce]);
+        }
         // Two such uploads can each hold the lock or the place that the other needs at another node. Only a deadline ends that.
         let is_exclusive = handler.locks || swarm.limits.handlers_per_method.is_some();
         if is_exclusive && kind == CallKind::QuorumUpload && options.timeout == Timeout::Never {
@@ -298,12 +304,13 @@ impl Call {
 
     /// Whether it asks some nodes only later, or not at all.
     pub fn is_staged(&self) -> bool {
-        matches!(
-            self.shape,
-            Shape::Rpc { fails_over: true, .. }
-                | Shape::Quorum { is_staged: true, .. }
-                | Shape::Each { is_staged: true, .. }
-        )
+        self.shape.is_staged()
+    }
+
+    /// How often it may ask one node, apart from sending a request again after a broken connection.
+    pub fn attempts(&self) -> usize {
+        let retries = self.options.retry.filter(|retries| retries.has_rounds || !self.is_staged());
+        retries.map_or(1, |retries| retries.attempts as usize)
     }
 
     /// Whether G1 promises it a place among the other calls of its client.
@@ -349,6 +356,15 @@ fn draw_size(swarm: &Swarm) -> usize {
 }
 
 impl Shape {
+    fn is_staged(self) -> bool {
+        matches!(
+            self,
+            Self::Rpc { fails_over: true, .. }
+                | Self::Quorum { is_staged: true, .. }
+                | Self::Each { is_staged: true, .. }
+        )
+    }
+
     fn draw(swarm: &Swarm, kind: CallKind, size: usize, reply_size: usize) -> Self {
         let (node, some) = (number(1..=swarm.nodes as usize) as u32, number(1..=swarm.nodes as usize));
         let (terminal, is_staged) = (Terminal::draw(swarm), swarm.uses(Feature::Stages, 0.3));
@@ -437,9 +453,10 @@ impl Options {
                     options.overflow = Some(one_of(&all));
                 }
                 CallOption::OrderKey => options.order_key = one_of(&[0, 0, 1, 2]),
-                CallOption::Retry if has_one_reply && chance(0.5) => {
+                CallOption::Retry if has_one_reply && chance(if shape.is_staged() { 0.9 } else { 0.5 }) => {
                     let attempt_timeout = chance(0.3).then(|| millis(30..=500));
-                    options.retry = Some(Retries { attempts: number(2..=5) as u32, attempt_timeout });
+                    let attempts = number(2..=5) as u32;
+                    options.retry = Some(Retries { attempts, attempt_timeout, has_rounds: chance(0.8) });
                 }
                 CallOption::Mailbox if matches!(shape, Shape::Stream { .. }) && chance(0.4) => {
                     let overflow = one_of(&[MailboxOverflow::Fail, MailboxOverflow::KeepNewest]);

@@ -1,0 +1,29 @@
+//! What a failed failover has to have tried, and what its error has to say.
+
+use gorums::testing::sim;
+use gorums::{NodeError, NodeErrorKind};
+
+use super::{Case, is_refusal};
+use crate::plan::call::Shape;
+use crate::record::CallResult;
+use crate::verdict::Verdict;
+
+pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
+    let Shape::Rpc { fails_over: true, .. } = case.call.shape else { return };
+    sim::count("a failover had wait_for_ready", case.call.options.waits_for_ready.into());
+    let Some((_, CallResult::NodeFailed(error))) = &case.called.result else { return };
+    let errors = || error.earlier_errors().iter().chain([error]);
+    // A node that has replied just as the call has ended has no error.
+    let has_failed =
+        |node| case.runs_at(node).any(|_| true) && case.runs_at(node).all(|run| run.completed.is_none());
+    if let Some(node) =
+        case.plan.nodes().find(|node| has_failed(*node) && errors().all(|error| error.node() != *node))
+    {
+        let how = format_args!("has no error of node {node}: {error:#}");
+        case.violates(verdict, "a failover keeps the error of each node", how);
+    }
+    let is_down = |error: &NodeError| matches!(error.kind(), NodeErrorKind::Unavailable);
+    if case.call.options.waits_for_ready && (is_down(error) || is_refusal(error) && errors().any(is_down)) {
+        case.violates(verdict, "a failover waits for its last nodes", format_args!("failed with {error:#}"));
+    }
+}
