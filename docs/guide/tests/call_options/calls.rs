@@ -1,0 +1,143 @@
+//! The rows of the table, and the call that each stands for.
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, stream};
+use gorums::testing::catalog::CallKind;
+use gorums::{CallOptions, Each, NodeError, Replies, Stage};
+
+use crate::nodes::{SECOND, WorkClient, WorkNodeClient, World};
+use crate::probes::Probe;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Row {
+    Rpc,
+    Failover,
+    Unicast,
+    Multicast,
+    QuorumCall,
+    Staged,
+    Correctable,
+    MembersCall,
+    Stream,
+    CorrectableStream,
+    NodeStream,
+    Upload,
+    QuorumUpload,
+    Each,
+    StagedEach,
+    Step,
+    Peers,
+    Clients,
+    Caller,
+}
+
+impl Row {
+    /// Calls over connections that the other end has opened.
+    pub const CALLBACKS: &[Self] = &[Self::Peers, Self::Clients, Self::Caller];
+
+    /// A new kind of call does not compile without a row.
+    pub fn of(kind: CallKind) -> &'static [Self] {
+        match kind {
+            CallKind::Rpc => &[Self::Rpc, Self::Failover],
+            CallKind::Unicast => &[Self::Unicast],
+            CallKind::Multicast => &[Self::Multicast],
+            CallKind::QuorumCall => &[Self::QuorumCall, Self::Staged, Self::Correctable, Self::MembersCall],
+            CallKind::StreamingQuorumCall => &[Self::Stream, Self::CorrectableStream, Self::NodeStream],
+            CallKind::Upload => &[Self::Upload],
+            CallKind::QuorumUpload => &[Self::QuorumUpload],
+            CallKind::Each => &[Self::Each, Self::StagedEach, Self::Step],
+        }
+    }
+
+    /// The first cell of the row in the guide.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Rpc => "rpc",
+            Self::Failover => "failover",
+            Self::Unicast => "unicast",
+            Self::Multicast => "multicast",
+            Self::QuorumCall => "quorum call",
+            Self::Staged => "staged call",
+            Self::Correctable => "correctable call",
+            Self::MembersCall => "`members.call`",
+            Self::Stream => "streaming quorum call",
+            Self::CorrectableStream => "correctable streaming call",
+            Self::NodeStream => "streaming rpc",
+            Self::Upload => "upload to one node",
+            Self::QuorumUpload => "upload to all nodes",
+            Self::Each => "`each` as a whole",
+            Self::StagedEach => "staged `each` as a whole",
+            Self::Step => "an rpc inside `each`",
+            Self::Peers => "calls on `peers()`",
+            Self::Clients => "calls on `clients()`",
+            Self::Caller => "calls on `ctx.caller()`",
+        }
+    }
+}
+
+impl World {
+    /// The call of the row. It starts at its first poll, and returns whether it has succeeded.
+    pub fn call(&self) -> LocalBoxFuture<'_, bool> {
+        let Self { nodes, node, .. } = self;
+        let options = if self.is_set_on_call { self.probe.options() } else { CallOptions::new() };
+        let (stage, chunks) = (Stage::adaptive(), || stream::iter([1, 2]));
+        Box::pin(async move {
+            match self.kind_of_call() {
+                Row::Rpc => node.ask().options(options).await.is_ok(),
+                Row::Failover => node.ask().options(options).failover(nodes).await.is_ok(),
+                Row::Unicast => node.tell().options(options).await.is_ok(),
+                Row::Multicast => nodes.tell().options(options).all().await.is_ok(),
+                Row::QuorumCall => nodes.ask().options(options).majority().await.is_ok(),
+                Row::Staged => nodes.ask().options(options).staged(stage).majority().await.is_ok(),
+                Row::Correctable => nodes.ask().options(options).correctable(2).done().await.is_ok(),
+                Row::MembersCall => {
+                    let members = self.members.as_ref().unwrap();
+                    members.call(|nodes| nodes.ask().options(options.clone())).majority().await.is_ok()
+                }
+                Row::Stream => is_complete(nodes.watch().options(options).send()).await,
+                Row::CorrectableStream => nodes.watch().options(options).correctable(3).done().await.is_ok(),
+                Row::NodeStream => is_complete(node.watch().options(options).send()).await,
+                Row::Upload => node.put(chunks()).options(options).await.is_ok(),
+                Row::QuorumUpload => nodes.put(chunks()).options(options).majority().await.is_ok(),
+                Row::Each => self.each().majority().await.is_ok(),
+                Row::StagedEach => self.each().staged(stage).majority().await.is_ok(),
+                Row::Step => {
+                    let each = nodes.each(|node| node.ask().options(options.clone()));
+                    each.no_timeout().majority().await.is_ok()
+                }
+                Row::Peers | Row::Clients | Row::Caller => unreachable!("they are no kinds of calls"),
+            }
+        })
+    }
+
+    /// Callbacks can be of any kind, so they use one that has the option.
+    fn kind_of_call(&self) -> Row {
+        match (self.row, self.probe) {
+            (Row::Peers | Row::Clients, Probe::Overflow) => Row::Multicast,
+            (Row::Peers | Row::Clients, Probe::Mailbox) => Row::Stream,
+            (Row::Peers | Row::Clients, _) => Row::QuorumCall,
+            (Row::Caller, Probe::Overflow) => Row::Unicast,
+            (Row::Caller, Probe::Mailbox) => Row::NodeStream,
+            (Row::Caller, _) => Row::Rpc,
+            (row, _) => row,
+        }
+    }
+
+    /// An `each` whose steps use other connections, so that no option reaches them.
+    fn each(&self) -> Each<'static, (), NodeError> {
+        let plain = self.plain.clone();
+        let each = self.nodes.each(move |node| plain.node(node.id()).unwrap().ask().no_timeout());
+        match self.probe {
+            _ if !self.is_set_on_call => each,
+            Probe::Timeout => each.timeout(30 * SECOND),
+            Probe::NoTimeout => each.no_timeout(),
+            Probe::Essential => each.essential(true),
+            // `Each` has no other options.
+            probe => probe.retry().into_iter().fold(each, Each::retry),
+        }
+    }
+}
+
+async fn is_complete(updates: Replies<u32>) -> bool {
+    updates.collect::<Vec<_>>().await.iter().all(|update| update.result.is_ok())
+}

@@ -1,0 +1,99 @@
+//! Observes each cell of the table in `call-options.md`: where an option has to be set to apply to a kind of call.
+#![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
+
+mod calls;
+mod nodes;
+mod probes;
+
+use gorums::testing::catalog::{CallKind, CallOption};
+
+use self::calls::Row;
+use self::nodes::{Place, World};
+use self::probes::Probe;
+
+const PAGE: &str = include_str!("../../src/call-options.md");
+
+/// The columns of an option, each with the probes that have to agree on it. A new option does not compile without one.
+fn columns_of(option: CallOption) -> &'static [(&'static str, &'static [Probe])] {
+    match option {
+        CallOption::Timeout => &[("`timeout`", &[Probe::Timeout, Probe::NoTimeout])],
+        CallOption::Metadata => &[("`metadata`", &[Probe::Metadata])],
+        CallOption::WaitForReady => &[("`wait_for_ready`", &[Probe::WaitForReady])],
+        CallOption::Retry => &[
+            ("`retry`", &[Probe::Retry { has_rounds: false }, Probe::AttemptTimeout { has_rounds: false }]),
+            (
+                "`retry` with `rounds`",
+                &[Probe::Retry { has_rounds: true }, Probe::AttemptTimeout { has_rounds: true }],
+            ),
+        ],
+        CallOption::Essential => &[("`essential`", &[Probe::Essential])],
+        CallOption::OrderKey => &[("`order_key`", &[Probe::OrderKey])],
+        CallOption::Overflow => &[("`overflow`", &[Probe::Overflow])],
+        CallOption::Mailbox => &[("`mailbox`", &[Probe::Mailbox])],
+    }
+}
+
+#[test]
+#[ignore = "slow: starts a cluster for each of 900 calls"]
+fn each_option_applies_where_the_guide_says() {
+    let mut wrong = Vec::new();
+    for (column, probes) in CallOption::ALL.iter().flat_map(|option| columns_of(*option)) {
+        for probe in *probes {
+            wrong.extend(rows().filter_map(|row| compare(row, column, *probe, &places(row, *probe))));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn calls_check_the_view_and_fail_early_where_the_guide_says() {
+    let mut wrong = Vec::new();
+    for (column, probe) in [("view is checked", Probe::CheckedView), ("fails early", Probe::EarlyFailure)] {
+        for row in rows() {
+            let seen = match probe.makes_sense_for(row) {
+                false => "–",
+                true if has_effect(row, probe, None) => "yes",
+                true => "no",
+            };
+            wrong.extend(compare(row, column, probe, seen));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+fn rows() -> impl Iterator<Item = Row> {
+    CallKind::ALL.iter().flat_map(|kind| Row::of(*kind)).chain(Row::CALLBACKS).copied()
+}
+
+/// The text of a cell: the places at which setting the option has its effect.
+fn places(row: Row, probe: Probe) -> String {
+    if has_effect(row, probe, None) {
+        return "always".to_owned();
+    }
+    let all = [(Place::Builder, "B"), (Place::Configuration, "W"), (Place::Call, "C")];
+    let letters: Vec<_> = all
+        .iter()
+        .filter(|(place, _)| has_effect(row, probe, Some(*place)))
+        .map(|(_, letter)| *letter)
+        .collect();
+    if letters.is_empty() { "no".to_owned() } else { letters.join(" ") }
+}
+
+/// Makes one call on new nodes, with the option of the probe set at this place.
+fn has_effect(row: Row, probe: Probe, place: Option<Place>) -> bool {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(async { probe.observe(World::start(row, probe, place).await).await })
+}
+
+/// Describes the difference if the guide does not have what was `seen`.
+fn compare(row: Row, column: &str, probe: Probe, seen: &str) -> Option<String> {
+    let cells = |line: &'static str| line.split('|').map(str::trim).skip(1).collect::<Vec<_>>();
+    let mut table = PAGE.lines().skip_while(|line| !line.starts_with("| kind of call |")).map(cells);
+    let position = table.next().unwrap().iter().position(|name| *name == column);
+    let documented =
+        table.find(|cells| cells.first() == Some(&row.name())).zip(position).map(|(cells, at)| cells[at]);
+    (documented != Some(seen)).then(|| {
+        format!("{}, {column}: {probe:?} finds {seen:?}, but the guide says {documented:?}", row.name())
+    })
+}
