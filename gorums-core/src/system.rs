@@ -177,7 +177,7 @@ impl System {
     /// 2. The handlers of requests that have arrived over the configuration may finish and reply: those of this member's calls to
     ///    itself, and of other members' calls on their [`peers`](Self::peers). Requests that arrive later are not waited for.
     ///    This takes at most the configuration's [drain timeout](crate::ConfigurationBuilder::drain_timeout), and at most 10 s.
-    /// 3. The configuration is closed. Its calls get the rest of that timeout, but the previous step never shortens it below 1 s.
+    /// 3. The configuration is closed. Calls that are still in flight get the whole drain timeout.
     /// 4. The futures given to [`on_stop`](BoundSystem::on_stop) are awaited, in order.
     /// 5. The services are dropped.
     ///

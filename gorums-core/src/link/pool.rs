@@ -4,12 +4,11 @@ mod clock;
 #[cfg(feature = "_metrics")]
 pub(crate) mod metrics;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::{EnterGuard, Handle};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
@@ -92,8 +91,6 @@ pub(crate) struct Pool {
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
     close_token: CancellationToken,
-    /// The part of the drain timeout that was used up before the pool closed.
-    spent_drain_time: OnceLock<Duration>,
     /// Raised when the pool is aborted: its tasks then stop without writing their queued requests.
     pub(crate) abort_signal: AbortSignal,
     #[cfg(feature = "_metrics")]
@@ -116,7 +113,6 @@ impl Pool {
             home_runtime: Handle::try_current().ok(),
             clock_runtime_id: AtomicU64::new(0),
             close_token: CancellationToken::new(),
-            spent_drain_time: OnceLock::new(),
             abort_signal: AbortSignal::default(),
         })
     }
@@ -172,17 +168,6 @@ impl Pool {
     /// The token that is cancelled when the pool begins to close.
     pub(crate) fn closing(&self) -> &CancellationToken {
         &self.close_token
-    }
-
-    /// Leaves this much less of the drain timeout to the channels that close from now on.
-    pub(crate) fn spend_drain_time(&self, spent: Duration) {
-        self.spent_drain_time.get_or_init(|| spent);
-    }
-
-    /// The time from which the drain timeout runs for a channel that closes now.
-    pub(crate) fn drain_start(&self) -> Instant {
-        let now = Instant::now();
-        self.spent_drain_time.get().and_then(|spent| now.checked_sub(*spent)).unwrap_or(now)
     }
 
     /// Closes every node, and waits until all tasks and connections have ended. Queued requests are still written

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::configuration::Configuration;
@@ -24,8 +24,6 @@ use crate::util::task::Task;
 
 /// Some handlers end only when their calls fail as closed. Without this limit, they would hold up a stop for any drain timeout.
 const MAX_WAIT_FOR_HANDLERS: Duration = Duration::from_secs(10);
-/// What is always left of the drain timeout for the calls that have started while the configuration was still open.
-const MIN_TIME_TO_CLOSE: Duration = Duration::from_secs(1);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type OnStop = BoxFuture<'static, Result<(), BoxError>>;
@@ -42,16 +40,12 @@ pub(crate) struct SystemParts {
 }
 
 impl SystemParts {
-    /// Waits for the handlers on the configuration's channels, while they can still make calls. This counts towards the drain timeout
-    /// of the configuration, so that a handler which never returns does not delay a stop twice as long.
+    /// Waits for the handlers on the configuration's channels, while they can still make calls.
     pub(crate) fn finish_handlers(&self) -> Task {
-        let (pool, drain) = (self.configuration.get().pool().clone(), self.drain.clone());
-        Box::pin(async move {
-            let (start, drain_timeout) = (Instant::now(), pool.options().drain_timeout);
-            // Closing the configuration deals with the handlers that are left.
-            _ = timeout(drain_timeout.min(MAX_WAIT_FOR_HANDLERS), drain.run()).await;
-            pool.spend_drain_time(start.elapsed().min(drain_timeout.saturating_sub(MIN_TIME_TO_CLOSE)));
-        })
+        let limit = self.configuration.get().pool().options().drain_timeout.min(MAX_WAIT_FOR_HANDLERS);
+        let drain = self.drain.clone();
+        // Closing the configuration deals with the handlers that are left.
+        Box::pin(async move { _ = timeout(limit, drain.run()).await })
     }
 
     /// To be called when the server no longer runs.

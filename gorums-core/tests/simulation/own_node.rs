@@ -204,9 +204,9 @@ async fn stop(system: System, plan: &Plan, run: &Mutex<Run>) -> sim::Result {
     let start = Instant::now();
     system.stop().await?;
     let (rule, limit) = match (plan.has_paused_member, plan.has_hung_handler) {
-        (true, _) => (STOP_IS_BOUNDED, 2 * DRAIN_TIMEOUT + SECOND + SLACK),
-        // The server's handlers take less than a second, and the close may take another one.
-        (false, true) => (STOP_IS_BOUNDED, 2 * SECOND + DRAIN_TIMEOUT),
+        (true, _) => (STOP_IS_BOUNDED, 3 * DRAIN_TIMEOUT + SLACK),
+        // The server's handlers take less than a second.
+        (false, true) => (STOP_IS_BOUNDED, SECOND + 2 * DRAIN_TIMEOUT),
         (false, false) => (STOP_IS_PROMPT, 2 * SECOND),
     };
     if start.elapsed() > limit {

@@ -15,6 +15,7 @@ use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::{Progress, RawReply};
 use crate::link::ids::Target;
+use crate::transport::TransportError;
 
 /// Resolves when a node that was down is back.
 type Reconnect = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
@@ -41,7 +42,8 @@ impl Attempts {
         mut requests: PreparedRequests,
         flight: &mut Flight,
     ) -> Self {
-        let defers_down_nodes = scheduler.is_failover() && mem::take(&mut requests.template.wait_for_ready);
+        let has_other_nodes = scheduler.is_failover() && flight.node_count() > 1;
+        let defers_down_nodes = has_other_nodes && mem::take(&mut requests.template.wait_for_ready);
         let now = flight.started;
         for target in Target::all(flight.node_count()) {
             if scheduler.stages.is_none() {
@@ -81,8 +83,9 @@ impl Attempts {
     }
 
     fn try_defer_until_ready(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
-        // A request that loses a second connection may itself be what breaks them.
+        // If the node ends a second stream with an error while it has the request, the request may be the cause.
         let is_suspect = matches!(fault.kind, NodeErrorKind::ConnectionLost)
+            && fault.source.as_ref().is_some_and(TransportError::is_recurring_source)
             && self.scheduler.last_failure(target.index()).is_some_and(|(last, _)| last.is_ambiguous());
         let is_deferred = self.waits_after(fault) && !is_suspect && self.may_ask_again(flight, target);
         if is_deferred {

@@ -40,7 +40,7 @@ impl Channel {
 
     pub(crate) fn close_because(&self, cause: Option<Source>) {
         wake(self.make_room(|queue| {
-            self.closed_at.get_or_init(|| self.pool.drain_start());
+            self.closed_at.get_or_init(Instant::now);
             queue.close(cause)
         }));
         self.wake_tasks();

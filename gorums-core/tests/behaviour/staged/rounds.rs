@@ -303,6 +303,30 @@ async fn wait_for_ready_sends_again_only_what_is_safe_after_a_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wait_for_ready_outlasts_any_number_of_restarts() {
+    let mut nodes = all_do(2, Does::Hang).await;
+    let call = spawn(failover(&nodes, &SAFE).wait_for_ready(true).no_timeout().send());
+    for id in [1, 2].repeat(3) {
+        sleep(SECOND).await;
+        kill(&mut nodes, &[id]).await;
+        nodes.cluster.start(id).await;
+    }
+    nodes.set(2, Does::Reply(MS));
+    kill(&mut nodes, &[1]).await;
+    assert_eq!(call.await.unwrap().unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_another_node_the_request_waits_in_its_queue() {
+    let mut nodes = all_do(1, Does::Reply(MS)).await;
+    kill(&mut nodes, &[1]).await;
+    let unpolled = failover(&nodes, &READ).wait_for_ready(true).send();
+    nodes.cluster.start(1).await;
+    sleep(30 * SECOND).await;
+    assert_eq!(unpolled.await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rounds_outlast_a_restart_of_all_nodes() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1, 2, 3]).await;

@@ -15,8 +15,8 @@ use crate::common::{HOUR, MS, SECOND, eventually, spawn, spawn_at};
 const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
 /// The drain timeout of the members' configurations. That of their servers is much longer.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The close gets a second even if the handlers have used up the drain timeout.
-const LONGEST_STOP: Duration = Duration::from_secs(3);
+/// The handlers get the drain timeout, and then the close does.
+const LONGEST_STOP: Duration = DRAIN_TIMEOUT.saturating_mul(2);
 /// How long a handler works before it makes its call.
 const WORK: Duration = Duration::from_millis(50);
 const REQUESTS: usize = 10;
@@ -261,7 +261,7 @@ async fn an_endless_stream_does_not_delay_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_handler_and_a_hung_member_share_the_drain_timeout() {
+async fn a_hung_handler_and_a_hung_member_cost_a_bounded_time() {
     for caller in Caller::OVER_CONFIGURATION {
         let scene = Scene::new(caller).await;
         // A hung member that has dialled the first one would also delay its server.
