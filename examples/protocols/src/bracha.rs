@@ -19,7 +19,7 @@ use crate::lock;
 
 /// How long a node waits before it repeats a message that was not answered.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The pause after a permanent error. The message is still repeated, because an operator may mend the node.
+/// The pause after a permanent error. The message is still repeated, because an operator may fix the node.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
 
 /// A step of the broadcast of one value of one node.
@@ -148,12 +148,13 @@ impl Node {
             let (node, step) = (node.clone(), step.clone());
             tokio::spawn(async move {
                 loop {
-                    let sent = match &step {
-                        Step::Initial(message) => node.initial(message.clone()).await,
-                        Step::Echo(message) => node.echo(message.clone()).await,
-                        Step::Ready(message) => node.ready(message.clone()).await,
+                    let call = match &step {
+                        Step::Initial(message) => node.initial(message.clone()),
+                        Step::Echo(message) => node.echo(message.clone()),
+                        Step::Ready(message) => node.ready(message.clone()),
                     };
-                    match sent {
+                    // Waits for a node that is down. Otherwise, all messages that it has missed would be repeated after each pause.
+                    match call.wait_for_ready(true).await {
                         Ok(()) => return,
                         Err(error) if matches!(error.kind(), NodeErrorKind::Closed) => return,
                         Err(error) if error.is_transient() => sleep(PAUSE).await,

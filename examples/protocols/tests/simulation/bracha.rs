@@ -136,3 +136,19 @@ async fn a_refused_message_is_repeated_slowly_until_the_nodes_are_closed() {
     sleep(25_000 * MS).await;
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
 }
+
+/// A node that is down may miss any number of messages, so each has to cost little.
+#[tokio::test(start_paused = true)]
+async fn a_message_waits_for_a_node_that_is_down() {
+    let mut cluster = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
+    cluster.kill(1).await;
+    let nodes = cluster.configuration();
+    let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
+    node.broadcast(Message { origin: 1, number: 1, value: 7 });
+    sleep(12_000 * MS).await;
+    let queue = || nodes.nodes()[0].stats().queue;
+    assert_eq!((queue().offered, queue().sent), (3, 0), "one attempt for each timeout");
+    cluster.start(1).await;
+    sleep(6_000 * MS).await;
+    assert_eq!(queue().sent, 1);
+}
