@@ -57,6 +57,43 @@ pub enum Verdict {
 /// - It repeats every verdict except [`Undecided`](Verdict::Undecided) for ever. Replies that arrive later,
 ///   in a [grace period](crate::QuorumFuture::grace), may improve the output, but never take it away.
 /// - It has an output exactly if the verdict is [`Decided`](Verdict::Decided).
+///
+/// This rule needs a success of the leader. Use it as `Leader(id, Verdict::Undecided).and(majority())`:
+///
+/// ```
+/// use gorums::quorum::{QuorumRule, Reason, Verdict};
+/// use gorums::{NodeError, NodeId};
+///
+/// struct Leader(NodeId, Verdict);
+///
+/// impl QuorumRule<()> for Leader {
+///     type Output = ();
+///
+///     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
+///         if !nodes.contains(&self.0) {
+///             self.1 = Verdict::Impossible(Reason::Other("the leader is not called".into()));
+///         }
+///         self.1.clone()
+///     }
+///
+///     fn reply(&mut self, node: NodeId, reply: Result<(), NodeError>) -> Verdict {
+///         if node == self.0 && self.1 == Verdict::Undecided {
+///             let failed = Verdict::Impossible(Reason::Other("the leader has failed".into()));
+///             self.1 = if reply.is_ok() { Verdict::Decided } else { failed };
+///         }
+///         self.1.clone()
+///     }
+///
+///     fn output(self) -> Option<()> {
+///         (self.1 == Verdict::Decided).then_some(())
+///     }
+/// }
+/// # let [a, b] = [1, 2].map(|id| NodeId::new(id).unwrap());
+/// # let mut rule = Leader(b, Verdict::Undecided);
+/// # rule.begin(&[a, b]);
+/// # assert_eq!(rule.reply(a, Ok(())), Verdict::Undecided);
+/// # assert_eq!(rule.reply(b, Ok(())), Verdict::Decided);
+/// ```
 pub trait QuorumRule<Resp> {
     /// The result of the call.
     type Output;
