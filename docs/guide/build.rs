@@ -5,6 +5,8 @@
 
 #[path = "build/first_day.rs"]
 mod first_day;
+#[path = "build/recipes.rs"]
+mod recipes;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -27,6 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             fs::write(completed.join(page.file_name()), text)?;
         }
     }
+    recipes::write(&completed.join("outages"))?;
     first_day::write(&completed.join("first_day"))
 }
 

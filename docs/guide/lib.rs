@@ -1,5 +1,6 @@
 //! The code of the guide: the Rust blocks of its pages are doctests of this crate, and what they have in common is here.
 //! The blocks of the first day build on one another, so `tests/pages/first_day.rs` runs them instead.
+//! Code that users copy into their protocols also has to pass `tests/pages/outages.rs`.
 //!
 //! The pages are in `src`; `mdbook build docs/guide` makes a book of them. `build.rs` completes their code.
 

@@ -3,3 +3,5 @@
 
 pub mod failures;
 pub mod first_day;
+mod harness;
+mod outages;

@@ -1,0 +1,84 @@
+//! Puts the code of the pages into the tests of `tests/pages/outages`.
+//!
+//! There, a line `recipe!("page.md#heading");` stands for the first Rust block under that heading, and `"page.md#heading/2"` for the
+//! second. `recipe!("..", until = "text");` takes only the code before that text, and `from = "text"` takes the rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+
+const TESTS: &str = "tests/pages/outages";
+
+/// Writes the completed tests into `folder`, and `untested.txt`, which names the blocks that may make calls and are in no test.
+pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
+    println!("cargo::rerun-if-changed={TESTS}");
+    fs::create_dir_all(folder)?;
+    let mut blocks = BTreeMap::new();
+    for page in fs::read_dir("src")? {
+        let page = page?;
+        if page.path().extension().is_some_and(|extension| extension == "md") {
+            blocks
+                .extend(rust_blocks(&page.file_name().to_string_lossy(), &fs::read_to_string(page.path())?));
+        }
+    }
+    let may_call = |code: &str| code.contains(".await") || code.contains(".send()");
+    let mut untested: BTreeSet<_> =
+        blocks.iter().filter(|(_, code)| may_call(code)).map(|(name, _)| name.as_str()).collect();
+    for test in fs::read_dir(TESTS)? {
+        let test = test?;
+        let mut completed = String::new();
+        for line in fs::read_to_string(test.path())?.split_inclusive('\n') {
+            let Some(arguments) = line.trim_start().strip_prefix("recipe!(\"") else {
+                completed.push_str(line);
+                continue;
+            };
+            let (name, part) = arguments.split_once('"').unwrap_or_default();
+            let code = blocks.get(name).and_then(|code| select(code, part));
+            let missing = || format!("{}: the guide has no code for {}", test.path().display(), line.trim());
+            completed.push_str(code.ok_or_else(missing)?);
+            untested.remove(name);
+        }
+        fs::write(folder.join(test.file_name()), completed)?;
+    }
+    Ok(fs::write(folder.join("untested.txt"), Vec::from_iter(untested).join("\n"))?)
+}
+
+/// The part of `code` that the second argument of `recipe!` asks for, or all of it.
+fn select<'a>(code: &'a str, argument: &str) -> Option<&'a str> {
+    let mut pieces = argument.split('"');
+    let (Some(keyword), Some(text)) = (pieces.next(), pieces.next()) else { return Some(code) };
+    let (before, rest) = code.split_at(code.find(text)?);
+    match keyword {
+        ", until = " => Some(before),
+        ", from = " => Some(rest),
+        _ => None,
+    }
+}
+
+/// The Rust blocks of a page, with their names.
+fn rust_blocks(page: &str, text: &str) -> Vec<(String, String)> {
+    let (mut blocks, mut section, mut count) = (Vec::new(), String::new(), 0);
+    let mut lines = text.split_inclusive('\n');
+    while let Some(line) = lines.next() {
+        if let Some(language) = line.strip_prefix("```") {
+            let code = lines.by_ref().take_while(|line| !line.starts_with("```")).collect();
+            if language.starts_with("rust") {
+                count += 1;
+                blocks.push((if count == 1 { section.clone() } else { format!("{section}/{count}") }, code));
+            }
+        } else if let Some(heading) = line.strip_prefix('#')
+            && let Some(title) = heading.trim_start_matches('#').strip_prefix(' ')
+        {
+            (section, count) = (format!("{page}#{}", anchor(title)), 0);
+        }
+    }
+    blocks
+}
+
+/// The name of a heading in links.
+fn anchor(title: &str) -> String {
+    let mut anchor = title.trim().to_lowercase().replace(' ', "-");
+    anchor.retain(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_'));
+    anchor
+}

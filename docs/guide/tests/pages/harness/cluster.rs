@@ -1,0 +1,204 @@
+//! The nodes that a recipe calls, and their faults.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use gorums::testing::{Faults, Network, Traffic};
+use gorums::{BoundSystem, Configuration, Health, Next, Server, ServerCall, ServerHandle, System};
+use guide::{Memory, RegisterServer};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+const ROUND_TRIP: Duration = Duration::from_millis(10);
+const BITS_PER_SECOND: u64 = 10_000_000_000;
+/// Enough to connect, and to elect a leader.
+const START_TIME: Duration = Duration::from_secs(1);
+/// The longest pause before a reconnect, and the time to catch up.
+const RECOVERY_TIME: Duration = Duration::from_secs(8);
+/// The number of callers in a crowd, unless a test sets another.
+const CROWD: usize = 30;
+/// By this time, gorums has ended its idle workers and timers.
+const IDLE_TIME: Duration = Duration::from_secs(15);
+const CLIENT: &str = "client";
+
+/// Where the callers run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    Client,
+    /// In the process of the last node, which they call as their own node.
+    Member,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// The node's process is killed, and later started again.
+    Dead,
+    /// Nothing gets to or from the node. What was sent arrives later, unless its connection has ended.
+    Hung,
+    /// The node answers pings, but its handlers hang.
+    Stuck,
+}
+
+/// Members of a system, on a network in memory.
+pub(crate) struct Cluster {
+    /// The configuration of the callers.
+    pub(crate) nodes: Configuration,
+    pub(crate) network: Network,
+    /// The number of callers in a crowd.
+    pub(crate) crowd: usize,
+    pub(super) place: Place,
+    pub(super) operation_count: Cell<u64>,
+    size: u32,
+    program: Box<dyn Fn(BoundSystem) -> BoxFuture<'static, ()>>,
+    processes: RefCell<BTreeMap<u32, Process>>,
+    fault: watch::Sender<Option<(Fault, u32)>>,
+    /// How many tasks may be left after an outage. It is measured after the first one, when all streams are open.
+    task_limit: OnceCell<usize>,
+}
+
+struct Process {
+    task: JoinHandle<()>,
+    server: ServerHandle,
+    members: Configuration,
+    traffic: Faults,
+}
+
+impl Cluster {
+    /// Starts nodes with the guide's register. They keep their values when they are killed.
+    pub(crate) async fn of_registers(size: u32, place: Place) -> Self {
+        let registers: Vec<Arc<Memory>> = (0..size).map(|_| Arc::default()).collect();
+        Self::serving(size, place, move |node, index| {
+            node.add_service(RegisterServer::from_arc(registers[index].clone()))
+        })
+        .await
+    }
+
+    /// Starts nodes that only serve. `add_services` gets a node and its index, at each start of that node.
+    pub(crate) async fn serving(
+        size: u32,
+        place: Place,
+        add_services: impl Fn(BoundSystem, usize) -> BoundSystem + 'static,
+    ) -> Self {
+        let program = move |node: BoundSystem| -> BoxFuture<'static, ()> {
+            let index = node.id().get() as usize - 1;
+            let system = add_services(node, index).serve();
+            Box::pin(async move {
+                let _system = system;
+                pending().await
+            })
+        };
+        Self::running(size, place, Box::new(program)).await
+    }
+
+    /// Starts nodes that each run `program`.
+    pub(crate) async fn running(
+        size: u32,
+        place: Place,
+        program: Box<dyn Fn(BoundSystem) -> BoxFuture<'static, ()>>,
+    ) -> Self {
+        let network = Network::new();
+        for id in 1..=size {
+            for other in (1..id).map(address).chain([CLIENT.to_owned()]) {
+                network.between(&address(id), &other).set_link(ROUND_TRIP, BITS_PER_SECOND);
+            }
+        }
+        let client = Configuration::builder().connector(network.from(CLIENT)).jitter_seed(0);
+        let mut cluster = Self {
+            nodes: client.nodes((1..=size).map(address)).connect_lazy().unwrap(),
+            network,
+            crowd: CROWD,
+            place,
+            operation_count: Cell::new(0),
+            size,
+            program,
+            processes: RefCell::default(),
+            fault: watch::Sender::new(None),
+            task_limit: OnceCell::new(),
+        };
+        (1..=size).for_each(|id| cluster.start(id));
+        if place == Place::Member {
+            cluster.nodes = cluster.processes.get_mut()[&size].members.clone();
+        }
+        cluster.nodes.wait_connected().await.unwrap();
+        sleep(START_TIME).await;
+        cluster
+    }
+
+    /// Each fault of the first two nodes and of the last, except those that would hit the callers too.
+    pub(super) fn possible_faults(&self) -> impl Iterator<Item = (Fault, u32)> {
+        let remote_count = self.size - u32::from(self.place == Place::Member);
+        [(Fault::Dead, remote_count), (Fault::Hung, remote_count), (Fault::Stuck, self.size)]
+            .into_iter()
+            .flat_map(|(fault, count)| {
+                (1..=count).filter(move |id| *id <= 2 || *id == count).map(move |id| (fault, id))
+            })
+    }
+
+    /// Ends the current fault, and begins this one.
+    pub(crate) async fn set_fault(&self, fault: Option<(Fault, u32)>) {
+        match self.fault.send_replace(fault) {
+            Some((Fault::Dead, id)) => self.start(id),
+            Some((Fault::Hung, id)) => self.processes.borrow()[&id].traffic.set_both(Traffic::Forward),
+            Some((Fault::Stuck, _)) | None => {}
+        }
+        match fault {
+            Some((Fault::Dead, id)) => self.kill(id).await,
+            Some((Fault::Hung, id)) => self.processes.borrow()[&id].traffic.set_both(Traffic::Hold),
+            Some((Fault::Stuck, _)) | None => {}
+        }
+    }
+
+    /// Waits until the nodes have recovered from an outage, and checks that it has left no tasks behind.
+    pub(super) async fn recover(&self, outage: &str) {
+        let task_count = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        sleep(RECOVERY_TIME).await;
+        if self.task_limit.get().is_none_or(|limit| task_count() > *limit) {
+            sleep(IDLE_TIME).await;
+        }
+        // Each node may be running a handler, for a heartbeat.
+        let limit = *self.task_limit.get_or_init(|| task_count() + self.size as usize);
+        assert!(
+            task_count() <= limit,
+            "{outage}: {} tasks are left, instead of at most {limit}",
+            task_count()
+        );
+    }
+
+    fn start(&self, id: u32) {
+        let fault = self.fault.subscribe();
+        let hold_while_stuck = move |call: ServerCall, next: Next| {
+            let mut fault = fault.clone();
+            async move {
+                _ = fault.wait_for(|fault| *fault != Some((Fault::Stuck, id))).await;
+                next.run(call).await
+            }
+        };
+        let server = Server::builder().health(&Health::new()).interceptor(hold_while_stuck);
+        let peers =
+            Configuration::builder().connector(self.network.from(&address(id))).jitter_seed(id.into());
+        let system = System::builder().nodes((1..=self.size).map(address)).own(id);
+        let listener = self.network.listen(address(id));
+        let traffic = listener.faults();
+        let node = system.server(server).configuration(peers).with_incoming(listener).unwrap();
+        let (server, members) = (node.server().clone(), node.configuration().clone());
+        let task = tokio::spawn((self.program)(node));
+        self.processes.borrow_mut().insert(id, Process { task, server, members, traffic });
+    }
+
+    async fn kill(&self, id: u32) {
+        let Process { task, server, members, traffic } = self.processes.borrow_mut().remove(&id).unwrap();
+        drop(self.network.listen(address(id))); // refuses new connections
+        traffic.reset();
+        task.abort();
+        tokio::join!(server.abort(), members.abort());
+    }
+}
+
+fn address(id: u32) -> String {
+    format!("node{id}:1")
+}

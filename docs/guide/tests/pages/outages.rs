@@ -1,0 +1,77 @@
+//! Runs each recipe of the guide, as printed, through the outages of the [`harness`](crate::harness).
+//!
+//! The tests are in the folder `outages`. `build/recipes.rs` replaces each `recipe!(..)` in them with a block of the guide.
+
+macro_rules! tests_with_the_code_of_the_pages {
+    ($($page:ident)*) => {$(
+        #[allow(clippy::pedantic, clippy::print_stdout, unreachable_pub, unused_variables, reason = "the code of the pages")]
+        mod $page {
+            include!(concat!(env!("OUT_DIR"), "/outages/", stringify!($page), ".rs"));
+        }
+    )*};
+}
+
+tests_with_the_code_of_the_pages!(calls leader log protocols quorums recipes replication symmetric);
+
+/// The pages and blocks that await something, but have no protocol to copy.
+const NOT_RECIPES: &[&str] = &[
+    // They set up servers, clients or tests.
+    "committees.md#in-a-tonic-server",
+    "first-cluster.md",
+    "first-simulation.md",
+    "from-tonic.md",
+    "identity.md",
+    "interceptors.md",
+    "leader.md#the-simulation",
+    "load.md#trying-it",
+    "mocks.md",
+    "plain-grpc.md",
+    "proto.md",
+    "quick-start.md",
+    "recipes.md#mounting-in-axum",
+    "simulated-faults.md",
+    "symmetric.md#a-system",
+    "testing.md",
+    // They show what single calls do.
+    "call-options.md",
+    "calls.md#correctable-calls",
+    "calls.md#multicast-all-nodes-one-way",
+    "calls.md#rpc-and-unicast-one-node",
+    "calls.md#send-now-and-in-order/2",
+    "calls.md#streaming-quorum-calls",
+    "calls.md#streaming-quorum-calls/2",
+    "committees.md#validators-in-one-page",
+    "concepts.md",
+    "failures.md",
+    "introduction.md",
+    "limits.md#many-calls-in-flight",
+    "ordering.md",
+    "quorums.md#which-sets-are-quorums",
+    "symmetric.md#calling-clients-back",
+    "traits.md",
+    "tuning.md",
+];
+
+/// The recipes that are tested, but not through `recipe!`.
+const TESTED_OTHERWISE: &[&str] = &[
+    // It has a bug on purpose. `outages/protocols.rs` runs it with the fix of the next page.
+    "first-protocol.md#the-protocol",
+    // They need certificates, tokens, or members that come and go.
+    "membership.md#on-each-node",
+    "membership.md#who-may-change-the-members",
+    "security.md",
+];
+
+#[test]
+fn each_recipe_has_a_test() {
+    let is_listed = |block: &str| {
+        let page = block.split('#').next().unwrap();
+        NOT_RECIPES.iter().chain(TESTED_OTHERWISE).any(|listed| [block, page].contains(listed))
+    };
+    let untested = include_str!(concat!(env!("OUT_DIR"), "/outages/untested.txt"));
+    let missing: Vec<_> = untested.lines().filter(|block| !is_listed(block)).collect();
+    assert!(
+        missing.is_empty(),
+        "add a test to tests/pages/outages, or a line to NOT_RECIPES, for {missing:?}"
+    );
+}

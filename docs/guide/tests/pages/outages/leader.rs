@@ -1,0 +1,72 @@
+// The recipes of leader.md.
+
+use crate::harness::{self, Cluster, Fault, History, Place};
+
+recipe!("leader.md#the-members");
+recipe!("leader.md#the-client");
+
+/// The time in which a client has to be served again after the loss of its leader.
+const ELECTION_TIME: Duration = Duration::from_secs(2);
+
+type Disks = [Arc<Mutex<Disk>>; 3];
+
+async fn start(place: Place) -> (Cluster, Disks) {
+    let disks = Disks::default();
+    let own_disks = disks.clone();
+    let cluster = Cluster::running(
+        3,
+        place,
+        Box::new(move |node| {
+            let disk = own_disks[node.id().get() as usize - 1].clone();
+            Box::pin(async { run(node, disk).await })
+        }),
+    );
+    (cluster.await, disks)
+}
+
+/// The ballot of the latest leader.
+fn ballot(disks: &Disks) -> Ballot {
+    disks.iter().map(|disk| disk.lock().unwrap().accepted.ballot).max().unwrap()
+}
+
+#[test]
+fn only_the_loss_of_the_leader_fails_an_operation() {
+    harness::run(async |place| {
+        let (mut cluster, disks) = start(place).await;
+        cluster.crowd = 200; // too many to serve one after the other within their timeout
+        let (nodes, history) = (&cluster.nodes, &History::default());
+        for outage in cluster.outages() {
+            let before = ballot(&disks);
+            let new_client = || {
+                let mut leader = before.leader.unwrap();
+                async move |number| {
+                    history.write(number, execute(nodes, &mut leader, Op::Write(number))).await?;
+                    Ok(history.read(execute(nodes, &mut leader, Op::Read)).await?)
+                }
+            };
+            let report = cluster.endure(outage, new_client).await;
+            if outage.hits(before.leader.unwrap().get()) {
+                report.assert_at_most(1, ELECTION_TIME);
+            } else {
+                report.assert_unharmed();
+            }
+            assert!(outage.fault.is_some() || ballot(&disks) == before, "clients have caused an election");
+        }
+    });
+}
+
+#[test]
+fn a_client_that_drops_its_calls_leaves_a_hung_leader() {
+    harness::run(async |place| {
+        let (cluster, disks) = start(place).await;
+        let mut leader = ballot(&disks).leader.unwrap();
+        cluster.set_fault(Some((Fault::Hung, leader.get()))).await;
+        let give_up_at = Instant::now() + ELECTION_TIME;
+        while !matches!(
+            tokio::time::timeout(HEARTBEAT, execute(&cluster.nodes, &mut leader, Op::Read)).await,
+            Ok(Ok(_))
+        ) {
+            assert!(Instant::now() < give_up_at, "{place:?}: the client has not found the new leader");
+        }
+    });
+}

@@ -1,0 +1,113 @@
+// The recipes of first-protocol.md and protocols.md, and the clients of examples/protocols.
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::TryFutureExt;
+use gorums::{Configuration, QuorumError};
+use protocols::abd;
+use protocols::paxos::{self, AcceptorClient, Ballot, Proposal};
+
+use crate::first_day::register;
+use crate::harness::{self, Cluster, History, Outcome, Place};
+
+recipe!("protocols.md#paxos");
+
+/// Returns a function that gives each client a new id.
+fn ids() -> impl Fn() -> u32 {
+    let last = Cell::new(0);
+    move || last.replace(last.get() + 1) + 1
+}
+
+#[test]
+fn the_register_of_the_first_day_is_never_stale() {
+    harness::run(async |place| {
+        let replicas: [Arc<register::Replica>; 3] = Default::default();
+        let cluster = Cluster::serving(3, place, move |node, index| {
+            node.add_service(register::RegisterServer::from_arc(replicas[index].clone()))
+        })
+        .await;
+        let (history, next_id) = (&History::default(), ids());
+        let new_client = || {
+            let mut client = register::Client::new(cluster.nodes.clone(), next_id().into());
+            async move |number: u64| {
+                history.write(number, client.write(number.to_string())).await?;
+                Ok(history.read(client.read().map_ok(|text| text.parse().unwrap())).await?)
+            }
+        };
+        cluster.survive_all(new_client).await;
+    });
+}
+
+#[test]
+fn the_abd_example_is_never_stale() {
+    harness::run(async |place| {
+        let replicas: [abd::Replica; 3] = Default::default();
+        let cluster = Cluster::serving(3, place, move |node, index| {
+            node.add_service(abd::RegisterServer::new(replicas[index].clone()))
+        })
+        .await;
+        let (history, next_id) = (&History::default(), ids());
+        let new_client = || {
+            let mut client = abd::Client::new(next_id(), cluster.nodes.clone());
+            async move |number| {
+                history.write(number, client.write(number)).await?;
+                Ok(history.read(client.read().map_ok(|tagged| tagged.value)).await?)
+            }
+        };
+        cluster.survive_all(new_client).await;
+    });
+}
+
+#[test]
+fn the_proposers_of_the_page_agree() {
+    harness::run(async |place| {
+        let next_round = &ids();
+        proposers_agree(place, |id, nodes| {
+            async move |own| propose(&nodes, Ballot { round: next_round().into(), proposer: id }, own).await
+        })
+        .await;
+    });
+}
+
+#[test]
+fn the_proposers_of_the_example_agree() {
+    harness::run(async |place| {
+        proposers_agree(place, |id, nodes| {
+            let mut proposer = paxos::Proposer::new(id, nodes);
+            async move |own| proposer.propose(own).await
+        })
+        .await;
+    });
+}
+
+/// Lets each proposer repeat its attempts, with pauses that differ from those of the others, until it learns the chosen value.
+async fn proposers_agree<P>(place: Place, new_proposer: impl Fn(u32, Configuration) -> P)
+where
+    P: AsyncFnMut(u64) -> Result<u64, QuorumError>,
+{
+    let acceptors: [paxos::Node; 3] = Default::default();
+    let mut cluster = Cluster::serving(3, place, move |node, index| {
+        node.add_service(paxos::AcceptorServer::new(acceptors[index].clone()))
+    })
+    .await;
+    cluster.crowd = 10;
+    let (chosen, next_id) = (&OnceCell::new(), ids());
+    let new_caller = || {
+        let id = next_id();
+        let mut attempt = new_proposer(id, cluster.nodes.clone());
+        async move |own| -> Outcome {
+            loop {
+                if let Ok(value) = attempt(own).await {
+                    assert_eq!(*chosen.get_or_init(|| value), value, "two values were chosen");
+                    return Ok(());
+                }
+                tokio::time::sleep(Duration::from_millis(30) * (1 + id % 10)).await;
+            }
+        }
+    };
+    for outage in cluster.outages() {
+        cluster.endure(outage, new_caller).await.assert_at_most(0, Duration::from_secs(2));
+    }
+}

@@ -1,0 +1,116 @@
+// The recipes of quorums.md.
+
+use gorums::Status;
+use guide::{RegisterClient, RegisterNodeClient, Value, value};
+
+use crate::harness::{self, Cluster, History};
+
+#[test]
+fn a_quorum_function_and_rules_decide() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(4, place).await;
+        let configuration = &cluster.nodes;
+        configuration.write(value("x", 1)).all().await.unwrap();
+        let read = async |_| {
+            recipe!("quorums.md#a-closure");
+            assert_eq!(version, 1);
+            recipe!("quorums.md#rules");
+            assert_eq!((replies.len(), agreed.len(), version), (3, 2, Some(1)));
+            {
+                recipe!("quorums.md#combining-rules-and-waiting-a-little-longer");
+                assert!(replies.len() >= 3 && same.len() >= 3);
+            }
+            Ok(())
+        };
+        cluster.survive_all(|| &read).await;
+    });
+}
+
+#[test]
+fn the_slow_path_decides_if_the_replies_differ() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(4, place).await;
+        let configuration = &cluster.nodes;
+        for node in configuration {
+            node.write(value("x", node.id().get().into())).await.unwrap();
+        }
+        let read = async |_| {
+            recipe!("quorums.md#combining-rules-and-waiting-a-little-longer/2");
+            Ok(())
+        };
+        cluster.survive_all(|| &read).await;
+    });
+}
+
+#[gorums::service]
+trait Council {
+    #[quorumcall]
+    async fn elect(&self, candidate: String) -> Result<bool, Status>;
+}
+
+struct Voter {
+    says_yes: bool,
+}
+
+impl Council for Voter {
+    async fn elect(&self, _: String) -> Result<bool, Status> {
+        Ok(self.says_yes)
+    }
+}
+
+#[test]
+fn a_vote_is_won_against_one_refusal() {
+    harness::run(async |place| {
+        let cluster = Cluster::serving(5, place, |node, index| {
+            node.add_service(CouncilServer::new(Voter { says_yes: index != 1 }))
+        })
+        .await;
+        let nodes = &cluster.nodes;
+        recipe!("quorums.md#a-vote", until = "match nodes");
+        let vote = async |_| {
+            // The recipe only prints its result.
+            macro_rules! println {
+                ($text:literal) => {
+                    assert_eq!(format!($text), "elected")
+                };
+            }
+            recipe!("quorums.md#a-vote", from = "match nodes");
+            Ok(())
+        };
+        cluster.survive_all(|| &vote).await;
+    });
+}
+
+#[test]
+fn a_read_with_write_back_is_never_stale() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(3, place).await;
+        let (configuration, history) = (&cluster.nodes, History::default());
+        let read = async || -> Result<u64, gorums::QuorumError> {
+            recipe!("quorums.md#the-newest-with-write-back");
+            Ok(value.version)
+        };
+        let write_and_read = async |number| {
+            history.write(number, configuration.write(value("x", number)).majority()).await?;
+            Ok(history.read(read()).await?)
+        };
+        cluster.survive_all(|| &write_and_read).await;
+    });
+}
+
+#[test]
+fn zones_and_grids_are_written_and_read() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(6, place).await;
+        let configuration = &cluster.nodes;
+        let write_and_read = async |_| {
+            {
+                recipe!("quorums.md#zones-and-replica-sets");
+                assert_eq!(newest.value.version, 1);
+            }
+            recipe!("quorums.md#do-they-meet");
+            Ok(())
+        };
+        cluster.survive_all(|| &write_and_read).await;
+    });
+}

@@ -1,0 +1,172 @@
+// The recipes of recipes.md.
+
+use std::cell::RefCell;
+
+use gorums::{NodeId, Status};
+use guide::{RegisterClient, RegisterNodeClient, Value, eprintln, value};
+
+use crate::harness::{self, Cluster, ONE_TIMEOUT};
+
+#[test]
+fn a_certificate_needs_only_the_largest_stake() {
+    async fn verify(_: NodeId, _: &Value) -> Result<(), Status> {
+        Ok(())
+    }
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(4, place).await;
+        let nodes = &cluster.nodes;
+        let certify = async |_| {
+            recipe!("recipes.md#a-certificate-by-stake");
+            assert!(signers.iter().map(|id| 10 * id.get()).sum::<u32>() >= 67);
+            Ok(())
+        };
+        for outage in cluster.outages() {
+            let report = cluster.endure(outage, || &certify).await;
+            if outage.hits(4) { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unharmed() }
+        }
+    });
+}
+
+#[test]
+fn a_broadcast_reaches_a_node_that_comes_back() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(4, place).await;
+        let (nodes, rests) = (&cluster.nodes, RefCell::new(Vec::new()));
+        let broadcast = async |number| {
+            let (value, is_valid) = (|text, _| value(text, number), |_: &()| true);
+            recipe!("recipes.md#reliable-broadcast");
+            rests.borrow_mut().push((number, rest));
+            Ok(())
+        };
+        for outage in cluster.outages() {
+            cluster.endure(outage, || &broadcast).await.assert_unharmed();
+            let mut latest = 0;
+            for (number, rest) in rests.take() {
+                assert!(rest.is_finished() && rest.await.unwrap().values().all(Result::is_ok));
+                latest = latest.max(number);
+            }
+            for node in nodes {
+                assert!(node.version(()).await.unwrap() >= latest);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_shard_without_a_quorum_fails_no_other_shard() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(6, place).await;
+        let nodes = &cluster.nodes;
+        for outage in cluster.outages() {
+            // Node 6 is the only node of the second shard outside zone a.
+            let write = async |_| {
+                recipe!("recipes.md#a-sharded-batch-over-zones");
+                assert!(stored[0].is_ok() && (stored[1].is_ok() || outage.hits(6)));
+                Ok(())
+            };
+            let report = cluster.endure(outage, || &write).await;
+            if outage.hits(6) { report.assert_at_most(0, ONE_TIMEOUT) } else { report.assert_unharmed() }
+        }
+    });
+}
+
+#[test]
+fn fragments_are_written_and_read() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(5, place).await;
+        let nodes = &cluster.nodes;
+        let write_and_read = async |_| {
+            let encode = |_| (1..=5).map(|part| value(&part.to_string(), 1));
+            recipe!("recipes.md#an-erasure-coded-write");
+            assert_eq!(fragments.iter().filter(|(node, part)| part.text == node.to_string()).count(), 3);
+            Ok(())
+        };
+        cluster.survive_all(|| &write_and_read).await;
+    });
+}
+
+mod snapshot {
+    use crate::harness::{self, Cluster};
+
+    recipe!("recipes.md#a-snapshot");
+
+    #[test]
+    fn ends_in_time_and_leaves_no_partial_file() {
+        harness::run(async |place| {
+            let (source, target) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
+            let data = vec![7; 2 << 20]; // more than a node takes in one round trip
+            std::fs::write(&source, &data).unwrap();
+            let folder = target.path().to_owned();
+            let mut cluster = Cluster::serving(2, place, move |node, _| {
+                node.add_service(SnapshotsServer::new(Folder(folder.clone())))
+            })
+            .await;
+            cluster.crowd = 5;
+            let install = async |_| send(&cluster.nodes.nodes()[0], source.path()).await;
+            for outage in cluster.outages() {
+                let report = cluster.endure(outage, || &install).await;
+                if outage.hits(1) {
+                    report.assert_ended_within(Duration::from_secs(601));
+                } else {
+                    report.assert_unharmed();
+                }
+                assert_eq!(std::fs::read_dir(&target).unwrap().count(), 1);
+                assert!(std::fs::read(target.path().join("snapshot")).unwrap() == data);
+            }
+        });
+    }
+}
+
+mod tonic_clients {
+    use crate::harness::{self, Cluster, Outcome};
+
+    thread_local! {
+        static NETWORK: std::cell::RefCell<gorums::testing::Network> = Default::default();
+    }
+
+    /// Takes the place of the crate in the recipe, so that its channels use the network in memory.
+    mod tonic {
+        pub mod transport {
+            use ::tonic::transport::{self, Channel, Error, Uri};
+            use futures_util::TryFutureExt;
+            use gorums::Connector;
+
+            pub struct Endpoint(transport::Endpoint);
+
+            impl Endpoint {
+                pub fn from_shared(url: String) -> Result<Self, Error> {
+                    transport::Endpoint::from_shared(url).map(Self)
+                }
+
+                pub fn connect_lazy(self) -> Channel {
+                    let client = super::super::NETWORK.with_borrow(|network| network.from("client"));
+                    self.0.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
+                        client
+                            .connect(uri.authority().unwrap().as_str().into())
+                            .map_ok(hyper_util::rt::TokioIo::new)
+                    }))
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn reach_their_quorum() {
+        harness::run(async |place| {
+            let cluster = Cluster::of_registers(3, place).await;
+            NETWORK.set(cluster.network.clone());
+            let urls = cluster.nodes.iter().map(|node| format!("http://{}", node.address()));
+            let connect_and_check = async {
+                recipe!("recipes.md#a-quorum-over-existing-tonic-clients", until = "let checks");
+                let check = async |_| {
+                    recipe!("recipes.md#a-quorum-over-existing-tonic-clients", from = "let checks");
+                    assert_eq!(replies.len(), 2);
+                    Ok(())
+                };
+                cluster.survive_all(|| &check).await;
+                Outcome::Ok(())
+            };
+            connect_and_check.await.unwrap();
+        });
+    }
+}
