@@ -5,6 +5,7 @@
 macro_rules! tests_with_the_code_of_the_pages {
     ($($page:ident)*) => {$(
         #[allow(clippy::pedantic, clippy::print_stdout, unreachable_pub, unused_variables, reason = "the code of the pages")]
+        #[allow(clippy::unnecessary_to_owned, reason = "it overlooks that spawned tasks need their own nodes")]
         mod $page {
             include!(concat!(env!("OUT_DIR"), "/outages/", stringify!($page), ".rs"));
         }

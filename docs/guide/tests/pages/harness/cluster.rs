@@ -89,7 +89,7 @@ impl Cluster {
             let system = add_services(node, index).serve();
             Box::pin(async move {
                 let _system = system;
-                pending().await
+                pending::<()>().await;
             })
         };
         Self::running(size, place, Box::new(program)).await
