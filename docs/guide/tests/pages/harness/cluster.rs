@@ -51,13 +51,15 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     /// The number of callers in a crowd.
     pub(crate) crowd: usize,
+    /// How many more tasks than after the first outage may be left after a later one. By default, one handler on each node.
+    pub(crate) spare_tasks: usize,
     pub(super) place: Place,
     pub(super) operation_count: Cell<u64>,
     size: u32,
     program: Box<dyn Fn(BoundSystem) -> BoxFuture<'static, ()>>,
     processes: RefCell<BTreeMap<u32, Process>>,
     fault: watch::Sender<Option<(Fault, u32)>>,
-    /// How many tasks may be left after an outage. It is measured after the first one, when all streams are open.
+    /// How many tasks may be left after an outage.
     task_limit: OnceCell<usize>,
 }
 
@@ -112,6 +114,7 @@ impl Cluster {
             nodes: client.nodes((1..=size).map(address)).connect_lazy().unwrap(),
             network,
             crowd: CROWD,
+            spare_tasks: size as usize,
             place,
             operation_count: Cell::new(0),
             size,
@@ -160,8 +163,7 @@ impl Cluster {
         if self.task_limit.get().is_none_or(|limit| task_count() > *limit) {
             sleep(IDLE_TIME).await;
         }
-        // Each node may be running a handler, for a heartbeat.
-        let limit = *self.task_limit.get_or_init(|| task_count() + self.size as usize);
+        let limit = *self.task_limit.get_or_init(|| task_count() + self.spare_tasks);
         assert!(
             task_count() <= limit,
             "{outage}: {} tasks are left, instead of at most {limit}",

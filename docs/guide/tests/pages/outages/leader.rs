@@ -34,6 +34,7 @@ fn only_the_loss_of_the_leader_fails_an_operation() {
     harness::run(async |place| {
         let (mut cluster, disks) = start(place).await;
         cluster.crowd = 200; // too many to serve one after the other within their timeout
+        cluster.spare_tasks = 40; // each member opens the streams of its order key when it first campaigns
         let (nodes, history) = (&cluster.nodes, &History::default());
         for outage in cluster.outages() {
             let before = ballot(&disks);
