@@ -5,3 +5,5 @@ pub mod failures;
 pub mod first_day;
 mod lints;
 pub mod wal;
+mod harness;
+mod outages;
