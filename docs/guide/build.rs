@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     gorums_gen::compile_protos("proto/storage.proto")?;
     gorums_gen::configure()
         .mixed_service("lease.Lease")
-        .concurrent(".lease.Lease")
+        .parallel(".lease.Lease")
         .grpc_generator(tonic_prost_build::configure().service_generator())
         .compile_protos(&["proto/lease.proto"], &["proto"])?;
     println!("cargo::rerun-if-changed=src");

@@ -64,6 +64,8 @@ pub(crate) struct MethodFacts {
     pub(crate) call_type: CallType,
     pub(crate) idempotent: bool,
     pub(crate) concurrent: bool,
+    /// Implies `concurrent`.
+    pub(crate) parallel: bool,
 }
 
 impl<Req, Resp> Method<Req, Resp>
@@ -121,7 +123,7 @@ impl<Req, Resp> Method<Req, Resp> {
         response: Format<Resp>,
     ) -> Self {
         Self {
-            facts: MethodFacts { name, call_type, idempotent: false, concurrent: false },
+            facts: MethodFacts { name, call_type, idempotent: false, concurrent: false, parallel: false },
             request,
             response,
         }
@@ -146,6 +148,16 @@ impl<Req, Resp> Method<Req, Resp> {
         self
     }
 
+    /// Lets handlers of this method run in parallel: a request waits for its turn, and then runs in a task of its own from
+    /// its first line, as do its interceptors. So later requests may overtake it. This includes [`concurrent`](Self::concurrent).
+    ///
+    /// Use it if order does not matter, and handlers compute or block before they first wait.
+    #[must_use]
+    pub const fn parallel(mut self) -> Self {
+        (self.facts.concurrent, self.facts.parallel) = (true, true);
+        self
+    }
+
     /// The full name, as on the wire: `storage.Storage.ReadQC`.
     pub const fn name(&self) -> &'static str {
         self.facts.name
@@ -165,11 +177,16 @@ impl<Req, Resp> Method<Req, Resp> {
     pub const fn is_concurrent(&self) -> bool {
         self.facts.concurrent
     }
+
+    /// Whether handlers of this method start in tasks of their own.
+    pub const fn is_parallel(&self) -> bool {
+        self.facts.parallel
+    }
 }
 
 impl_debug! {
     Method<Req, Resp>, |method| name = method.facts.name, call_type = method.facts.call_type,
-    idempotent = method.facts.idempotent, concurrent = method.facts.concurrent
+    idempotent = method.facts.idempotent, concurrent = method.facts.concurrent, parallel = method.facts.parallel
 }
 
 /// The facts about a method that takes a stream of requests `Req`, and replies once with `Resp`.
@@ -207,6 +224,13 @@ impl<Req, Resp> UploadMethod<Req, Resp> {
     #[must_use]
     pub const fn concurrent(mut self) -> Self {
         self.opening.facts.concurrent = true;
+        self
+    }
+
+    /// Lets handlers of this method run in parallel. See [`Method::parallel`].
+    #[must_use]
+    pub const fn parallel(mut self) -> Self {
+        (self.opening.facts.concurrent, self.opening.facts.parallel) = (true, true);
         self
     }
 

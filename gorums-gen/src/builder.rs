@@ -66,6 +66,7 @@ pub fn configure() -> Builder {
             mixed_services: Vec::new(),
             codecs: Vec::new(),
             concurrent: Vec::new(),
+            parallel: Vec::new(),
             method_names: BTreeMap::new(),
             service_names: BTreeMap::new(),
             message_paths: Vec::new(),

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, HashSet};
 use heck::ToUpperCamelCase;
 use proc_macro2::{Ident, Span, TokenStream};
 use prost_build::Comments;
-use prost_reflect::{DescriptorPool, FileDescriptor, MethodDescriptor, Value};
+use prost_reflect::{DescriptorPool, FileDescriptor, MethodDescriptor, ServiceDescriptor, Value};
 use quote::quote;
 
 use crate::adoption;
-use crate::model::{CallType, Codec, Method, Service};
+use crate::model::{CallType, Codec, Declaration, Method, Service};
 use crate::settings::{Settings, path_matches};
 use crate::validate::{self, Mistake, call_type};
 
@@ -191,6 +191,18 @@ impl Services {
 }
 
 impl Context<'_> {
+    /// What the file and the settings say about a service beyond its model.
+    pub(crate) fn declaration(&self, service: &Service) -> Declaration {
+        let is_parallel = |method: &MethodDescriptor| {
+            is_set(method, "gorums.parallel", 58317)
+                || self.settings.parallel.iter().any(|path| path_matches(path, method.full_name()))
+        };
+        let descriptor = self.pool.get_service_by_name(&service.full_name());
+        let methods = descriptor.iter().flat_map(ServiceDescriptor::methods);
+        let parallel = methods.filter(is_parallel).map(|method| method.name().to_owned()).collect();
+        Declaration { parallel, ..Declaration::default() }
+    }
+
     /// The comments of an item as documentation, treated as prost treats those of messages.
     fn docs(&self, full_name: &str, comments: &Comments) -> Vec<String> {
         if self.settings.disable_comments.iter().any(|path| path_matches(path, full_name)) {

@@ -45,7 +45,7 @@ pub fn service_with_codecs(service: &Service, options: Options, codecs: &Codecs)
     declared_service(service, options, codecs, &Declaration::default())
 }
 
-/// Like [`service_with_codecs`], with the type parameters, supertraits and signatures of a trait.
+/// Like [`service_with_codecs`], with all that the [`Declaration`] adds.
 pub fn declared_service(
     service: &Service,
     options: Options,

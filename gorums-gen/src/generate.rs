@@ -146,8 +146,8 @@ impl Descriptors {
         let mut generated =
             Generated { services: HashMap::new(), mixed, packages: BTreeMap::new(), warnings };
         for service in &services {
-            let code = emit::service_with_codecs(service, settings.options, &settings.codecs_of(service)?)
-                .to_string();
+            let (codecs, declaration) = (settings.codecs_of(service)?, context.declaration(service));
+            let code = emit::declared_service(service, settings.options, &codecs, &declaration).to_string();
             let names = generated.packages.entry(service.package.clone()).or_default();
             names.push(service.full_name());
             generated.services.insert(service.full_name(), code);

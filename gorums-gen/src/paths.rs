@@ -119,6 +119,7 @@ fn service_paths<'a>(settings: &'a Settings) -> impl Iterator<Item = SettingPath
     (settings.method_names.keys().map(path("method_name", Subject::Method, true)))
         .chain(settings.service_names.keys().map(path("service_name", Subject::Service, true)))
         .chain(settings.concurrent.iter().map(path("concurrent", Subject::Method, false)))
+        .chain(settings.parallel.iter().map(path("parallel", Subject::Method, false)))
         .chain(settings.grpc_services.iter().map(path("grpc_service", Subject::Service, false)))
         .chain(settings.mixed_services.iter().map(path("mixed_service", Subject::Service, false)))
         .chain(settings.codecs.iter().map(|(text, _)| text).map(path("codec", Subject::Method, false)))

@@ -31,6 +31,7 @@
 //! | `mixed_service=PATH` | generates only the methods of this service that have an option of `gorums.proto` |
 //! | `codec=PATH=TYPE` | encodes these methods with another codec |
 //! | `concurrent=PATH` | lets handlers of these methods run concurrently |
+//! | `parallel=PATH` | lets handlers of these methods run in parallel, each in a task of its own |
 //! | `gorums_path=..`, `prost_path=..`, `prost_types_path=..` | names these crates differently |
 //!
 //! The options correspond to the setters of [`Builder`](crate::Builder), which also explain the paths.

@@ -24,6 +24,8 @@ pub(crate) struct Settings {
     pub(crate) codecs: Vec<(String, String)>,
     /// The methods whose handlers keep no other request waiting.
     pub(crate) concurrent: Vec<String>,
+    /// The methods whose handlers start in tasks of their own.
+    pub(crate) parallel: Vec<String>,
     /// Names in Rust by the full names of methods.
     pub(crate) method_names: BTreeMap<String, String>,
     /// Names in Rust by the full names of services.

@@ -23,6 +23,7 @@ pub(crate) struct OfMethod {
     pub(crate) call_type: CallType,
     pub(crate) idempotent: bool,
     pub(crate) concurrent: bool,
+    pub(crate) parallel: bool,
     pub(crate) codec: Option<CodecChoice>,
     pub(crate) name: Option<String>,
 }
@@ -79,6 +80,7 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
         call_type,
         idempotent: arguments.idempotent.is_some(),
         concurrent: arguments.concurrent.is_some(),
+        parallel: arguments.parallel.is_some(),
         codec: arguments.codec,
         name: arguments.name,
     }
@@ -153,13 +155,14 @@ impl CallAttribute {
     }
 }
 
-/// `(stream, upload, idempotent, concurrent, codec = .., name = "..")`
+/// `(stream, upload, idempotent, concurrent, parallel, codec = .., name = "..")`
 #[derive(Default)]
 struct Arguments {
     stream: Option<()>,
     upload: Option<()>,
     idempotent: Option<()>,
     concurrent: Option<()>,
+    parallel: Option<()>,
     codec: Option<CodecChoice>,
     name: Option<String>,
 }
@@ -185,11 +188,12 @@ impl Arguments {
                 ("upload", Value::None) => set_once(&mut arguments.upload, &key, || Ok(())),
                 ("idempotent", Value::None) => set_once(&mut arguments.idempotent, &key, || Ok(())),
                 ("concurrent", Value::None) => set_once(&mut arguments.concurrent, &key, || Ok(())),
+                ("parallel", Value::None) => set_once(&mut arguments.parallel, &key, || Ok(())),
                 ("codec", value) => set_once(&mut arguments.codec, &key, || CodecChoice::parse(&key, value)),
                 ("name", Value::Text(name)) => set_once(&mut arguments.name, &key, || wire_name(&name)),
                 _ => {
-                    let help =
-                        "use `stream`, `upload`, `idempotent`, `concurrent`, `codec = ..` or `name = \"..\"`";
+                    let help = "use `stream`, `upload`, `idempotent`, `concurrent`, `parallel`, \
+                                `codec = ..` or `name = \"..\"`";
                     Err(syn::Error::new_spanned(&key, format!("unknown option `{key}`; {help}")))
                 }
             };

@@ -42,7 +42,12 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
     for item in &item.items {
         match item {
             TraitItem::Fn(function) => {
-                if let Some((method, signature, codec)) = method(function, &arguments, &mut errors) {
+                let attributes = attributes::of_method(&function.attrs, &mut errors);
+                let is_parallel = attributes.parallel;
+                if let Some((method, signature, codec)) =
+                    method(function, attributes, &arguments, &mut errors)
+                {
+                    declaration.parallel.extend(is_parallel.then(|| method.proto_name.clone()));
                     let declared =
                         declared(function, &method, &signature, codec.as_ref(), &declaration.generics);
                     declaration.signatures.insert(method.proto_name.clone(), declared);
@@ -87,10 +92,10 @@ fn plain_trait(item: &ItemTrait, errors: &mut Errors) {
 /// Also returns the type of the method's codec, unless that is the built-in codec of the service.
 fn method(
     function: &TraitItemFn,
+    attributes: attributes::OfMethod,
     service: &Arguments,
     errors: &mut Errors,
 ) -> Option<(Method, Signature, Option<TokenStream>)> {
-    let attributes = attributes::of_method(&function.attrs, errors);
     let codec = attributes.codec.as_ref().unwrap_or(&service.codec);
     let is_custom = codec.builtin() != Some(service.codec.builtin().unwrap_or_default());
     let signature = Signature::parse(function, attributes.call_type, codec, errors)?;

@@ -15,6 +15,9 @@ pub(crate) struct Conditions {
     /// What a node does for each request that has one reply
     #[arg(long, value_enum, value_name = "NAME", default_value = "echo", conflicts_with = "remotes")]
     pub(crate) handler: Handler,
+    /// Let gorums call a method that is `parallel`; for the type quorum-majority
+    #[arg(long, conflicts_with_all = ["remotes", "style"])]
+    pub(crate) parallel: bool,
     /// How gorums makes a call of the type quorum-majority
     #[arg(long, value_enum, value_name = "NAME", default_value = "plain", conflicts_with = "remotes")]
     pub(crate) style: CallStyle,
@@ -58,6 +61,7 @@ impl Conditions {
         let mut parts: Vec<String> = flags.iter().filter(|flag| flag.0).map(|flag| flag.1.into()).collect();
         parts.extend(self.sample_histograms.map(|n| format!("1 in {n} sampled")));
         parts.extend((self.handler != Handler::Echo).then(|| format!("handler {}", self.handler)));
+        parts.extend(self.parallel.then(|| "parallel".into()));
         match self.style {
             CallStyle::Plain => {}
             CallStyle::Each => parts.push("each".into()),

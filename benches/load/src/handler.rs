@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::block_in_place;
 
 /// How many requests may wait for the task that owns the state.
 const MAILBOX: usize = 4096;
@@ -14,6 +16,8 @@ const MAILBOX: usize = 4096;
 const COMMIT: Duration = Duration::from_millis(1);
 /// The time of a computation, as of checking a few signatures.
 const COMPUTATION: Duration = Duration::from_micros(200);
+/// The time of a read from a synchronous store.
+const BLOCKING_READ: Duration = Duration::from_millis(1);
 
 /// The handlers, by name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -30,6 +34,10 @@ pub(crate) enum Handler {
     GroupCommit,
     /// Asks the task that owns the state, and then computes for 200 µs
     Compute,
+    /// Computes for 200 µs at once, and never awaits
+    ComputeAtOnce,
+    /// Blocks its thread for 1 ms in `block_in_place`, and never awaits
+    Block,
     /// Makes a majority call to the nodes, which form a `System`; for gorums
     Forward,
 }
@@ -80,10 +88,25 @@ impl StateOwner {
         let _ = self.requests.send(done).await;
         let _ = answer.await;
         if self.handler == Handler::Compute {
-            let end = Instant::now() + COMPUTATION;
-            while Instant::now() < end {
-                spin_loop();
-            }
+            compute();
         }
+    }
+}
+
+/// Keeps a core busy.
+pub(crate) fn compute() {
+    let end = Instant::now() + COMPUTATION;
+    while Instant::now() < end {
+        spin_loop();
+    }
+}
+
+/// Blocks this thread, and lets another one take over its tasks if the runtime can do that.
+pub(crate) fn block() {
+    let read = || std::thread::sleep(BLOCKING_READ);
+    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        block_in_place(read)
+    } else {
+        read()
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 
 use crate::certificates::Certificates;
 use crate::conditions::CallStyle;
-use crate::handler::{Handler, StateOwner};
+use crate::handler::{Handler, StateOwner, block, compute};
 use crate::usage::Counts;
 
 const WORKERS: usize = 4;
@@ -25,6 +25,8 @@ pub(crate) struct HostOptions {
     pub(crate) work: Option<Duration>,
     #[serde(default)]
     pub(crate) handler: Handler,
+    #[serde(default)]
+    pub(crate) parallel: bool,
     #[serde(default)]
     pub(crate) style: CallStyle,
     /// The addresses of all nodes, if they call one another.
@@ -61,8 +63,11 @@ impl Host {
     pub(crate) async fn handle(&self) {
         self.counts.request();
         let HostOptions { handler, work, .. } = self.options;
-        if handler != Handler::Echo {
-            self.state_owner.get_or_init(|| StateOwner::start(handler)).ask().await;
+        match handler {
+            Handler::Echo => {}
+            Handler::ComputeAtOnce => compute(),
+            Handler::Block => block(),
+            _ => self.state_owner.get_or_init(|| StateOwner::start(handler)).ask().await,
         }
         if let Some(time) = work {
             // Boxed, so that handlers without work stay small.

@@ -47,6 +47,7 @@ impl Servers {
             no_lean_frames: conditions.no_lean_frames,
             work: conditions.work,
             handler: conditions.handler,
+            parallel: conditions.parallel,
             style: conditions.style,
             members: Vec::new(),
         };

@@ -12,6 +12,7 @@ pub(crate) mod measure;
 pub(crate) mod members_only;
 pub(crate) mod memory;
 mod methods;
+mod parallel;
 pub(crate) mod replier;
 pub(crate) mod services;
 mod start;

@@ -54,6 +54,7 @@ mod moves;
 mod nested;
 mod node_state;
 mod observability;
+mod parallel;
 mod policies;
 mod postcard;
 mod ready_loops;

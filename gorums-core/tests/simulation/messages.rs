@@ -92,19 +92,19 @@ pub struct LogMethods {
     pub put: UploadMethod<Work, Done>,
 }
 
-/// The methods, each made by this constructor with these further arguments.
+/// The methods, each made by this constructor with these further arguments, and then changed by the method after the semicolon.
 macro_rules! methods {
-    ($new:ident $(::<$codec:ty>)? ($($format:expr),*)) => {{
+    ($new:ident $(::<$codec:ty>)? ($($format:expr),*) $(; $change:ident)?) => {{
         static METHODS: LogMethods = LogMethods {
-            add_one: Method::$new$(::<$codec>)?("simulation.Log.AddOne", CallType::Rpc, $($format),*),
-            set_one: Method::$new$(::<$codec>)?("simulation.Log.SetOne", CallType::Rpc, $($format),*).idempotent(),
-            add: Method::$new$(::<$codec>)?("simulation.Log.Add", CallType::QuorumCall, $($format),*),
-            set: Method::$new$(::<$codec>)?("simulation.Log.Set", CallType::QuorumCall, $($format),*).idempotent(),
-            hint: Method::$new$(::<$codec>)?("simulation.Log.Hint", CallType::Unicast, $($format),*),
-            spread: Method::$new$(::<$codec>)?("simulation.Log.Spread", CallType::Multicast, $($format),*),
-            scan: Method::$new$(::<$codec>)?("simulation.Log.Scan", CallType::StreamingQuorumCall, $($format),*),
-            put_one: UploadMethod::$new$(::<$codec>)?("simulation.Log.PutOne", CallType::Upload, $($format),*),
-            put: UploadMethod::$new$(::<$codec>)?("simulation.Log.Put", CallType::QuorumUpload, $($format),*),
+            add_one: Method::$new$(::<$codec>)?("simulation.Log.AddOne", CallType::Rpc, $($format),*)$(.$change())?,
+            set_one: Method::$new$(::<$codec>)?("simulation.Log.SetOne", CallType::Rpc, $($format),*).idempotent()$(.$change())?,
+            add: Method::$new$(::<$codec>)?("simulation.Log.Add", CallType::QuorumCall, $($format),*)$(.$change())?,
+            set: Method::$new$(::<$codec>)?("simulation.Log.Set", CallType::QuorumCall, $($format),*).idempotent()$(.$change())?,
+            hint: Method::$new$(::<$codec>)?("simulation.Log.Hint", CallType::Unicast, $($format),*)$(.$change())?,
+            spread: Method::$new$(::<$codec>)?("simulation.Log.Spread", CallType::Multicast, $($format),*)$(.$change())?,
+            scan: Method::$new$(::<$codec>)?("simulation.Log.Scan", CallType::StreamingQuorumCall, $($format),*)$(.$change())?,
+            put_one: UploadMethod::$new$(::<$codec>)?("simulation.Log.PutOne", CallType::Upload, $($format),*)$(.$change())?,
+            put: UploadMethod::$new$(::<$codec>)?("simulation.Log.Put", CallType::QuorumUpload, $($format),*)$(.$change())?,
         };
         &METHODS
     }};
@@ -119,6 +119,16 @@ impl Codec {
             Self::Postcard => methods!(with_codecs(codegen::postcard(), codegen::postcard())),
             Self::Cbor => methods!(with_codec::<Cbor>()),
             Self::Zstd => methods!(with_codec::<Zstd<Prost>>()),
+        }
+    }
+
+    /// The same methods, all of them `parallel`. That concerns only servers.
+    pub fn parallel_methods(self) -> &'static LogMethods {
+        match self {
+            Self::Prost => methods!(with_codecs(codegen::prost(), codegen::prost()); parallel),
+            Self::Postcard => methods!(with_codecs(codegen::postcard(), codegen::postcard()); parallel),
+            Self::Cbor => methods!(with_codec::<Cbor>(); parallel),
+            Self::Zstd => methods!(with_codec::<Zstd<Prost>>(); parallel),
         }
     }
 

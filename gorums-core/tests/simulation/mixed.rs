@@ -26,6 +26,7 @@ const RARE_STATES: &[&str] = &[
     "a handler panicked",
     "a handler returned on cancellation",
     "a handler waited for its reader",
+    "a parallel handler was overtaken",
     "a handler learned of a cancellation",
     "a node was unavailable",
     "a connection was lost",

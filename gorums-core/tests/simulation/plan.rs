@@ -41,6 +41,8 @@ pub enum Feature {
     StalledCallers,
     SlowReaders,
     Release,
+    /// Some methods are `parallel`.
+    Parallel,
     Lock,
     Sleep,
     FailingHandlers,
@@ -75,6 +77,7 @@ impl Feature {
         Self::StalledCallers,
         Self::SlowReaders,
         Self::Release,
+        Self::Parallel,
         Self::Lock,
         Self::Sleep,
         Self::FailingHandlers,
@@ -106,6 +109,8 @@ pub struct Swarm {
     pub kinds: Vec<CallKind>,
     pub options: Vec<CallOption>,
     pub codec: Codec,
+    /// The names of the methods that are `parallel`.
+    pub parallel: Vec<&'static str>,
     pub limits: Limits,
 }
 
@@ -177,7 +182,10 @@ impl Plan {
         }
         let (nodes, limits) = (one_of(&[3, 3, 4, 5]), Limits::draw(&features));
         let codec = if chance(0.5) { Codec::Prost } else { one_of(&Codec::ALL[1..]) };
-        let swarm = Swarm { nodes, features, kinds, options: subset(CallOption::ALL), codec, limits };
+        let mut parallel = subset(&codec.methods().names());
+        parallel.retain(|_| features.contains(&Feature::Parallel));
+        let swarm =
+            Swarm { nodes, features, kinds, options: subset(CallOption::ALL), codec, parallel, limits };
         let is_calm = chance(0.3);
         let route = |_| match () {
             () if swarm.uses(Feature::Mounted, 0.5) => Route::Mounted,

@@ -176,6 +176,8 @@ pub struct Run {
     pub started: Moment,
     /// The deadline that the handler was given.
     pub deadline: Option<Duration>,
+    /// Its method is `parallel`, so it held the turn only before it started.
+    pub is_parallel: bool,
     /// When it let the next handler start.
     pub passed_turn: Option<Moment>,
     /// When it learned that its call was cancelled or past its deadline.

@@ -51,17 +51,25 @@ impl Service for Replica {
     const NAME: &'static str = "simulation.Log";
 
     fn register(self, methods: &mut Methods) {
-        let (log, this) = (self.scene.plan.swarm.codec.methods(), Arc::new(self));
-        for method in [&log.add_one, &log.set_one, &log.add, &log.set] {
+        let this = Arc::new(self);
+        let swarm = &this.scene.plan.swarm;
+        let log = swarm.codec.methods();
+        let drawn = |name| if swarm.parallel.contains(&name) { swarm.codec.parallel_methods() } else { log };
+        for method in [
+            &drawn(log.add_one.name()).add_one,
+            &drawn(log.set_one.name()).set_one,
+            &drawn(log.add.name()).add,
+            &drawn(log.set.name()).set,
+        ] {
             methods.two_way(method, &this, async |this, ctx, work| this.answer(&ctx, &work).await);
         }
-        for method in [&log.hint, &log.spread] {
+        for method in [&drawn(log.hint.name()).hint, &drawn(log.spread.name()).spread] {
             methods.one_way(method, &this, async |this, ctx, work| drop(this.answer(&ctx, &work).await));
         }
-        for method in [&log.put_one, &log.put] {
+        for method in [&drawn(log.put_one.name()).put_one, &drawn(log.put.name()).put] {
             methods.upload(method, &this, async |this, ctx, chunks| this.receive(&ctx, chunks).await);
         }
-        methods.streaming(&log.scan, &this, async |this, ctx, work, updates| {
+        methods.streaming(&drawn(log.scan.name()).scan, &this, async |this, ctx, work, updates| {
             let handling = this.start(&ctx, &work);
             handling.check_padding(&work);
             handling.run(handling.send_updates(updates)).await
@@ -101,6 +109,7 @@ impl Replica {
             stream: parse_stream_name(&nested::stream_name(ctx)),
             started,
             deadline: ctx.remaining().map(|remaining| started.time + remaining),
+            is_parallel: self.scene.plan.swarm.parallel.contains(&ctx.method()),
             passed_turn: None,
             cancelled: None,
             ended: None,

@@ -45,6 +45,7 @@ The form --gorums_out=PARAMETERS:DIR also works, but there no value can contain 
     mixed_service=PATH          generate only its methods that have an option of gorums.proto
     codec=PATH=TYPE             encode these methods with another codec
     concurrent=PATH             let handlers of these methods run concurrently
+    parallel=PATH               let them run in parallel, each in a task of its own
     compile_well_known_types=true, disable_comments=PATH
     gorums_path=PATH, prost_path=PATH, prost_types_path=PATH
 

@@ -211,6 +211,13 @@ impl Builder {
         self
     }
 
+    /// Lets handlers of the methods that a path matches run in parallel, like the option `(gorums.parallel)`: each runs in a
+    /// task of its own from its first line, so later requests may overtake it. This includes [`concurrent`](Self::concurrent).
+    pub fn parallel(mut self, path: impl Into<String>) -> Self {
+        self.settings.parallel.push(path.into());
+        self
+    }
+
     /// Generates Google's well-known types instead of using those of prost-types.
     pub fn compile_well_known_types(mut self, enable: bool) -> Self {
         self.settings.compiles_well_known_types |= enable;

@@ -78,6 +78,7 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
     // A stream can be read only once, so an upload is never sent again.
     let idempotent = (method.idempotent && !is_upload).then(|| quote!(.idempotent()));
     let concurrent = method.concurrent.then(|| quote!(.concurrent()));
+    let parallel = declaration.parallel.contains(&method.proto_name).then(|| quote!(.parallel()));
     quote! {
         #docs
         #deprecated
@@ -88,7 +89,8 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
                 #(#codecs),*
             )
                 #idempotent
-                #concurrent;
+                #concurrent
+                #parallel;
     }
 }
 

@@ -1,13 +1,13 @@
-//! The part of the model that only a trait can fill: type parameters, supertraits, and the signatures of methods.
+//! The part of the model that can grow: type parameters, supertraits, the signatures of methods, and which methods are parallel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
 
 use super::Method;
 
-/// What a trait says beyond its [`Service`](super::Service). The default is that of a service from a `.proto` file.
+/// What a trait or a `.proto` file says beyond its [`Service`](super::Service). A file fills only [`parallel`](Self::parallel).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Declaration {
@@ -17,6 +17,8 @@ pub struct Declaration {
     pub supertraits: Vec<TokenStream>,
     /// By [`Method::proto_name`]. A method without an entry has the [plain](Signature::plain) signature.
     pub signatures: BTreeMap<String, Signature>,
+    /// The [`Method::proto_name`] of each method whose handlers start in tasks of their own.
+    pub parallel: BTreeSet<String>,
 }
 
 /// Type parameters and their bounds.

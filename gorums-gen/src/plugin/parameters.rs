@@ -93,6 +93,7 @@ const SETTERS: &[(&str, Setter)] = &[
     ("mixed_service", |to, value| Ok(to.mixed_service(value))),
     ("codec", |to, value| pair(value).map(|(path, codec)| to.codec(path, codec))),
     ("concurrent", |to, value| Ok(to.concurrent(value))),
+    ("parallel", |to, value| Ok(to.parallel(value))),
     ("gorums_path", |to, value| Ok(to.gorums_path(value))),
     ("prost_path", |to, value| Ok(to.prost_path(value))),
     ("prost_types_path", |to, value| Ok(to.prost_types_path(value))),

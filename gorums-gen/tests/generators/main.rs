@@ -9,6 +9,7 @@ mod build_script;
 mod builder;
 mod golden;
 mod mistakes;
+mod parallel;
 mod pipeline;
 mod plugin;
 mod protoc;

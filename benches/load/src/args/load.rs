@@ -226,6 +226,10 @@ impl LoadArgs {
             self.conditions.style == CallStyle::Plain || call == CallType::QuorumMajority,
             "--style is for quorum-majority, and not for {call}: leave out --calls"
         );
+        ensure!(
+            !self.conditions.parallel || call == CallType::QuorumMajority,
+            "--parallel is for quorum-majority, and not for {call}: leave out --calls"
+        );
         let pipelined = call == CallType::Async;
         let in_flight = self.in_flight.unwrap_or(defaults.in_flight);
         let pipeline = if pipelined && self.rate.is_none() { self.pipeline.min(in_flight) } else { 1 };

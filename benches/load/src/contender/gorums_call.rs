@@ -13,7 +13,7 @@ use super::{Connect, Contender, Job, check};
 use crate::call_type::CallType;
 use crate::conditions::CallStyle;
 use crate::handler::Handler;
-use crate::host::Host;
+use crate::host::{Host, HostOptions};
 use crate::message::{Reply, Request};
 use crate::prometheus;
 use crate::statistics::{Resources, StatisticsServer};
@@ -32,6 +32,9 @@ pub(crate) trait Load {
 
     #[quorumcall(concurrent, idempotent)]
     async fn store(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status>;
+
+    #[quorumcall(parallel, idempotent)]
+    async fn verify(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status>;
 
     #[quorumcall(stream)]
     async fn watch(
@@ -90,6 +93,14 @@ impl Load for Peer {
         self.echo(ctx, request)
     }
 
+    fn verify(
+        &self,
+        ctx: &ServerContext,
+        request: Request,
+    ) -> impl Future<Output = Result<Reply, Status>> + Send {
+        self.echo(ctx, request)
+    }
+
     async fn watch(
         &self,
         _: &ServerContext,
@@ -118,6 +129,7 @@ impl Load for Peer {
 pub(crate) struct Gorums {
     nodes: Configuration,
     handler: Handler,
+    parallel: bool,
     style: CallStyle,
 }
 
@@ -170,7 +182,8 @@ impl Contender for Gorums {
         }
         builder = builder.nodes(&connect.addresses);
         let configuration = if connect.lazy { builder.connect_lazy() } else { builder.connect().await };
-        Ok(Self { nodes: configuration?, handler: connect.options.handler, style: connect.options.style })
+        let HostOptions { handler, parallel, style, .. } = connect.options;
+        Ok(Self { nodes: configuration?, handler, parallel, style })
     }
 
     fn call<'a>(&'a self, job: &'a Job) -> impl Future<Output = Result<()>> + Send + 'a {
@@ -222,8 +235,13 @@ impl Gorums {
     /// Describes a quorum call of the method that a user would declare for the handler.
     fn ask(&self, request: Request) -> QuorumCall<Request, Reply> {
         match self.handler {
+            _ if self.parallel => self.nodes.verify(request),
             Handler::Echo | Handler::Ordered | Handler::Forward => self.nodes.ask(request),
-            Handler::Concurrent | Handler::GroupCommit | Handler::Compute => self.nodes.store(request),
+            Handler::Concurrent
+            | Handler::GroupCommit
+            | Handler::Compute
+            | Handler::ComputeAtOnce
+            | Handler::Block => self.nodes.store(request),
         }
     }
 

@@ -102,6 +102,18 @@ pub(super) const PAGE: &[Section] = &[
         drawings: &[],
     },
     Section {
+        name: "parallel",
+        commands: &[
+            "run --nodes 1 --in-flight 64 --contenders all --handler compute-at-once",
+            "run --nodes 1 --in-flight 64 --contenders all --handler compute-at-once --parallel",
+            "run --nodes 1 --in-flight 64 --contenders all --handler block",
+            "run --nodes 1 --in-flight 64 --contenders all --handler block --parallel",
+            "run --nodes 1 --in-flight 64 --contenders all --parallel",
+        ],
+        table: Table::Summary(&[RATE]),
+        drawings: &[],
+    },
+    Section {
         name: "deployed",
         commands: &[
             "run --contenders gorums,tonic,tonic-stream --processes",

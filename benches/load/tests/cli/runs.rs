@@ -182,3 +182,20 @@ fn the_stronger_ways_to_use_tonic() {
         rows.iter().for_each(assert_measured);
     }
 }
+
+#[test]
+fn handlers_that_never_await_run_with_and_without_parallel() {
+    for (handler, micros) in [("compute-at-once", 200.0), ("block", 1_000.0)] {
+        for more in [&["--contenders", "all"][..], &["--parallel"], &["--parallel", "--workers", "0"]] {
+            let command = ["run", "--nodes", "1", "--in-flight", "2", "--handler", handler];
+            let rows = rows(&[&command[..], more].concat());
+            assert!(!rows.is_empty(), "{handler} {more:?}");
+            for row in rows {
+                assert_measured(&row);
+                assert!(number(&row, &["sample", "latency", "p50"]) > micros, "{row}");
+            }
+        }
+    }
+    let refused = refusal(&["run", "--parallel", "--calls", "rpc"]);
+    assert!(refused.contains("--parallel is for quorum-majority, and not for rpc"), "{refused}");
+}

@@ -20,6 +20,7 @@ use crate::server::handler::flow::{Requests, ending_flow};
 use crate::server::handler::interceptor::Interceptor;
 use crate::server::handler::interceptor::chain::AnyInterceptor;
 use crate::server::handler::limit::{charging_decompression, limited};
+use crate::server::handler::parallel::detach_if_parallel;
 use crate::server::handler::replier::{Replier, Updates};
 use crate::server::handler::{Handler, Start};
 use crate::server::overload::load::MethodLoad;
@@ -156,7 +157,7 @@ impl Methods {
         if let [only] = &*self.interceptors
             && let Some(measure) = (&**only as &dyn std::any::Any).downcast_ref::<crate::MeasureHandlers>()
         {
-            wrap_all(&mut self.table, &mut |handler| measure.around(handler));
+            wrap_all(&mut self.table, &mut |handler| detach_if_parallel(measure.around(handler)));
             return Arc::new(self);
         }
         let interceptors = std::mem::take(&mut self.interceptors);
@@ -167,10 +168,10 @@ impl Methods {
                     *interceptor = policy.wrap_interceptor(interceptor.clone());
                 }
             }
-            match &*chain {
+            detach_if_parallel(match &*chain {
                 [outermost, inner @ ..] => outermost.clone().wrap(inner, handler),
                 [] => handler,
-            }
+            })
         });
         Arc::new(self)
     }

@@ -5,6 +5,7 @@ mod ends;
 mod guards;
 mod input;
 mod like_tonic;
+mod parallel;
 #[path = "../../common/tonic_client.rs"]
 mod tonic_client;
 mod twin;

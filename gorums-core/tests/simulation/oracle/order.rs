@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gorums::testing::sim;
+
 use crate::plan::Plan;
 use crate::record::Run;
 use crate::verdict::Verdict;
@@ -9,9 +11,9 @@ use crate::verdict::Verdict;
 /// What one node has handled so far for one order key of one client.
 #[derive(Default)]
 struct Line<'a> {
-    /// The handler that started last.
+    /// The handler that started last, among those that are not parallel.
     previous: Option<&'a Run>,
-    /// The last ordered call that started on each stream.
+    /// The latest ordered call that has started on each stream.
     last_on_stream: BTreeMap<&'a (String, u64), usize>,
     /// All ordered calls that have started.
     started: BTreeSet<usize>,
@@ -31,8 +33,27 @@ pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
                 ),
             );
         };
+        let holds_turn = |other: &Run| other.passed_turn.is_none_or(|passed| passed > run.started);
+        if run.is_parallel {
+            // It may start after later calls, but only once all earlier ones have passed the turn on.
+            if call.is_ordered() {
+                let is_earlier = |other: &Run| other.call < run.call && plan.calls[other.call].is_ordered();
+                if let Some(previous) = line.previous
+                    && previous.stream == run.stream
+                    && is_earlier(previous)
+                    && holds_turn(previous)
+                {
+                    violates("G1 turns", format!("while call {} holds the turn", previous.call));
+                }
+                let latest = line.last_on_stream.entry(&run.stream).or_insert(run.call);
+                sim::count("a parallel handler was overtaken", (*latest > run.call).into());
+                *latest = run.call.max(*latest);
+                line.started.insert(run.call);
+            }
+            continue;
+        }
         if let Some(previous) = line.previous.replace(run) {
-            if previous.passed_turn.is_none_or(|passed| passed > run.started) {
+            if holds_turn(previous) {
                 violates("G1 turns", format!("while call {} holds the turn", previous.call));
             }
             if previous.stream.0 == run.stream.0 && previous.stream.1 > run.stream.1 {

@@ -3,6 +3,7 @@
 
 mod arguments;
 mod errors;
+mod parallel;
 mod traits;
 
 use gorums::testing::Cluster;

@@ -1,0 +1,22 @@
+//! The word `parallel`, as an option and as a name.
+
+use gorums::Status;
+
+#[gorums::service]
+trait Checks {
+    #[quorumcall(parallel, name = "VerifyQC")]
+    async fn verify(&self) -> Result<(), Status>;
+
+    #[multicast(concurrent, parallel)]
+    async fn note(&self);
+
+    #[rpc(concurrent, name = "parallel")]
+    async fn parallel(&self, parallel: bool) -> Result<bool, Status>;
+}
+
+#[test]
+fn only_the_option_makes_a_method_parallel() {
+    assert!(ChecksMethods::VERIFY.is_parallel() && ChecksMethods::VERIFY.is_concurrent());
+    assert!(ChecksMethods::NOTE.is_parallel());
+    assert!(!ChecksMethods::PARALLEL.is_parallel() && ChecksMethods::PARALLEL.is_concurrent());
+}
