@@ -6,6 +6,8 @@
 
 extern crate gorums_core as gorums;
 
+#[path = "rest/grpc.rs"]
+mod grpc;
 #[path = "rest/peers.rs"]
 mod peers;
 #[path = "rest/shutdown.rs"]
@@ -229,6 +231,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             nodes.put(stream::repeat(zeros(MIB)).take(7)).first().await.unwrap();
         })
         .await;
+    grpc::stalled_calls(&mut faults).await;
     peers::come_and_go(&mut faults).await;
     shutdown::in_every_way(&mut faults).await;
     assert!(faults.0.is_empty(), "{:#?}", faults.0);

@@ -12,6 +12,7 @@ mod plain;
 #[cfg(feature = "reflection")]
 mod reflection;
 mod reply;
+mod writer;
 
 use std::collections::HashMap;
 use std::convert::Infallible;

@@ -16,7 +16,8 @@ use tonic::transport::server::TcpConnectInfo;
 use super::body::RequestBody;
 use super::cutoff::{deadline, deadline_passed, shut_out, until};
 use super::plain::{self, PlainCall};
-use super::reply::{Gone, Reply};
+use super::reply::Reply;
+use super::writer::Gone;
 use super::{GrpcPeer, Route};
 use crate::server::handler::replier::panic_text;
 use crate::server::peers::origin::Origin;
@@ -55,7 +56,7 @@ pub(in crate::server) async fn run(
             tracing::error!(reason = panic_text(&*panic), "a handler of a gRPC service panicked");
             reply.fail(&Status::internal("the handler panicked"));
         }
-        None => reply.fail(&deadline_passed()),
+        None => reply.fail_after_message(&deadline_passed()),
     }
 }
 

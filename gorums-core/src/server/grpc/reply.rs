@@ -4,32 +4,19 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use h2::SendStream;
 use h2::server::SendResponse;
-use http::{HeaderMap, Response};
+use http::Response;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::writer::{Gone, Writer};
 use crate::transport::grpc_response;
-
-/// How much of the client's window is reserved at once, so that a large message leaves room for other streams.
-const CHUNK: usize = 64 << 10;
 
 /// Where the response goes.
 pub(super) enum Reply {
     /// Nothing was sent yet.
     Awaited(SendResponse<Bytes>),
-    Begun(SendStream<Bytes>),
-}
-
-/// The client has given the call up, or its connection has ended.
-#[derive(Debug)]
-pub(super) struct Gone;
-
-impl From<h2::Error> for Gone {
-    fn from(_: h2::Error) -> Self {
-        Self
-    }
+    Begun(Writer),
 }
 
 impl Reply {
@@ -54,7 +41,7 @@ impl Reply {
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match self {
             Self::Awaited(respond) => respond.poll_reset(cx).map(drop),
-            Self::Begun(sink) => sink.poll_reset(cx).map(drop),
+            Self::Begun(writer) => writer.poll_gone(cx),
         }
     }
 
@@ -64,7 +51,7 @@ impl Reply {
         let mut body = std::pin::pin!(body);
         let is_all = http_body::Body::is_end_stream(&*body);
         let Self::Awaited(respond) = self else { return Err(Gone) };
-        *self = Self::Begun(respond.send_response(Response::from_parts(head, ()), is_all)?);
+        *self = Self::Begun(Writer::new(respond.send_response(Response::from_parts(head, ()), is_all)?));
         if is_all {
             return Ok(());
         }
@@ -72,10 +59,9 @@ impl Reply {
             self.ready_unless_gone(poll_fn(|cx| http_body::Body::poll_frame(body.as_mut(), cx))).await?
         {
             match frame.map(http_body::Frame::into_data) {
-                Ok(Ok(data)) => self.data(data).await?,
+                Ok(Ok(data)) => self.writer()?.write(data).await?,
                 Ok(Err(frame)) => {
-                    let trailers = frame.into_trailers().unwrap_or_default();
-                    return Ok(self.sink()?.send_trailers(trailers)?);
+                    return self.writer()?.finish(Some(frame.into_trailers().unwrap_or_default()));
                 }
                 Err(status) => {
                     self.fail(&status);
@@ -83,44 +69,31 @@ impl Reply {
                 }
             }
         }
-        Ok(self.sink()?.send_data(Bytes::new(), true)?)
+        self.writer()?.finish(None)
     }
 
-    /// Sends data as the client has room for it.
-    async fn data(&mut self, mut data: Bytes) -> Result<(), Gone> {
-        let sink = self.sink()?;
-        while !data.is_empty() {
-            sink.reserve_capacity(data.len().min(CHUNK));
-            let mut capacity = sink.capacity();
-            while capacity == 0 {
-                poll_fn(|cx| sink.poll_capacity(cx)).await.ok_or(Gone)??;
-                capacity = sink.capacity();
-            }
-            let room = capacity.min(CHUNK).min(data.len());
-            sink.send_data(data.split_to(room), false)?;
+    fn writer(&mut self) -> Result<&mut Writer, Gone> {
+        if let Self::Begun(writer) = self { Ok(writer) } else { Err(Gone) }
+    }
+
+    /// Like [`fail`](Self::fail), but a message that is half sent is completed first, so that the status can follow it.
+    pub(super) fn fail_after_message(&mut self, status: &Status) {
+        if let Self::Begun(writer) = self {
+            writer.finish_message();
         }
-        Ok(())
+        self.fail(status);
     }
 
-    fn sink(&mut self) -> Result<&mut SendStream<Bytes>, Gone> {
-        if let Self::Begun(sink) = self { Ok(sink) } else { Err(Gone) }
-    }
-
-    /// Ends the call with a status: after what was sent, or instead of it.
+    /// Ends the call with a status: after what was sent, or instead of it. Resets the stream if a message is half sent.
     pub(super) fn fail(&mut self, status: &Status) {
-        // Sending fails if the client has gone. If the metadata of the status does not fit, the call ends
-        // without it.
         match self {
             Self::Awaited(respond) => {
+                // Sending fails if the client has gone. If the metadata of the status does not fit, the call ends without it.
                 let mut response = grpc_response();
                 let _ = status.add_header(response.headers_mut());
                 let _ = respond.send_response(response, true);
             }
-            Self::Begun(sink) => {
-                let mut trailers = HeaderMap::new();
-                let _ = status.add_header(&mut trailers);
-                let _ = sink.send_trailers(trailers);
-            }
+            Self::Begun(writer) => writer.fail(status),
         }
     }
 }

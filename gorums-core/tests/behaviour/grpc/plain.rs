@@ -1,6 +1,7 @@
 //! Plain gRPC calls of a gorums service, each on a server of its own and on a mounted one.
 
 mod connections;
+mod downloads;
 mod ends;
 mod guards;
 mod input;

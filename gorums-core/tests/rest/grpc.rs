@@ -1,0 +1,110 @@
+//! Plain gRPC calls that have stalled hold no more memory than the threat model says.
+
+use std::future::pending;
+
+use bytes::Bytes;
+use gorums::testing::{Direction, Network, Traffic};
+use gorums::{Connector, Requests, Server, ServerBuilder, Status, Updates};
+use prost::Message;
+use tokio::time::sleep;
+
+use crate::{Faults, MIB, SECOND, live_bytes};
+
+const ADDRESS: &str = "node:1";
+/// The calls of one connection.
+const CALLS: usize = 8;
+/// What one call may hold. An upload has a window of 4 MiB.
+const DOWNLOAD_BYTES: usize = MIB;
+const UPLOAD_BYTES: usize = 9 * MIB / 2;
+
+/// Zeros are also a sequence of empty gRPC messages. They are static, so that the client needs no heap for them.
+static ZEROS: [u8; 5 * MIB] = [0; 5 * MIB];
+
+#[gorums_macros::service(package = "rest")]
+trait Files {
+    #[rpc(upload)]
+    async fn store(&self, _chunks: Requests<Bytes>) -> Result<(), Status> {
+        pending().await
+    }
+
+    #[rpc(stream)]
+    async fn fetch(&self, len: u64, mut chunks: Updates<Bytes>) -> Result<(), Status> {
+        loop {
+            chunks.send(Bytes::from_static(&ZEROS[..len as usize])).await?;
+        }
+    }
+}
+
+impl Files for () {}
+
+#[derive(Clone, Copy, Debug)]
+enum Stall {
+    /// Messages of this length wait for the window of the client.
+    Window(u64),
+    /// They wait for the socket, because the client grants huge windows and does not read.
+    Socket(u64),
+    /// The handler does not read.
+    Upload,
+}
+
+pub async fn stalled_calls(faults: &mut Faults) {
+    for len in [100, 10_000, 20_000, 100_000, 1_000_000] {
+        // Of long replies, one is in `h2`, one waits for it, and one is in the outbox.
+        let bound = DOWNLOAD_BYTES.max(3 * len as usize + MIB / 4);
+        for stall in [Stall::Window(len), Stall::Socket(len)] {
+            check(faults, Server::builder(), stall, 1, CALLS * bound).await;
+        }
+    }
+    check(faults, Server::builder(), Stall::Upload, 1, CALLS * UPLOAD_BYTES).await;
+    let limited = Server::builder().max_streams(2).max_connections(2);
+    check(faults, limited, Stall::Upload, 4, 2 * 2 * UPLOAD_BYTES).await;
+}
+
+/// Stalls [`CALLS`] calls on each connection, and compares the heap of client and server with the `bound`.
+async fn check(faults: &mut Faults, server: ServerBuilder, stall: Stall, connections: usize, bound: usize) {
+    let network = Network::new();
+    let listener = network.listen(ADDRESS);
+    if let Stall::Socket(_) = stall {
+        listener.faults().set(Direction::ToClient, Traffic::StopReading);
+    }
+    let server = server.add_service(FilesServer::new(())).plain_grpc_like_tonic().with_incoming(listener);
+    let handle = server.handle();
+    tokio::spawn(server.serve());
+    let idle = live_bytes();
+    let mut calls = Vec::new();
+    for _ in 0..connections {
+        calls.extend(open_calls(&network, stall).await);
+    }
+    sleep(SECOND).await;
+    let name = format!("{connections} connections with {CALLS} gRPC calls, {stall:?}");
+    assert!(handle.stats().handlers >= CALLS / 2, "{name}: {:?}", handle.stats());
+    faults.check_heap(&name, idle, bound);
+    drop(calls);
+    handle.shutdown().await;
+    sleep(SECOND).await;
+}
+
+type Call = (h2::client::ResponseFuture, h2::SendStream<Bytes>);
+
+async fn open_calls(network: &Network, stall: Stall) -> Vec<Call> {
+    let window = if let Stall::Socket(_) = stall { 1 << 30 } else { 65_535 };
+    let mut builder = h2::client::Builder::new();
+    builder.initial_window_size(window).initial_connection_window_size(1 << 30);
+    let io = network.connect(ADDRESS.into()).await.unwrap();
+    let (client, connection) = builder.handshake::<_, Bytes>(io).await.unwrap();
+    tokio::spawn(connection);
+    let (method, body) = match stall {
+        Stall::Upload => ("Store", Bytes::from_static(&ZEROS)),
+        Stall::Window(len) | Stall::Socket(len) => {
+            let request = len.encode_to_vec();
+            ("Fetch", [&[0, 0, 0, 0, request.len() as u8][..], &request].concat().into())
+        }
+    };
+    let open = |_| {
+        let head = http::Request::post(format!("http://{ADDRESS}/rest.Files/{method}"));
+        let (response, mut requests) = client.clone().send_request(head.body(()).unwrap(), false).unwrap();
+        requests.send_data(body.clone(), true).unwrap();
+        (response, requests)
+    };
+    (0..CALLS).map(open).collect()
+}
