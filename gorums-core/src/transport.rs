@@ -39,7 +39,7 @@ pub(crate) use self::connector::{TcpDialler, send_promptly};
 pub(crate) use self::duplex::{Duplex, Received};
 pub(crate) use self::error::{TransportError, WrongServer};
 pub(crate) use self::hop::Hop;
-use self::keepalive::{Delivery, Keepalive};
+use self::keepalive::{Delivery, Keepalive, SharedTraffic};
 pub(crate) use self::keepalive::{PingPolicy, Traffic};
 pub(crate) use self::lean::LeanStream;
 use self::lean::{Side, Socket};
@@ -109,6 +109,7 @@ impl Default for TransportOptions {
 pub(crate) struct Streams {
     requests: h2::client::SendRequest<bytes::Bytes>,
     socket: Socket,
+    traffic_of_order_keys: SharedTraffic,
 }
 
 impl Streams {
@@ -125,6 +126,8 @@ impl Streams {
         let uri = http::Uri::builder().scheme(scheme).authority(authority);
         let uri = uri.path_and_query(wire::NODE_STREAM).build()?;
         let mut request = Request::post(uri).version(Version::HTTP_2).body(())?;
+        let shared_traffic =
+            headers.contains_key(wire::ORDER_KEY).then(|| self.traffic_of_order_keys.clone());
         *request.headers_mut() = headers;
         let announced = request.headers_mut();
         headers::prepare(announced)?;
@@ -134,7 +137,7 @@ impl Streams {
         announced.insert(wire::FEATURES, HeaderValue::from_static(OFFERED_FEATURES));
         let (response, sink) = self.requests.send_request(request, false)?;
         let lean = self.socket.stream(sink.stream_id().as_u32());
-        Ok(Duplex::opened(sink, response, lean))
+        Ok(Duplex::opened(sink, response, lean, shared_traffic))
     }
 
     /// Waits until the last stream is open, which it is not while the server takes no more of them.
@@ -174,8 +177,9 @@ pub(crate) async fn connect(
         .handshake(io)
         .await?;
     let pings = connection.ping_pong().expect("a new connection has its pings");
-    let keepalive = Keepalive::new(pings, activity, options, Some(policy));
-    let streams = Streams { requests: requests.clone(), socket: socket.clone() };
+    let mut keepalive = Keepalive::new(pings, activity, options, Some(policy));
+    let traffic_of_order_keys = keepalive.other_traffic.insert(SharedTraffic::default()).clone();
+    let streams = Streams { requests: requests.clone(), socket: socket.clone(), traffic_of_order_keys };
     let connection = connection::Client::new(connection, requests);
     Ok(Connected { streams, connection: ClientConnection::new(connection, socket, keepalive), certificates })
 }

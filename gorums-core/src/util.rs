@@ -5,6 +5,7 @@ mod debug;
 
 pub(crate) mod alarm;
 pub(crate) mod cooperation;
+pub(crate) mod log_limit;
 pub(crate) mod one_line;
 pub(crate) mod ordered;
 pub(crate) mod outlined;

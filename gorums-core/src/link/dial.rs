@@ -156,6 +156,10 @@ impl Dialler {
             tracing::debug!(%node, key, epoch, "stream retires");
             stream.connection_state.retire_signal.cancel();
             served = boxed(stream.retire()).await;
+            // A server that retires each connection at once keeps its back-off. Other order keys only follow the main one.
+            if !self.channel.is_main() || self.redial_state.is_stream_stable(Instant::now()) {
+                served = served.map_err(|end| stream.ignore_status_after_close(end));
+            }
         }
         let has_answered = stream.driver.transport().traffic().received > 0;
         if has_answered && !matches!(&served, Err(End::Lost(TransportError::WrongServer(_)))) {

@@ -25,6 +25,7 @@ use crate::observe::Propagator;
 use crate::overload::admission::Gates;
 use crate::peer::access::Access;
 use crate::transport::{ClientSecurity, TransportOptions};
+use crate::util::log_limit::LogLimit;
 use crate::util::task::AbortSignal;
 
 /// The settings that all nodes of a pool share, including the defaults for calls.
@@ -84,6 +85,8 @@ pub(crate) struct Pool {
     pending_calls: PendingTable,
     options: PoolOptions,
     pub(crate) admission_gates: Gates,
+    /// Limits the warnings about the metadata of requests, across all streams.
+    pub(crate) metadata_warnings: LogLimit,
     next_ordinal: AtomicU32,
     tasks: TaskTracker,
     /// The runtime on which the pool was made. Callers may use others, which end long before the pool does.
@@ -108,6 +111,7 @@ impl Pool {
             metrics: options.metrics.as_ref().map(|(name, _)| Metrics::new(name.clone())),
             options,
             admission_gates: Gates::default(),
+            metadata_warnings: LogLimit::default(),
             next_ordinal: AtomicU32::new(0),
             tasks: TaskTracker::new(),
             home_runtime: Handle::try_current().ok(),

@@ -4,6 +4,7 @@
 
 mod proof;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::HeaderMap;
@@ -18,7 +19,7 @@ use crate::server::hooks::ConnectRequest;
 use crate::server::peers::origin::Origin;
 use crate::server::peers::registry::{Caller, ClientClaim};
 use crate::server::serving::{Serving, Shared};
-use crate::transport::PeerCertificates;
+use crate::transport::{PeerCertificates, TransportError};
 use crate::wire;
 
 /// The longest reason that is logged, in bytes. Hooks may quote what a client has sent.
@@ -95,6 +96,14 @@ pub(crate) async fn admit(
         let reason = wire::shorten(status.message(), MAX_LOGGED_REASON);
         server.refusals.log(origin.address, &format_args!("{:?}: {reason}", status.code()));
     })
+}
+
+/// Logs it as a refusal if a stream has ended because its data cannot be read. A Go client never shows the status that says so.
+pub(crate) fn log_if_unreadable(server: &Shared, address: Option<SocketAddr>, error: &TransportError) {
+    if matches!(error, TransportError::Compression(_) | TransportError::Frame(_) | TransportError::Message(_))
+    {
+        server.refusals.log(address, &wire::shorten(&error.to_string(), MAX_LOGGED_REASON));
+    }
 }
 
 async fn main_stream(

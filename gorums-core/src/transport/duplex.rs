@@ -15,7 +15,7 @@ use crate::transport::body::{self, ResponseBody};
 use crate::transport::lean::LeanStream;
 use crate::transport::sink::Sink;
 use crate::transport::status::{read_error, write_status};
-use crate::transport::{Hop, MAX_FRAME, STREAM_WINDOW, Traffic, TransportError};
+use crate::transport::{Hop, MAX_FRAME, STREAM_WINDOW, SharedTraffic, Traffic, TransportError};
 use crate::wire;
 
 /// `h2` makes a system call for each long frame. Below this length, it costs less to copy pieces into one.
@@ -37,6 +37,8 @@ pub(crate) struct Duplex {
     window: usize,
     has_grown: bool,
     traffic: Traffic,
+    /// Present for the dialled stream of an order key.
+    shared_traffic: Option<SharedTraffic>,
     /// Present in a simulation.
     #[cfg(feature = "testing")]
     tap: Option<Box<dyn crate::probe::Tap>>,
@@ -58,8 +60,13 @@ pub(crate) enum Received {
 }
 
 impl Duplex {
-    pub(crate) fn opened(sink: SendStream<Bytes>, response: ResponseFuture, lean: LeanStream) -> Self {
-        Self::new(Sink::Http2(sink), Source::AwaitsHeaders(response), Some(lean))
+    pub(super) fn opened(
+        sink: SendStream<Bytes>,
+        response: ResponseFuture,
+        lean: LeanStream,
+        shared_traffic: Option<SharedTraffic>,
+    ) -> Self {
+        Self { shared_traffic, ..Self::new(Sink::Http2(sink), Source::AwaitsHeaders(response), Some(lean)) }
     }
 
     pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream, lean: LeanStream) -> Self {
@@ -86,6 +93,7 @@ impl Duplex {
             window: 0,
             has_grown: false,
             traffic: Traffic::default(),
+            shared_traffic: None,
             #[cfg(feature = "testing")]
             tap: None,
         }
@@ -160,6 +168,8 @@ impl Duplex {
             lean.send(pieces);
             return Ok(());
         }
+        // Lean frames lead to a Rust node, which takes any number of pings.
+        self.shared_traffic.iter().for_each(SharedTraffic::record_sent);
         for run in pieces.chunk_by(|first, second| first.len().max(second.len()) < OWN_FRAME) {
             let data = if let [only] = run { only.clone() } else { run.concat().into() };
             self.asked = self.asked.saturating_sub(data.len());
@@ -215,6 +225,7 @@ impl Duplex {
         }
         self.source = Source::Open(body);
         self.traffic.received += 1;
+        self.shared_traffic.iter().for_each(SharedTraffic::record_received);
         self.traffic.announced = head.headers.contains_key(wire::FEATURES);
         self.traffic.is_direct = self.hop.is_rust_node();
         Poll::Ready(Ok(Some(head.headers)))
@@ -264,6 +275,10 @@ impl Duplex {
                             return Poll::Ready(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into()));
                         }
                         (_, Some(Poll::Ready(data))) => Some(data),
+                        (Some(Ok(data)), _) => {
+                            self.shared_traffic.iter().for_each(SharedTraffic::record_received);
+                            Some(data)
+                        }
                         (next, _) => next.transpose()?,
                     },
                 };

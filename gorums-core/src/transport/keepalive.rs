@@ -10,6 +10,7 @@
 
 mod delivery;
 mod policy;
+mod shared_traffic;
 
 use std::mem;
 use std::pin::Pin;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub(super) use self::delivery::Delivery;
 pub(crate) use self::policy::{PingPolicy, Traffic};
+pub(super) use self::shared_traffic::SharedTraffic;
 use crate::transport::{Activity, TransportError, TransportOptions};
 
 /// How soon a ping that was not allowed is thought of again, at the earliest.
@@ -43,8 +45,9 @@ pub(crate) struct Keepalive {
     pub(super) last: Option<Duration>,
     /// Absent if the peer takes any number of pings.
     policy: Option<PingPolicy>,
-    /// The traffic on the stream so far, by which the policy decides.
+    /// The traffic on the main stream so far, and on the others, by which the policy decides.
     pub(super) traffic: Traffic,
+    pub(super) other_traffic: Option<SharedTraffic>,
     /// Present while the peer counts as an ordinary gRPC client.
     delivery: Option<Delivery>,
 }
@@ -67,6 +70,7 @@ impl Keepalive {
             last: None,
             policy,
             traffic: Traffic::default(),
+            other_traffic: None,
             delivery: None,
         }
     }
@@ -132,6 +136,7 @@ impl Keepalive {
     }
 
     fn may_ping(&mut self) -> bool {
-        self.policy.as_mut().is_none_or(|policy| policy.allows(Instant::now(), self.traffic))
+        let traffic = self.other_traffic.as_ref().map_or(self.traffic, |other| other.added_to(self.traffic));
+        self.policy.as_mut().is_none_or(|policy| policy.allows(Instant::now(), traffic))
     }
 }

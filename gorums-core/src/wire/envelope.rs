@@ -92,14 +92,13 @@ impl Envelope {
     }
 }
 
-/// Adds an entry of a message to the metadata, unless it is the deadline, or HTTP would not allow it.
-pub(super) fn append(headers: &mut HeaderMap, key: &[u8], value: &[u8]) {
-    if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(key), HeaderValue::from_bytes(value))
-        && name != timeout::TIMEOUT
-    {
-        // Fails at 32,768 entries, which nobody needs.
-        let _ = headers.try_append(name, value);
-    }
+/// Adds an entry of a message to the metadata, unless it is the deadline. Returns false if HTTP would not allow it.
+pub(super) fn append(headers: &mut HeaderMap, key: &[u8], value: &[u8]) -> bool {
+    let (Ok(name), Ok(value)) = (HeaderName::from_bytes(key), HeaderValue::from_bytes(value)) else {
+        return false;
+    };
+    // Appending fails at 32,768 entries, which nobody needs.
+    name == timeout::TIMEOUT || headers.try_append(name, value).is_ok()
 }
 
 /// All of a message but its payload.

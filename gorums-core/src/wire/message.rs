@@ -189,7 +189,9 @@ impl<'a> Message<'a> {
     }
 
     /// Like [`metadata`](Self::metadata), but overwrites a map. The requests of a caller mostly have the same keys, which can then stay.
-    pub(crate) fn read_metadata(bytes: &[u8], metadata: &mut MetadataMap) {
+    ///
+    /// Returns the keys of the entries that are left out.
+    pub(crate) fn read_metadata<'b>(bytes: &'b [u8], metadata: &mut MetadataMap) -> Vec<&'b [u8]> {
         let (headers, mut entries): (&mut HeaderMap, _) = (metadata.as_mut(), Entry::all_of(bytes));
         if !headers
             .iter_mut()
@@ -198,7 +200,13 @@ impl<'a> Message<'a> {
             headers.clear();
             entries = Entry::all_of(bytes);
         }
-        entries.for_each(|Entry { key, value }| envelope::append(headers, key, value));
+        let mut left_out = Vec::new();
+        for Entry { key, value } in entries {
+            if !envelope::append(headers, key, value) {
+                left_out.push(key);
+            }
+        }
+        left_out
     }
 
     /// Reads any message.

@@ -4,6 +4,7 @@
 //! is the recording in `vectors/recorded.txt`.
 
 mod client;
+mod connections;
 mod enforcement;
 mod numbered_streams;
 mod our_client;
@@ -13,6 +14,7 @@ mod refusals;
 mod server;
 mod storage;
 mod typed_errors;
+mod warnings;
 
 use bytes::BufMut;
 

@@ -62,7 +62,8 @@ impl RedialState {
         }
     }
 
-    fn is_stream_stable(&self, now: Instant) -> bool {
+    /// Whether the current stream has lived long enough to be replaced without a pause.
+    pub(crate) fn is_stream_stable(&self, now: Instant) -> bool {
         self.up_since.is_some_and(|since| now - since >= STABLE_STREAM_AGE)
     }
 

@@ -86,6 +86,21 @@ impl DialledStream {
         Ok(())
     }
 
+    /// Counts it as a regular end if the node has answered the end of our requests with a status.
+    ///
+    /// A Go server answers with `UNKNOWN`. If it has never replied to anything, that status comes in place of its headers, as a
+    /// refusal does.
+    pub(super) fn ignore_status_after_close(&mut self, end: End) -> End {
+        match end {
+            End::Lost(TransportError::Status(ended))
+                if !ended.is_refusal && self.driver.transport().has_output_ended() =>
+            {
+                End::Closed
+            }
+            end => end,
+        }
+    }
+
     /// Runs the stream until `until` resolves. Behind a proxy, the stream fails if it has no traffic for the keepalive
     /// time, because the proxy answers pings even if the node hangs.
     async fn run_while_alive<T: Send>(&mut self, until: impl Future<Output = T> + Send) -> Result<T, End> {

@@ -118,6 +118,11 @@ impl Network {
         self.closes_when_idle = true;
     }
 
+    /// Whether this end has told the peer that it sends no more.
+    pub(crate) fn has_output_ended(&self) -> bool {
+        self.has_output_ended
+    }
+
     /// The traffic counters of the stream, which show whether it is making progress.
     pub(crate) fn traffic(&self) -> Traffic {
         self.duplex.traffic()

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use crate::server::dispatch::Dispatcher;
 use crate::server::peers::fence::{Fence, Handover};
 use crate::server::peers::origin::Origin;
 use crate::server::peers::registry::{Caller, ClientClaim, Registration};
-use crate::server::refusal::Admitted;
+use crate::server::refusal::{Admitted, log_if_unreadable};
 use crate::server::serving::{Serving, Shared};
 use crate::server::session::{Peer, Session};
 use crate::transport::{Duplex, TransportError};
@@ -34,6 +35,7 @@ pub(crate) struct NodeStream {
     fence: Fence,
     passed: CancellationToken,
     expected: NodeName,
+    address: Option<SocketAddr>,
     /// The compression that the client has announced.
     compression: Option<http::HeaderValue>,
     claim: ClientClaim,
@@ -107,6 +109,7 @@ impl NodeStream {
             fence,
             passed,
             expected: NodeName::read(headers),
+            address: origin.address,
             compression: wire::compression(headers).cloned(),
             claim,
             hold,
@@ -124,6 +127,7 @@ impl NodeStream {
         }
         if let End::Lost(error) = &end {
             tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
+            log_if_unreadable(server, self.address, error);
         }
         self.permit.stop_counting_connection();
         if let Some(closer) = self.closer.filter(|_| self.permit.is_revoked()) {

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::task::coop::unconstrained;
@@ -17,6 +18,7 @@ use crate::link::handling::CurrentRequest;
 use crate::method::CallType;
 use crate::server::handler::memory::HandlerMemory;
 use crate::server::session::Session;
+use crate::util::one_line::OneLine;
 use crate::util::sync::Mutex;
 use crate::wire::{self, Message};
 
@@ -51,6 +53,11 @@ pub(super) struct Scratch {
 /// Larger metadata is not kept for the next request. This is room for a token and a trace.
 const MAX_SPARE_METADATA_SIZE: usize = 2 << 10;
 
+/// The period in which the warnings about lost metadata are limited. It is long, because a caller tends to send the same keys for ever.
+const METADATA_WARNING_PERIOD: Duration = Duration::from_secs(10 * 60);
+/// How much of the keys such a warning shows, in bytes.
+const MAX_LOGGED_KEYS: usize = 256;
+
 /// What is known of a request.
 pub(crate) struct Facts {
     pub(crate) id: MessageId,
@@ -80,13 +87,38 @@ impl Active {
     fn copy_metadata_to(&self, map: &mut MetadataMap) {
         *map = match &self.facts.metadata {
             Metadata::None => return map.clear(),
-            Metadata::Encoded(message) => return Message::read_metadata(message, map),
+            Metadata::Encoded(message) => {
+                let left_out = Message::read_metadata(message, map);
+                if !left_out.is_empty() {
+                    self.warn_of_lost_metadata(&left_out);
+                }
+                return;
+            }
             Metadata::Local(metadata) => MetadataMap::clone(metadata),
             #[cfg(feature = "grpc")]
             Metadata::OfConnection => self.session.peer.metadata.clone(),
         };
         // This key is reserved for the deadline.
         map.remove(wire::TIMEOUT);
+    }
+
+    /// Logs the keys of entries that a Go caller may send, but a [`MetadataMap`] cannot hold. Their values may be secrets.
+    #[cold]
+    fn warn_of_lost_metadata(&self, keys: &[&[u8]]) {
+        let channel = &self.session.channel;
+        if let Some(suppressed) =
+            channel.pool().metadata_warnings.admit(Instant::now(), METADATA_WARNING_PERIOD)
+        {
+            let keys = keys.join(&b", "[..]);
+            let keys = String::from_utf8_lossy(&keys);
+            tracing::warn!(
+                peer = %channel.address(),
+                method = self.facts.method,
+                keys = %OneLine(wire::shorten(&keys, MAX_LOGGED_KEYS)),
+                suppressed,
+                "left out metadata that HTTP does not allow: use letters, digits and `-_.` in keys, and encode binary values as base64"
+            );
+        }
     }
 
     /// Decodes the metadata, if possible into the map of an earlier request.

@@ -159,6 +159,9 @@ impl ServerContext {
     }
 
     /// The metadata of this request.
+    ///
+    /// A Go caller can send entries that HTTP does not allow, such as a value with a line break. Those are left out, with a warning
+    /// in the log.
     pub fn metadata(&self) -> &MetadataMap {
         self.metadata.get_or_init(|| self.request.read_metadata())
     }

@@ -1,0 +1,175 @@
+//! Connections to a Go server that has several streams, or retires its connections. With the clock paused.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use gorums_core::wire::Messages;
+use gorums_core::{Configuration, NodeErrorKind, Status};
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{HeaderMap, Response};
+use tokio::io::{DuplexStream, duplex};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use crate::common::{ECHO, HOUR, MINUTE, MS, NOTE, OnConfiguration, OnNode, SECOND, spawn, text};
+use crate::go_peer::enforcement::{MIN_TIME, enforce};
+use crate::go_peer::{FRAME, LIMIT, framed};
+
+/// A server that sends two-way requests back, counts one-way messages, and answers the end of a stream with `UNKNOWN`.
+#[derive(Default)]
+struct GoServer {
+    /// Its `MaxConnectionAge`.
+    max_age: Option<Duration>,
+    /// It ends each stream as soon as it is open.
+    ends_streams: bool,
+    hangs: Arc<Notify>,
+    dials: AtomicUsize,
+    notes: AtomicUsize,
+}
+
+impl GoServer {
+    fn start(self) -> (Arc<Self>, Configuration) {
+        let server = Arc::new(self);
+        let dialled = server.clone();
+        let connect = move |_: Arc<str>| {
+            let (near, far) = duplex(64 << 10);
+            spawn(dialled.clone().serve_connection(far));
+            std::future::ready(io::Result::Ok(near))
+        };
+        (server, Configuration::builder().nodes(["go:1"]).connector(connect).connect_lazy().unwrap())
+    }
+
+    async fn serve_connection(self: Arc<Self>, io: DuplexStream) {
+        self.dials.fetch_add(1, Relaxed);
+        let io = enforce(io, MIN_TIME, self.hangs.clone());
+        let handshake = h2::server::Builder::new().max_frame_size(FRAME as u32).handshake(io);
+        let Ok(mut connection) = handshake.await else { return };
+        let mut retires_at = self.max_age.map(|age| Instant::now() + age);
+        loop {
+            let accepted = match retires_at {
+                Some(at) => tokio::time::timeout_at(at, connection.accept()).await,
+                None => Ok(connection.accept().await),
+            };
+            match accepted {
+                Ok(Some(Ok((request, respond)))) => {
+                    spawn(self.clone().serve_stream(request.into_body(), respond));
+                }
+                Ok(_) => return,
+                Err(_) => {
+                    connection.graceful_shutdown();
+                    retires_at = None;
+                }
+            }
+        }
+    }
+
+    async fn serve_stream(self: Arc<Self>, mut body: RecvStream, mut respond: SendResponse<Bytes>) {
+        let head = || Response::builder().header("content-type", "application/grpc").body(()).unwrap();
+        let (mut messages, mut replies) = (Messages::new(LIMIT), None);
+        while !self.ends_streams
+            && let Some(Ok(data)) = body.data().await
+        {
+            body.flow_control().release_capacity(data.len()).unwrap();
+            messages.add(data);
+            while let Some(message) = messages.next_message().unwrap() {
+                if gorums_core::wire::Envelope::from_message(message.clone()).unwrap().method == NOTE.name() {
+                    self.notes.fetch_add(1, Relaxed);
+                } else {
+                    let replies =
+                        replies.get_or_insert_with(|| respond.send_response(head(), false).unwrap());
+                    replies.send_data(framed(&message).into(), false).unwrap();
+                }
+            }
+        }
+        let mut status = HeaderMap::new();
+        Status::unknown("EOF").add_header(&mut status).unwrap();
+        // Sending fails if the client has gone.
+        if let Some(mut replies) = replies {
+            let _ = replies.send_trailers(status);
+        } else {
+            let mut response = head();
+            response.headers_mut().extend(status);
+            let _ = respond.send_response(response, true);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_server_that_retires_its_connections_loses_no_messages() {
+    for (key, age) in [(0, 8 * SECOND), (1, 8 * SECOND), (0, 1500 * MS)] {
+        let (server, nodes) = GoServer { max_age: Some(age), ..GoServer::default() }.start();
+        for _ in 0..1_000 {
+            nodes.multicast(&NOTE, text("x")).order_key(key).all().await.unwrap();
+            sleep(33 * MS).await;
+        }
+        assert_eq!(server.notes.load(Relaxed), 1_000);
+        assert!(server.dials.load(Relaxed) >= 5, "the connections were retired");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_order_key_that_is_first_used_just_before_a_goaway_loses_no_messages() {
+    let (server, nodes) = GoServer { max_age: Some(8 * SECOND), ..GoServer::default() }.start();
+    nodes.wait_connected().await.unwrap();
+    sleep(7500 * MS).await;
+    for _ in 0..1_000 {
+        nodes.multicast(&NOTE, text("x")).order_key(1).all().await.unwrap();
+        sleep(MS).await;
+    }
+    assert_eq!((server.notes.load(Relaxed), server.dials.load(Relaxed)), (1_000, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_keeps_ending_its_streams_gets_the_back_off() {
+    for server in [
+        GoServer { ends_streams: true, ..GoServer::default() },
+        GoServer { max_age: Some(MS), ..GoServer::default() },
+        GoServer { max_age: Some(100 * MS), ..GoServer::default() },
+    ] {
+        let (server, nodes) = server.start();
+        let _ = nodes.multicast(&NOTE, text("x")).all().await;
+        sleep(10 * MINUTE).await;
+        // The longest pause is 5 s, and half of that on average.
+        let dials = server.dials.load(Relaxed);
+        assert!((100..350).contains(&dials), "{dials} dials with a maximum age of {:?}", server.max_age);
+    }
+}
+
+/// G7: replies and requests on the stream of an order key allow a ping, as those on the main stream do.
+#[tokio::test(start_paused = true)]
+async fn a_hang_is_noticed_as_soon_with_an_order_key() {
+    for silence in [Duration::ZERO, HOUR] {
+        let (server, nodes) = GoServer::default().start();
+        let call = || nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(1).no_timeout();
+        for _ in 0..60 {
+            call().await.unwrap();
+            sleep(SECOND).await;
+        }
+        sleep(silence).await;
+        server.hangs.notify_one();
+        let start = Instant::now();
+        let error = call().await.unwrap_err();
+        assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+        assert!(start.elapsed() <= 13 * SECOND, "{:?} after a silence of {silence:?}", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn traffic_with_order_keys_earns_no_complaint_about_pings() {
+    let (server, nodes) = GoServer::default().start();
+    for pause in [SECOND, 11 * SECOND, MINUTE, 4 * MINUTE] {
+        for key in (0..3).cycle().take(30) {
+            nodes.multicast(&NOTE, text("x")).order_key(key).all().await.unwrap();
+            sleep(pause).await;
+        }
+        for key in (0..3).cycle().take(30) {
+            nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key).await.unwrap();
+            sleep(pause).await;
+        }
+    }
+    assert_eq!(server.dials.load(Relaxed), 1);
+}
