@@ -50,8 +50,18 @@
 //! # Ordinary gRPC services
 //!
 //! A `.proto` file may also have ordinary gRPC services. They are left out, unless you let tonic generate them
-//! with `Builder::grpc_generator`. A service is an ordinary one if `Builder::grpc_service` names it, or if one
-//! of its methods takes a stream of requests and none has an option of `gorums.proto`.
+//! with `Builder::grpc_generator`. A service is an ordinary one if `Builder::grpc_service` names it.
+//!
+//! A service that neither `grpc_service` nor `mixed_service` names becomes a gorums service, with three exceptions:
+//!
+//! - **The service has gorums options, but one method streams its replies and has no option.** The generator leaves that method
+//!   out of the gorums service, and warns you. If you also generate tonic's code, tonic's version of the service has all methods.
+//! - **The service has streaming methods and no gorums options.** The generator leaves the service to tonic, and warns you. But if
+//!   the service streams only replies, and there is no gorums option anywhere in the file, the generator assumes that you have
+//!   forgotten an option, and reports an error. Add `rpc` or `quorumcall` to the streaming method, or pass the name of the service
+//!   to `grpc_service`.
+//! - **The service has no gorums options, and comes from an imported file.** You may be unable to change such a file. So if the
+//!   service is not valid as a gorums service, the generator leaves it to tonic instead of reporting an error.
 //!
 //! # Features
 //!
