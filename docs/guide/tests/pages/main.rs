@@ -3,7 +3,7 @@
 
 pub mod failures;
 pub mod first_day;
-mod lints;
-pub mod wal;
 mod harness;
+mod lints;
 mod outages;
+pub mod wal;

@@ -1,10 +1,12 @@
 //! Plain gRPC calls of a gorums service, each on a server of its own and on a mounted one.
 
 mod connections;
+mod downloads;
 mod ends;
 mod guards;
 mod input;
 mod like_tonic;
+mod parallel;
 #[path = "../../common/tonic_client.rs"]
 mod tonic_client;
 mod twin;

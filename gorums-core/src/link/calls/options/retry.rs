@@ -66,8 +66,8 @@ impl Retry {
         Self { attempts, attempt_timeout: None, backoff, filter: None, has_rounds: false }
     }
 
-    /// Asks each node again until the deadline of the call. Use it where nodes restart or elect a leader, which
-    /// takes longer than a few attempts.
+    /// Asks each node again until the deadline of the call. Use it where nodes restart, which takes longer than a few attempts.
+    /// To outlast an election, add [`rounds`](Self::rounds).
     pub fn until_deadline() -> Self {
         Self::up_to(u32::MAX)
     }
