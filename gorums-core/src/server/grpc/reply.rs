@@ -76,14 +76,6 @@ impl Reply {
         if let Self::Begun(writer) = self { Ok(writer) } else { Err(Gone) }
     }
 
-    /// Like [`fail`](Self::fail), but a message that is half sent is completed first, so that the status can follow it.
-    pub(super) fn fail_after_message(&mut self, status: &Status) {
-        if let Self::Begun(writer) = self {
-            writer.finish_message();
-        }
-        self.fail(status);
-    }
-
     /// Ends the call with a status: after what was sent, or instead of it. Resets the stream if a message is half sent.
     pub(super) fn fail(&mut self, status: &Status) {
         match self {

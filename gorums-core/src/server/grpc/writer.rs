@@ -31,8 +31,6 @@ impl From<h2::Error> for Gone {
 /// The body of a response whose headers were sent.
 pub(super) struct Writer {
     stream: SendStream<Bytes>,
-    /// The data that waits for room.
-    unsent: Bytes,
     position: Position,
     bytes_since_watch: usize,
     /// Resolves when `h2` has written the last watched chunk.
@@ -41,13 +39,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(stream: SendStream<Bytes>) -> Self {
-        Self {
-            stream,
-            unsent: Bytes::new(),
-            position: Position::default(),
-            bytes_since_watch: 0,
-            watch: None,
-        }
+        Self { stream, position: Position::default(), bytes_since_watch: 0, watch: None }
     }
 
     pub(super) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -58,10 +50,9 @@ impl Writer {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the rest of the data is kept for [`finish_message`](Self::finish_message).
-    pub(super) async fn write(&mut self, data: Bytes) -> Result<(), Gone> {
-        self.unsent = data;
-        while !self.unsent.is_empty() {
+    /// If the future is dropped, a part of the data may have been sent. Only [`fail`](Self::fail) can follow then.
+    pub(super) async fn write(&mut self, mut data: Bytes) -> Result<(), Gone> {
+        while !data.is_empty() {
             let is_watched = self.bytes_since_watch >= WATCH_INTERVAL;
             if is_watched && let Some(watch) = self.watch.take() {
                 tokio::select! {
@@ -70,14 +61,14 @@ impl Writer {
                     () = poll_fn(|cx| self.poll_gone(cx)) => return Err(Gone),
                 }
             }
-            let wanted = self.unsent.len().min(CHUNK);
+            let wanted = data.len().min(CHUNK);
             self.stream.reserve_capacity(wanted);
             let mut capacity = self.stream.capacity();
             while capacity == 0 {
                 poll_fn(|cx| self.stream.poll_capacity(cx)).await.ok_or(Gone)??;
                 capacity = self.stream.capacity();
             }
-            let mut chunk = self.unsent.split_to(capacity.min(wanted));
+            let mut chunk = data.split_to(capacity.min(wanted));
             self.position.advance(&chunk);
             if is_watched {
                 let (written, watch) = oneshot::channel();
@@ -88,15 +79,6 @@ impl Writer {
             self.stream.send_data(chunk, false)?;
         }
         Ok(())
-    }
-
-    /// Passes the rest of a half-sent message to `h2`, which sends it when the client has room. Does not wait.
-    pub(super) fn finish_message(&mut self) {
-        if self.position.is_within_message() {
-            let len = self.position.advance_within_message(&self.unsent);
-            // Sending fails if the client has gone.
-            let _ = self.stream.send_data(self.unsent.split_to(len), false);
-        }
     }
 
     /// Ends the response as its body has ended.
