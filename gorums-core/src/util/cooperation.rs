@@ -8,9 +8,9 @@ use std::task::{Context, Poll, ready};
 use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::task::yield_now;
 
-/// `FuturesUnordered` polls a future that has woken itself again, and returns only after the second time. This many are enough for
-/// one such set inside another.
-const MAX_WAKE_UPS: u8 = 4;
+/// `FuturesUnordered` polls a future that has woken itself again, and returns only after the second time. More wake-ups would
+/// also cover sets inside sets, but slow down each call beside a future that uses up the budget.
+const MAX_WAKE_UPS: u8 = 2;
 
 /// Spends one unit of Tokio's cooperative budget before a future returns, unless that future has had to wait anyway.
 ///

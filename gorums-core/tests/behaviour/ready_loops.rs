@@ -177,10 +177,7 @@ async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
 async fn a_call_that_is_repeated_inside_a_set_of_futures_gives_way() {
     let (_cluster, nodes) = serve().await;
     let call = || nodes.ping().threshold(0).into_future().map(drop).boxed_local();
-    assert_all(&[
-        ("one set", repeat(async || beside_idle_futures(call()).await).await),
-        ("two sets", repeat(async || beside_idle_futures(beside_idle_futures(call())).await).await),
-    ]);
+    assert!(repeat(async || beside_idle_futures(call()).await).await);
 }
 
 /// Runs `work` in a set whose other futures are waiting. Such a set polls a future that wakes itself again at once.

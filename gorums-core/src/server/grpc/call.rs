@@ -56,7 +56,7 @@ pub(in crate::server) async fn run(
             tracing::error!(reason = panic_text(&*panic), "a handler of a gRPC service panicked");
             reply.fail(&Status::internal("the handler panicked"));
         }
-        None => reply.fail(&deadline_passed()),
+        None => reply.fail_after_message(&deadline_passed()).await,
     }
 }
 

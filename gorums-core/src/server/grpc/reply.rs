@@ -2,14 +2,19 @@
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::Response;
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::writer::{Gone, Writer};
+
+/// How long a client has to take the rest of a message after its deadline. One that never reads must not keep that memory.
+const TIME_TO_FINISH_MESSAGE: Duration = Duration::from_secs(2);
 use crate::transport::grpc_response;
 
 /// Where the response goes.
@@ -74,6 +79,15 @@ impl Reply {
 
     fn writer(&mut self) -> Result<&mut Writer, Gone> {
         if let Self::Begun(writer) = self { Ok(writer) } else { Err(Gone) }
+    }
+
+    /// Like [`fail`](Self::fail), but a message that is half sent is completed first, so that the status can follow it.
+    pub(super) async fn fail_after_message(&mut self, status: &Status) {
+        if let Self::Begun(writer) = self {
+            // If the client is gone or too slow, the message stays half sent.
+            let _ = timeout(TIME_TO_FINISH_MESSAGE, writer.finish_message()).await;
+        }
+        self.fail(status);
     }
 
     /// Ends the call with a status: after what was sent, or instead of it. Resets the stream if a message is half sent.

@@ -31,6 +31,8 @@ impl From<h2::Error> for Gone {
 /// The body of a response whose headers were sent.
 pub(super) struct Writer {
     stream: SendStream<Bytes>,
+    /// The data that waits for room.
+    unsent: Bytes,
     position: Position,
     bytes_since_watch: usize,
     /// Resolves when `h2` has written the last watched chunk.
@@ -39,7 +41,13 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(stream: SendStream<Bytes>) -> Self {
-        Self { stream, position: Position::default(), bytes_since_watch: 0, watch: None }
+        Self {
+            stream,
+            unsent: Bytes::new(),
+            position: Position::default(),
+            bytes_since_watch: 0,
+            watch: None,
+        }
     }
 
     pub(super) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -50,9 +58,10 @@ impl Writer {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, a part of the data may have been sent. Only [`fail`](Self::fail) can follow then.
-    pub(super) async fn write(&mut self, mut data: Bytes) -> Result<(), Gone> {
-        while !data.is_empty() {
+    /// If the future is dropped, the rest of the data is kept for [`finish_message`](Self::finish_message).
+    pub(super) async fn write(&mut self, data: Bytes) -> Result<(), Gone> {
+        self.unsent = data;
+        while !self.unsent.is_empty() {
             let is_watched = self.bytes_since_watch >= WATCH_INTERVAL;
             if is_watched && let Some(watch) = self.watch.take() {
                 tokio::select! {
@@ -61,14 +70,14 @@ impl Writer {
                     () = poll_fn(|cx| self.poll_gone(cx)) => return Err(Gone),
                 }
             }
-            let wanted = data.len().min(CHUNK);
+            let wanted = self.unsent.len().min(CHUNK);
             self.stream.reserve_capacity(wanted);
             let mut capacity = self.stream.capacity();
             while capacity == 0 {
                 poll_fn(|cx| self.stream.poll_capacity(cx)).await.ok_or(Gone)??;
                 capacity = self.stream.capacity();
             }
-            let mut chunk = data.split_to(capacity.min(wanted));
+            let mut chunk = self.unsent.split_to(capacity.min(wanted));
             self.position.advance(&chunk);
             if is_watched {
                 let (written, watch) = oneshot::channel();
@@ -79,6 +88,15 @@ impl Writer {
             self.stream.send_data(chunk, false)?;
         }
         Ok(())
+    }
+
+    /// Sends the rest of a half-sent message, as far as it is at hand. Its cancel safety is that of [`write`](Self::write).
+    pub(super) async fn finish_message(&mut self) -> Result<(), Gone> {
+        if !self.position.is_within_message() {
+            return Ok(());
+        }
+        let len = self.position.clone().advance_within_message(&self.unsent);
+        self.write(self.unsent.slice(..len)).await
     }
 
     /// Ends the response as its body has ended.
@@ -120,7 +138,7 @@ impl AsRef<[u8]> for WatchedChunk {
 }
 
 /// How much of the current gRPC message was sent. Pure.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Position {
     /// The bytes of its prefix that were sent; 0 between two messages.
     prefix_bytes: usize,

@@ -305,7 +305,7 @@ async fn wait_for_ready_sends_again_only_what_is_safe_after_a_crash() {
 #[tokio::test(start_paused = true)]
 async fn wait_for_ready_outlasts_any_number_of_restarts() {
     let mut nodes = all_do(2, Does::Hang).await;
-    let call = spawn(failover(&nodes, &SAFE).wait_for_ready(true).no_timeout().send());
+    let call = spawn(failover(&nodes, &SAFE).wait_for_ready(true).timeout(3_600 * SECOND).send());
     for id in [1, 2].repeat(3) {
         sleep(SECOND).await;
         kill(&mut nodes, &[id]).await;

@@ -39,21 +39,27 @@ async fn read_rest(mut body: h2::RecvStream) -> (usize, Result<Code, Option<h2::
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_sends_trailers_only_between_messages() {
+async fn a_deadline_never_puts_trailers_behind_half_a_message() {
     let world = World::start(false, &|server| server);
-    let reset = Err(Some(h2::Reason::CANCEL));
     for (path, text, window, expected) in [
-        (ONE, "long", 30_000, reset),
-        (MANY, "flood", REPLY - 1, reset),
-        (MANY, "flood", REPLY, Ok(Code::DeadlineExceeded)),
-        (MANY, "flood", REPLY + 3, reset),
-        (MANY, "flood", REPLY + 5, reset),
-        (MANY, "flood", 2 * REPLY, Ok(Code::DeadlineExceeded)),
+        (ONE, "long", 30_000, (REPLY, Ok(Code::DeadlineExceeded))),
+        (MANY, "flood", REPLY - 1, (REPLY, Ok(Code::DeadlineExceeded))),
+        (MANY, "flood", REPLY, (REPLY, Ok(Code::DeadlineExceeded))),
+        (MANY, "flood", REPLY + 5, (2 * REPLY, Ok(Code::DeadlineExceeded))),
+        (MANY, "flood", 5 * REPLY / 2, (3 * REPLY, Ok(Code::DeadlineExceeded))),
     ] {
         let body = download(&world, path, text, window, "1S").await;
         sleep(2 * SECOND).await;
-        assert_eq!(read_rest(body).await.1, expected, "{path} with a window of {window}");
+        assert_eq!(read_rest(body).await, expected, "{path} with a window of {window}");
     }
+    // The server does not keep the rest for a client that never reads.
+    let body = download(&world, ONE, "long", 30_000, "1S").await;
+    sleep(4 * SECOND).await;
+    assert_eq!(read_rest(body).await.1, Err(Some(h2::Reason::CANCEL)));
+    // Within the prefix of a long message, the server does not have the rest at hand.
+    let body = download(&world, MANY, "flood", REPLY + 3, "1S").await;
+    sleep(2 * SECOND).await;
+    assert_eq!(read_rest(body).await.1, Err(Some(h2::Reason::CANCEL)));
     world.assert_idle().await;
 }
 
