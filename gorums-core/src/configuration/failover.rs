@@ -41,7 +41,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     ///
     /// The call asks each node once. To outlast an election or a restart, give it a `Retry` with [rounds](crate::Retry::rounds); it
     /// ignores any other. It also passes a node that is down. With [`wait_for_ready`](Self::wait_for_ready), it waits for such nodes
-    /// once no other is left.
+    /// once no other is left. If one that is back refuses, the call asks the nodes again that have refused meanwhile.
     ///
     /// The call has the options of an rpc, and not those that `nodes` has from [`with_options`](Configuration::with_options). To use
     /// these, too, pass them to [`options`](Self::options).

@@ -61,6 +61,8 @@ impl Deferred {
     fn save_header_of_new_file(&self, later: &[Change]) -> io::Result<()> {
         match later.first() {
             Some(Change::Write(0, header)) if self.disk.len()? == 0 => {
+                // A backend in memory takes no write beyond its end.
+                self.disk.set_len(header.len() as u64)?;
                 self.disk.write(0, header)?;
                 self.disk.sync_data()
             }

@@ -104,6 +104,7 @@ impl Node {
             return Err(Error::Invalid(error));
         }
         warn_of_undialable([(self.id(), self.inner.options.address.as_str()), (id, &address)]);
+        self.wait_for_first_commit().await;
         let added = {
             let _permit = self.inner.change_permits.for_request().await;
             self.unless_hung(Box::pin(self.inner.raft.add_learner(id, Member { address }, false))).await?
@@ -198,6 +199,7 @@ impl Node {
         check: QuorumCheck,
     ) -> Result<LogId, Error> {
         self.check_quorum(&change, check).await?;
+        self.wait_for_first_commit().await;
         let before = self.membership_id();
         let changed = self.unless_hung(Box::pin(self.inner.raft.change_membership(change, retain))).await?;
         let changed = changed.map_err(|error| {
@@ -206,6 +208,14 @@ impl Node {
         })?;
         self.wait_until_shown(changed.log_id).await;
         Ok((&changed.log_id).into())
+    }
+
+    /// The first leader of a cluster refuses changes until it has committed the founders' list. That takes one round of replication.
+    async fn wait_for_first_commit(&self) {
+        let wait = self.inner.raft.wait(None);
+        let committed =
+            wait.metrics(|now| now.last_applied.is_some() || !now.state.is_leader(), "first commit");
+        drop(self.unless_hung(Box::pin(committed)).await);
     }
 
     /// Waits until the metrics show a committed change, because the next one is checked against them. If the node stops or hangs

@@ -14,6 +14,7 @@ use crate::call::scheduler::{Scheduler, Step};
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::{Progress, RawReply};
+use crate::link::channel::Channel;
 use crate::link::ids::Target;
 use crate::transport::TransportError;
 
@@ -28,6 +29,9 @@ pub(in crate::call) struct Attempts {
     /// Whether the call is a failover with `wait_for_ready`. Its requests do not wait in the queue of one node, because another node
     /// may be up, or come back first. The call defers the nodes that are down, and waits for all of them at once.
     defers_down_nodes: bool,
+    /// Set if such a call has found all its nodes down. Its request then keeps its place in the queue of the first node, until another
+    /// node is back.
+    waits_in_first_queue: bool,
     /// By target. Empty until the call has to wait for such nodes.
     reconnects: Vec<Option<Reconnect>>,
     /// Wakes a call that waits for a retry when its nodes are closed.
@@ -44,6 +48,9 @@ impl Attempts {
     ) -> Self {
         let has_other_nodes = scheduler.is_failover() && flight.node_count() > 1;
         let defers_down_nodes = has_other_nodes && mem::take(&mut requests.template.wait_for_ready);
+        let waits_in_first_queue =
+            defers_down_nodes && flight.targets.iter().all(|node| is_known_down(node.channel()));
+        requests.template.wait_for_ready |= waits_in_first_queue;
         let now = flight.started;
         for target in Target::all(flight.node_count()) {
             if scheduler.stages.is_none() {
@@ -57,12 +64,14 @@ impl Attempts {
             scheduler.watch_attempt(index, now);
             requests.offer(flight, Target::at(index), now);
         }
+        requests.template.wait_for_ready &= !waits_in_first_queue;
         let may_have_run = smallvec![false; flight.node_count()];
         Self {
             scheduler,
             requests,
             may_have_run,
             defers_down_nodes,
+            waits_in_first_queue,
             reconnects: Vec::new(),
             pool_closing: None,
         }
@@ -93,6 +102,24 @@ impl Attempts {
             self.hold_request(flight, target);
         }
         is_deferred
+    }
+
+    /// Keeps a node that has refused the call, if a node that was down is still to be asked. A leader that restarts may no longer be
+    /// the leader when it is back, so the call then asks the others again.
+    fn try_defer_behind_down_node(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
+        let deferred = self.scheduler.stages.as_ref().map_or(&[][..], |stages| stages.selection.deferred());
+        let is_deferred = deferred.iter().any(|index| self.was_down(*index))
+            && !self.waits_after(fault)
+            && self.may_ask_again(flight, target);
+        if is_deferred {
+            self.scheduler.defer_until_ready(target.index(), fault);
+            self.hold_request(flight, target);
+        }
+        is_deferred
+    }
+
+    fn was_down(&self, index: usize) -> bool {
+        self.scheduler.last_failure(index).is_some_and(|(fault, _)| self.waits_after(fault))
     }
 
     /// Whether the fault says that the node is down, and the call waits for such nodes.
@@ -128,7 +155,8 @@ impl Attempts {
         }
         if let Some(index) = index_of(node)
             && !error.was_left_out()
-            && self.try_ask_again(flight, Target::at(index), error, hinted.is_some())
+            && (self.try_ask_again(flight, Target::at(index), error, hinted.is_some())
+                || self.try_defer_behind_down_node(flight, Target::at(index), error.fault()))
         {
             // The reader has counted the error as final.
             flight.result_counts.failures -= 1;
@@ -175,6 +203,9 @@ impl Attempts {
     /// Takes the steps that are due, until the scheduler has set its timer for the next.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         let Some(id) = flight.id() else { return };
+        if self.waits_in_first_queue {
+            self.leave_first_queue_if_other_node_is_back(flight, id, cx);
+        }
         loop {
             self.fail_retries_if_closing(flight, cx);
             let steps = self.scheduler.poll_steps(flight.success_and_failure_counts(), cx);
@@ -214,20 +245,49 @@ impl Attempts {
         self.scheduler.record_timed_out_attempt(channel.counters());
     }
 
-    /// If the call has only nodes left that were down, and one of them is back, makes that node due. Returns whether it did.
+    /// If the call has only deferred nodes left, and one that was down is back, makes that node due, and after it those that have refused
+    /// meanwhile. Returns whether it did.
     fn recall_reconnected_node(&mut self, flight: &Flight, cx: &mut Context<'_>) -> bool {
-        let Some(stages) = &mut self.scheduler.stages else { return false };
+        let (true, Some(stages)) = (self.defers_down_nodes, &self.scheduler.stages) else { return false };
         let counts = flight.success_and_failure_counts();
-        let is_back = |index: &usize| {
-            self.reconnects.resize_with(flight.node_count(), || None);
-            let reconnect =
-                || -> Reconnect { Box::pin(flight.targets.get(*index).channel().clone().reconnected()) };
-            self.reconnects[*index].get_or_insert_with(reconnect).as_mut().poll(cx).is_ready()
+        let (down, mut due): (Vec<usize>, Vec<usize>) =
+            stages.awaited_nodes(counts).iter().partition(|index| self.was_down(**index));
+        let Some(index) = down.into_iter().find(|index| self.is_back(flight, *index, cx)) else {
+            return false;
         };
-        let Some(index) = stages.awaited_nodes(counts).iter().copied().find(is_back) else { return false };
-        self.reconnects[index] = None;
-        stages.recall(&[index], counts);
+        due.insert(0, index);
+        self.scheduler.stages.iter_mut().for_each(|stages| stages.recall(&due, counts));
         true
+    }
+
+    #[cold]
+    fn leave_first_queue_if_other_node_is_back(
+        &mut self,
+        flight: &Flight,
+        id: MessageId,
+        cx: &mut Context<'_>,
+    ) {
+        if !(1..flight.node_count()).any(|index| self.is_back(flight, index, cx)) {
+            return;
+        }
+        self.waits_in_first_queue = false;
+        let first = Target::at(0);
+        let channel = flight.node(first).channel();
+        if is_known_down(channel) && channel.withdraw(id, flight.queue_place(first)) {
+            channel.fail(id, Fault::unsent(NodeErrorKind::Unavailable, None));
+        }
+    }
+
+    /// Whether a node is connected or closed. If it is neither, the call is woken when that changes.
+    fn is_back(&mut self, flight: &Flight, index: usize, cx: &mut Context<'_>) -> bool {
+        self.reconnects.resize_with(flight.node_count(), || None);
+        let reconnect =
+            || -> Reconnect { Box::pin(flight.targets.get(index).channel().clone().reconnected()) };
+        let is_back = self.reconnects[index].get_or_insert_with(reconnect).as_mut().poll(cx).is_ready();
+        if is_back {
+            self.reconnects[index] = None;
+        }
+        is_back
     }
 
     /// While the pool closes, each channel fails its own requests. That leaves those that wait for a retry.
@@ -241,4 +301,8 @@ impl Attempts {
             }
         }
     }
+}
+
+fn is_known_down(channel: &Channel) -> bool {
+    channel.with_queue(|queue| queue.is_failing_fast())
 }

@@ -20,7 +20,7 @@ use crate::server::handler::active::Active;
 use crate::server::handler::flow::FlowHandle;
 use crate::server::session::Session;
 
-/// A streaming handler of a plain gRPC call waits while its outbox holds so many bytes. Unlike the outbox of a node stream, which many
+/// With `plain_grpc_like_tonic`, the streaming handler of a gRPC call waits while its outbox holds so many bytes. Unlike the outbox of a node stream, which many
 /// calls share, this one belongs to a single call, and a connection may have thousands of them.
 const MAX_PLAIN_REPLY_BYTES: usize = 64 << 10;
 
@@ -103,7 +103,7 @@ impl Replier {
         if let Some(flow) = flow {
             flow.credit().await.inspect_err(|_| self.request.cancellation().cancel())?;
         }
-        let limit = if self.session().is_plain_grpc() { MAX_PLAIN_REPLY_BYTES } else { MAX_REPLY_BYTES };
+        let limit = if self.session().is_like_tonic() { MAX_PLAIN_REPLY_BYTES } else { MAX_REPLY_BYTES };
         self.session().outbox.wait_until_len_below(limit).await;
         if self.session().is_closed() || self.request.is_cancelled() {
             return Err(self.cancel_updates());

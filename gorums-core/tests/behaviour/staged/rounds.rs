@@ -317,13 +317,29 @@ async fn wait_for_ready_outlasts_any_number_of_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_another_node_the_request_waits_in_its_queue() {
-    let mut nodes = all_do(1, Does::Reply(MS)).await;
+async fn if_all_nodes_are_down_the_request_keeps_its_place_in_the_first_queue() {
+    for ids in [&[1][..], &[1, 2, 3]] {
+        let mut nodes = all_do(ids.len() as u32, Does::Reply(MS)).await;
+        kill(&mut nodes, ids).await;
+        let unpolled = failover(&nodes, &READ).wait_for_ready(true).send();
+        for id in ids {
+            nodes.cluster.start(*id).await;
+        }
+        sleep(30 * SECOND).await;
+        assert_eq!(unpolled.await.unwrap(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_ready_finds_the_leader_that_was_elected_during_a_restart() {
+    let mut nodes = all_do(3, Does::Fail(MS)).await;
     kill(&mut nodes, &[1]).await;
-    let unpolled = failover(&nodes, &READ).wait_for_ready(true).send();
+    let call = spawn(failover(&nodes, &READ).wait_for_ready(true).send());
+    sleep(SECOND).await;
+    nodes.set(3, Does::Reply(MS));
     nodes.cluster.start(1).await;
-    sleep(30 * SECOND).await;
-    assert_eq!(unpolled.await.unwrap(), 1);
+    assert_eq!(call.await.unwrap().unwrap(), 3);
+    assert_eq!(order(&nodes), [2, 3, 1, 2, 3]);
 }
 
 #[tokio::test(start_paused = true)]
