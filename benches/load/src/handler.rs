@@ -105,8 +105,8 @@ pub(crate) fn compute() {
 pub(crate) fn block() {
     let read = || std::thread::sleep(BLOCKING_READ);
     if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        block_in_place(read)
+        block_in_place(read);
     } else {
-        read()
+        read();
     }
 }
