@@ -27,6 +27,8 @@ fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
         if is_bracketed {
             terminal.paste(lines);
         } else {
+            // Lines that come earlier can stay in the terminal's queue, which the real key empties, but a signal does not.
+            terminal.wait_for_prompt();
             terminal.press(lines);
         }
         terminal.wait_for("level 1 of");
