@@ -19,20 +19,18 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # the public API is compared with that of the last release
           persist-credentials: false
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - name: Install the tools that need root
-        run: sudo .ci/install protoc=protobuf-compiler nginx=nginx-light haproxy ip=iproute2 iptables strace
+        run: sudo .ci/install protoc=protobuf-compiler nginx=nginx-light haproxy strace
       - uses: actions/cache@v4
         with:
           # The sources of dependencies, and the tools that take minutes to build.
           path: |
             ~/.cargo/registry
-            ~/.cache/gorums
             target/tools
-          key: ${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.ci/semver', '.ci/tool') }}
+          key: ${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.ci/tool') }}
           restore-keys: ${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-
       - run: .ci/run
 

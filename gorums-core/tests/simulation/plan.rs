@@ -6,7 +6,7 @@ pub mod rule;
 
 use std::time::Duration;
 
-use gorums::testing::catalog::{CallKind, CallOption, ServerSetting};
+use gorums::testing::catalog::{CallKind, CallOption, ConfigurationSetting, ServerSetting};
 
 use self::call::Call;
 use self::limits::Limits;
@@ -172,6 +172,11 @@ pub struct Step {
 }
 
 impl Plan {
+    /// Whether the call has `wait_for_ready`, from its own options or from those of the builder.
+    pub fn waits_for_ready(&self, call: &Call) -> bool {
+        call.options.waits_for_ready || self.swarm.limits.clients_have(ConfigurationSetting::CallOptions)
+    }
+
     pub fn draw() -> Self {
         let mut kinds = subset(CallKind::ALL);
         kinds.push(one_of(CallKind::ALL));

@@ -7,7 +7,7 @@ use gorums::testing::sim::{self, Report, Sim};
 /// How many violations a failure shows.
 const SHOWN: usize = 8;
 
-/// The rules that gorums is known to break. A sweep of `.ci/run` fails if it no longer breaks one of them.
+/// The rules that gorums is known to break. A long sweep fails if it no longer breaks one of them.
 pub const KNOWN_FAULTS: &[&str] = &[];
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Verdict {
     }
 }
 
-/// What a sweep has to reach, once it has as many seeds as `.ci/run` gives it.
+/// What a sweep has to reach, once it has enough seeds.
 pub struct Reach<'a, S> {
     pub from_seeds: u64,
     pub states: &'a [S],

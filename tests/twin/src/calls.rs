@@ -93,7 +93,7 @@ impl Call {
             Self::FailoverFromFaulty => _ = faulty.read(false).failover(nodes).await?,
             Self::WaitingFailover => _ = follower.write(true).wait_for_ready(true).failover(nodes).await?,
             Self::WaitingFailoverFromFaulty => {
-                _ = faulty.read(false).wait_for_ready(true).failover(nodes).await?
+                _ = faulty.read(false).wait_for_ready(true).failover(nodes).await?;
             }
             Self::RetriedFailover => _ = follower.write(true).retry(Retry::up_to(3)).failover(nodes).await?,
             Self::StagedAndFailover => {

@@ -72,7 +72,7 @@ fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
     }
     // A retry may repeat a request that was refused, and so may a failover that has waited for a node.
     let may_have_waited =
-        case.call.kind == CallKind::Rpc && case.call.is_staged() && case.call.options.waits_for_ready;
+        case.call.kind == CallKind::Rpc && case.call.is_staged() && case.plan.waits_for_ready(case.call);
     if (effects > 1 || runs > case.call.attempts() && !may_have_waited) && !case.call.may_repeat() {
         case.violates(verdict, "G5 no silent repeat", format_args!("ran {runs} times at node {node}"));
     }
