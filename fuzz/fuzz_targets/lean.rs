@@ -6,8 +6,8 @@
 
 // The parser is private, and needs nothing else of its crate.
 #[path = "../../gorums-core/src/transport/lean"]
+#[allow(dead_code, reason = "the parts that write, and those that manage buffers")]
 mod lean {
-    #[allow(dead_code, reason = "the parts that write")]
     mod frame;
     mod oracle;
     mod parser;
