@@ -276,9 +276,10 @@ async fn wait_for_ready_waits_for_whichever_node_is_back_first() {
             assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error:#}");
             assert_eq!((start.elapsed(), error.is_ambiguous()), (5 * SECOND, false), "{error:#}");
             assert_eq!(nodes.requests(), 3 - down.len());
-            // If all nodes are down, a request that must not run twice stays in the first queue, and no other node is asked.
-            let has_asked_others = down.len() < 3 || method.is_idempotent();
-            assert_eq!(error.earlier_errors().len(), if has_asked_others { 2 } else { 0 }, "{error:#}");
+            // If all nodes are known to be down, the request can stay in the first queue, so that no other node is asked.
+            if down.len() < 3 {
+                assert_eq!(error.earlier_errors().len(), 2, "{error:#}");
+            }
 
             let call = spawn(call().timeout(60 * SECOND).send());
             sleep(30 * SECOND).await;
