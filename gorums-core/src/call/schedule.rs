@@ -2,6 +2,7 @@
 //! [upload](crate::call::feed). It runs while the caller waits for replies.
 
 mod attempts;
+mod reconnects;
 
 use std::task::{Context, Poll};
 

@@ -10,30 +10,22 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::call::flight::Flight;
 use crate::call::prepared::PreparedRequests;
+use crate::call::schedule::reconnects::Reconnects;
 use crate::call::scheduler::{Scheduler, Step};
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::{Progress, RawReply};
-use crate::link::channel::Channel;
 use crate::link::ids::Target;
 use crate::transport::TransportError;
-
-/// Resolves when a node that was down is back.
-type Reconnect = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 pub(in crate::call) struct Attempts {
     pub(in crate::call) scheduler: Scheduler,
     requests: PreparedRequests,
     /// For each target, whether it may have executed the last attempt: it has replied, or its error was ambiguous.
     may_have_run: SmallVec<[bool; 8]>,
-    /// Whether the call is a failover with `wait_for_ready`. Its requests do not wait in the queue of one node, because another node
+    /// Present if the call is a failover with `wait_for_ready`. Its requests do not wait in the queue of one node, because another node
     /// may be up, or come back first. The call defers the nodes that are down, and waits for all of them at once.
-    defers_down_nodes: bool,
-    /// Set if such a call has found all its nodes down. Its request then keeps its place in the queue of the first node, until another
-    /// node is back.
-    waits_in_first_queue: bool,
-    /// By target. Empty until the call has to wait for such nodes.
-    reconnects: Vec<Option<Reconnect>>,
+    reconnects: Option<Reconnects>,
     /// Wakes a call that waits for a retry when its nodes are closed.
     pool_closing: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
@@ -48,8 +40,8 @@ impl Attempts {
     ) -> Self {
         let has_other_nodes = scheduler.is_failover() && flight.node_count() > 1;
         let defers_down_nodes = has_other_nodes && mem::take(&mut requests.template.wait_for_ready);
-        let waits_in_first_queue =
-            defers_down_nodes && flight.targets.iter().all(|node| is_known_down(node.channel()));
+        let reconnects = defers_down_nodes.then(|| Reconnects::new(flight));
+        let waits_in_first_queue = reconnects.as_ref().is_some_and(Reconnects::waits_in_first_queue);
         requests.template.wait_for_ready |= waits_in_first_queue;
         let now = flight.started;
         for target in Target::all(flight.node_count()) {
@@ -66,15 +58,7 @@ impl Attempts {
         }
         requests.template.wait_for_ready &= !waits_in_first_queue;
         let may_have_run = smallvec![false; flight.node_count()];
-        Self {
-            scheduler,
-            requests,
-            may_have_run,
-            defers_down_nodes,
-            waits_in_first_queue,
-            reconnects: Vec::new(),
-            pool_closing: None,
-        }
+        Self { scheduler, requests, may_have_run, reconnects, pool_closing: None }
     }
 
     /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
@@ -96,21 +80,21 @@ impl Attempts {
         let is_suspect = matches!(fault.kind, NodeErrorKind::ConnectionLost)
             && fault.source.as_ref().is_some_and(TransportError::is_recurring_source)
             && self.scheduler.last_failure(target.index()).is_some_and(|(last, _)| last.is_ambiguous());
-        let is_deferred = self.waits_after(fault) && !is_suspect && self.may_ask_again(flight, target);
-        if is_deferred {
-            self.scheduler.defer_until_ready(target.index(), fault);
-            self.hold_request(flight, target);
-        }
-        is_deferred
+        self.waits_after(fault) && !is_suspect && self.try_defer(flight, target, fault)
     }
 
     /// Keeps a node that has refused the call, if a node that was down is still to be asked. A leader that restarts may no longer be
     /// the leader when it is back, so the call then asks the others again.
     fn try_defer_behind_down_node(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
         let deferred = self.scheduler.stages.as_ref().map_or(&[][..], |stages| stages.selection.deferred());
-        let is_deferred = deferred.iter().any(|index| self.was_down(*index))
+        deferred.iter().any(|index| self.was_down(*index))
             && !self.waits_after(fault)
-            && self.may_ask_again(flight, target);
+            && self.try_defer(flight, target, fault)
+    }
+
+    /// Keeps the request for a node, to send it again when a node that was down is back. Returns false if that is not safe.
+    fn try_defer(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
+        let is_deferred = self.may_ask_again(flight, target);
         if is_deferred {
             self.scheduler.defer_until_ready(target.index(), fault);
             self.hold_request(flight, target);
@@ -124,7 +108,7 @@ impl Attempts {
 
     /// Whether the fault says that the node is down, and the call waits for such nodes.
     fn waits_after(&self, fault: &Fault) -> bool {
-        self.defers_down_nodes
+        self.reconnects.is_some()
             && matches!(fault.kind, NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost)
     }
 
@@ -203,8 +187,8 @@ impl Attempts {
     /// Takes the steps that are due, until the scheduler has set its timer for the next.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         let Some(id) = flight.id() else { return };
-        if self.waits_in_first_queue {
-            self.leave_first_queue_if_other_node_is_back(flight, id, cx);
+        if let Some(reconnects) = &mut self.reconnects {
+            reconnects.leave_first_queue_if_other_node_is_back(flight, id, cx);
         }
         loop {
             self.fail_retries_if_closing(flight, cx);
@@ -248,46 +232,16 @@ impl Attempts {
     /// If the call has only deferred nodes left, and one that was down is back, makes that node due, and after it those that have refused
     /// meanwhile. Returns whether it did.
     fn recall_reconnected_node(&mut self, flight: &Flight, cx: &mut Context<'_>) -> bool {
-        let (true, Some(stages)) = (self.defers_down_nodes, &self.scheduler.stages) else { return false };
+        let (true, Some(stages)) = (self.reconnects.is_some(), &self.scheduler.stages) else { return false };
         let counts = flight.success_and_failure_counts();
         let (down, mut due): (Vec<usize>, Vec<usize>) =
             stages.awaited_nodes(counts).iter().partition(|index| self.was_down(**index));
-        let Some(index) = down.into_iter().find(|index| self.is_back(flight, *index, cx)) else {
-            return false;
-        };
+        let is_back =
+            |index: &usize| self.reconnects.as_mut().is_some_and(|nodes| nodes.is_back(flight, *index, cx));
+        let Some(index) = down.into_iter().find(is_back) else { return false };
         due.insert(0, index);
         self.scheduler.stages.iter_mut().for_each(|stages| stages.recall(&due, counts));
         true
-    }
-
-    #[cold]
-    fn leave_first_queue_if_other_node_is_back(
-        &mut self,
-        flight: &Flight,
-        id: MessageId,
-        cx: &mut Context<'_>,
-    ) {
-        if !(1..flight.node_count()).any(|index| self.is_back(flight, index, cx)) {
-            return;
-        }
-        self.waits_in_first_queue = false;
-        let first = Target::at(0);
-        let channel = flight.node(first).channel();
-        if is_known_down(channel) && channel.withdraw(id, flight.queue_place(first)) {
-            channel.fail(id, Fault::unsent(NodeErrorKind::Unavailable, None));
-        }
-    }
-
-    /// Whether a node is connected or closed. If it is neither, the call is woken when that changes.
-    fn is_back(&mut self, flight: &Flight, index: usize, cx: &mut Context<'_>) -> bool {
-        self.reconnects.resize_with(flight.node_count(), || None);
-        let reconnect =
-            || -> Reconnect { Box::pin(flight.targets.get(index).channel().clone().reconnected()) };
-        let is_back = self.reconnects[index].get_or_insert_with(reconnect).as_mut().poll(cx).is_ready();
-        if is_back {
-            self.reconnects[index] = None;
-        }
-        is_back
     }
 
     /// While the pool closes, each channel fails its own requests. That leaves those that wait for a retry.
@@ -301,8 +255,4 @@ impl Attempts {
             }
         }
     }
-}
-
-fn is_known_down(channel: &Channel) -> bool {
-    channel.with_queue(|queue| queue.is_failing_fast())
 }
