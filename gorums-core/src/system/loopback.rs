@@ -1,19 +1,21 @@
 //! Warns of a member that listens on a loopback address only because its host name resolves to one.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::Once;
 
 /// Logs a warning, once in a process, if the own `address` in the list of members has led to a loopback address without saying so.
 pub(super) fn warn_if_unintended(address: &str, bound: SocketAddr) {
-    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    if is_unintended(address, bound) && !HAS_WARNED.swap(true, Relaxed) {
-        tracing::warn!(
-            address,
-            %bound,
-            "this member's host name resolves to a loopback address, which other machines cannot reach: set `listen` on the \
-             system's builder, for example to 0.0.0.0:{}",
-            bound.port()
-        );
+    static WARNING: Once = Once::new();
+    if is_unintended(address, bound) {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                address,
+                %bound,
+                "this member's host name resolves to a loopback address, which other machines cannot reach: set `listen` on the \
+                 system's builder, for example to 0.0.0.0:{}",
+                bound.port()
+            );
+        });
     }
 }
 

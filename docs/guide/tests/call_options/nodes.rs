@@ -46,7 +46,7 @@ pub trait Work {
     async fn greet(&self, ctx: &ServerContext) -> Result<(), Status>;
 }
 
-/// What the handlers of all nodes do, and what they have seen.
+/// The behaviour that a test prescribes for the handlers of all nodes, and a record of the requests that they get.
 #[derive(Default)]
 pub struct Script {
     /// How long a handler takes.

@@ -1,4 +1,4 @@
-//! What a session knows of the sender of its requests.
+//! The sender of a session's requests: its address, its credentials, and the limits that apply to it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) trait PlainGrpcCall: std::any::Any + Send + Sync {
 #[cfg(feature = "grpc")]
 pub(crate) type PlainUpload = futures_util::stream::BoxStream<'static, Result<bytes::Bytes, Status>>;
 
-/// Who is at the other end of a stream.
+/// The client or node at the other end of a stream.
 #[derive(Default)]
 pub(crate) struct Peer {
     pub(crate) address: Option<SocketAddr>,

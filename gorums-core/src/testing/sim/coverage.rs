@@ -40,7 +40,7 @@ pub(super) struct Outcomes {
     pub(super) returned: usize,
 }
 
-/// What the crashes have tested of the disks.
+/// Counts the crashes that met unsynced data, and their effects on the files, for the report of a run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DiskCoverage {
     /// A simulated file was changed or synced.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// Five minutes, and some for pings that are held up on their way.
 const MIN_TIME: Duration = Duration::from_secs(310);
 
-/// What has happened on a stream, or on all streams of a connection.
+/// The activity on a stream, or on all streams of a connection, which decides whether a ping is allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traffic {
     /// The peer has announced that it is one of ours.

@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 #[cfg(not(test))]
 fn reached(_state: &str) {}
 
-/// What the log needs of a file. All methods may block.
+/// The file operations that the log uses. All methods may block.
 pub trait LogFile: Send + Sync + 'static {
     fn read_all(&self) -> io::Result<Vec<u8>>;
     fn append(&self, bytes: &[u8]) -> io::Result<()>;

@@ -1,4 +1,4 @@
-//! What a loss of power leaves of the unsynced changes of a file.
+//! Draws which unsynced changes of a file survive a loss of power.
 //!
 //! The changes are split into *parts* that reach the disk entirely or not at all: each sector of a write, and each other change.
 
@@ -29,7 +29,7 @@ pub(super) enum Tearing {
     Realistic(Rng),
 }
 
-/// What has become of the unsynced changes of a file.
+/// The unsynced changes of a file that a loss of power has lost or torn, for the trace.
 pub(in crate::testing::sim) struct Damage {
     changes: usize,
     /// Describes each change that has not survived whole.
