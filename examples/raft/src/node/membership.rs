@@ -211,8 +211,9 @@ impl Node {
     }
 
     /// The first leader of a cluster refuses changes until it has committed the founders' list. That takes one round of replication.
+    /// A leader without a quorum would never get there, so this gives up after an election timeout, and leaves the refusal to the engine.
     async fn wait_for_first_commit(&self) {
-        let wait = self.inner.raft.wait(None);
+        let wait = self.inner.raft.wait(Some(self.inner.options.election_timeout));
         let committed =
             wait.metrics(|now| now.last_applied.is_some() || !now.state.is_leader(), "first commit");
         drop(self.unless_hung(Box::pin(committed)).await);

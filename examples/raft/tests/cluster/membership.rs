@@ -7,7 +7,8 @@ use crate::common::{MS, SECOND, length};
 use gorums::testing::Traffic;
 use gorums::{Next, ServerCall};
 use raft::testing::{Cluster, Links};
-use raft::{Client, Consistency, Error};
+use raft::{Client, Consistency, Error, Leadership};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -192,6 +193,50 @@ async fn a_node_that_was_added_and_replaces_nobody_is_reported() {
     let text = error.to_string();
     assert!(error.is_ambiguous() && text.contains("added") && text.contains("does not answer"), "{error:?}");
     assert_eq!(cluster.node(2).status().role, "learner");
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_leader_holds_a_change_until_its_first_commit_but_not_for_ever() {
+    let (open, gate) = watch::channel(false);
+    let hold = move |call: ServerCall, next: Next| {
+        let mut gate = gate.clone();
+        async move {
+            if call.method() == "raft.Peer.Append" {
+                gate.wait_for(|is_open| *is_open).await.unwrap();
+            }
+            next.run(call).await
+        }
+    };
+    let mut cluster = Cluster::builder(0)
+        .spare(3)
+        .options(|mut options| {
+            // Only node 1 stands for election within the test.
+            options.election_timeout = if options.id == 1 { SECOND } else { 60 * SECOND };
+            options
+        })
+        .server(move |_, server| server.interceptor(hold.clone()))
+        .start()
+        .await;
+    cluster.start(2).await;
+    cluster.start(3).await;
+    let leader = cluster.found(1, &[1, 2]).await;
+    let elected = async {
+        while matches!(*leader.leadership().borrow(), Leadership::Following { .. }) {
+            sleep(10 * MS).await;
+        }
+    };
+    timeout(10 * SECOND, elected).await.unwrap();
+
+    let refused = timeout(2 * SECOND, leader.add_learner(3, Links::address(3))).await.unwrap().unwrap_err();
+    assert!(!refused.is_ambiguous(), "{refused:?}");
+
+    let commit = async {
+        sleep(10 * MS).await;
+        open.send_replace(true);
+    };
+    let (added, ()) = tokio::join!(leader.add_learner(3, Links::address(3)), commit);
+    added.unwrap();
     cluster.finish().await;
 }
 
