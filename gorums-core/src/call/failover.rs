@@ -3,10 +3,11 @@
 use std::mem;
 use std::sync::Arc;
 
+use crate::call::flight::Flight;
 use crate::call::ignored_options;
 use crate::call::reader::{AnyDecoder, Reader};
 use crate::call::schedule::Schedule;
-use crate::call::stage::{Stage, failover_order};
+use crate::call::stage::{Stage, Stages, failover_order, is_usable};
 use crate::call::start::Setup;
 use crate::error::{NodeError, NodeErrorKind};
 use crate::id::NodeId;
@@ -25,6 +26,18 @@ pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
     // The call has its options already. Those of `nodes` are kept only to tell the user that they do not apply.
     setup.targets = Targets::Many(Arc::new(nodes.with_nodes(all, nodes.call_options().cloned())));
     setup.stage = Some(Box::new(Stage::failover(setup.method.idempotent)));
+}
+
+/// Lets a failover with `wait_for_ready` ask the nodes that are up before its first node, if that has been down for longer than the call
+/// may take. Through a shorter outage, such as a restart, the request keeps its place in that node's queue, and thus its order.
+pub(super) fn postpone_first_node_if_long_down(flight: &Flight, stages: &mut Stages) {
+    let down_since = flight.targets.get(0).channel().endpoint().down_since();
+    let (Some(down_since), Some(deadline)) = (down_since, flight.deadline()) else { return };
+    if flight.started - down_since > deadline - flight.started {
+        for index in (1..flight.node_count()).rev().filter(|index| is_usable(flight.targets.get(*index))) {
+            stages.selection.ask_next(index);
+        }
+    }
 }
 
 impl Reader {

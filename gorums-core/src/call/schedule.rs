@@ -2,7 +2,6 @@
 //! [upload](crate::call::feed). It runs while the caller waits for replies.
 
 mod attempts;
-mod reconnects;
 
 use std::task::{Context, Poll};
 

@@ -134,6 +134,10 @@ impl Scheduler {
         self.stages.as_ref().is_some_and(|stages| !matches!(stages.hedge, Hedge::AllAfter(_)))
     }
 
+    pub(super) fn has_rounds(&self) -> bool {
+        self.policy.has_rounds()
+    }
+
     /// Schedules the timeout of an attempt that starts `now`, if attempts have one.
     pub(super) fn watch_attempt(&mut self, node: usize, now: Instant) {
         if let Some(deadline) = self.policy.attempt_deadline(now) {
@@ -195,15 +199,6 @@ impl Scheduler {
         let last_failure = Some((error.fault().clone(), delay));
         self.nodes.insert(index, NodeAttempts { retried_failures: attempts, last_failure, next_step });
         true
-    }
-
-    /// Defers a node that is down, without asking for another round. The call has to [recall](Stages::recall) it when it is back.
-    pub(super) fn defer_until_ready(&mut self, index: usize, fault: &Fault) {
-        if let Some(stages) = &mut self.stages {
-            stages.selection.defer(index);
-            let node = self.nodes.get_or_insert_with(index, NodeAttempts::default);
-            node.last_failure = Some((fault.clone(), Duration::ZERO));
-        }
     }
 
     /// The fault after which a node was last scheduled for another attempt, and the back-off before that attempt.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-pub(super) use self::rank::{Rank, failover_order};
+pub(super) use self::rank::{Rank, failover_order, is_usable};
 pub(super) use self::rounds::{Hedge, Stages};
 use self::selection::Selection;
 pub(crate) use self::selection::WouldDecide;

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::call::expiry::Expiry;
+use crate::call::failover::postpone_first_node_if_long_down;
 use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
 use crate::call::ignored_options::warn_of_staged_call;
 use crate::call::observed::{CallTelemetry, inject_trace_context};
@@ -126,7 +127,7 @@ impl Setup {
         let prepared = self.prepare_requests(has_local_node, requests);
         let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
         let flight = &mut call.flight;
-        let stages = {
+        let mut stages = {
             let ranks: SmallVec<[_; 8]> = flight.targets.iter().map(Rank::of).collect();
             let has_request = |index| prepared.has_request_for(Target::at(index));
             let times = (flight.started, flight.deadline());
@@ -134,6 +135,9 @@ impl Setup {
                 .targets
                 .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), times))
         };
+        if stage.is_failover() && self.options.wait_for_ready == Some(true) {
+            postpone_first_node_if_long_down(flight, &mut stages);
+        }
         let later = stages.selection.first_and_later_stages().1.iter().copied().map(Target::at);
         let staging = if stage.is_failover() { Staging::Failover } else { Staging::Quorum };
         self.register(flight, Mode::Each, &|entry| entry.hold_for_later_stage(staging, later.clone()));

@@ -36,15 +36,15 @@ async fn wait_one(node: &Node) -> Option<NodeError> {
     node.channel().request_connection();
     let error = |kind, source| Some(Fault::unsent(kind, source).into_node_error(node));
     // A node that is already down gets one more dial.
-    let mut was_down = matches!(*connectivity.borrow(), Connectivity::Down(_));
+    let mut was_down = matches!(*connectivity.borrow(), Connectivity::Down { .. });
     loop {
         match &*connectivity.borrow_and_update() {
             Connectivity::Up | Connectivity::Lagging => return None,
             Connectivity::Closed => return error(NodeErrorKind::Closed, None),
-            Connectivity::Down(source) if !was_down => {
+            Connectivity::Down { source, .. } if !was_down => {
                 return error(NodeErrorKind::Unavailable, Some(source.clone()));
             }
-            Connectivity::Down(_) | Connectivity::Waiting => was_down = false,
+            Connectivity::Down { .. } | Connectivity::Waiting => was_down = false,
         }
         if connectivity.changed().await.is_err() {
             return error(NodeErrorKind::Closed, None);

@@ -40,8 +40,11 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// others. It is ambiguous if the request may have taken effect on any node.
     ///
     /// The call asks each node once. To outlast an election or a restart, give it a `Retry` with [rounds](crate::Retry::rounds); it
-    /// ignores any other. It also passes a node that is down. With [`wait_for_ready`](Self::wait_for_ready), it waits for such nodes
-    /// once no other is left. If one that is back refuses, the call asks the nodes again that have refused meanwhile.
+    /// ignores any other.
+    ///
+    /// The call passes a node that is down, unless it has [`wait_for_ready`](Self::wait_for_ready) and no rounds. Its request then waits
+    /// for such a node, which counts as silent. But if this node has been down for longer than the call's timeout, the call first asks
+    /// the nodes that are up, and waits only if none of them answers.
     ///
     /// The call has the options of an rpc, and not those that `nodes` has from [`with_options`](Configuration::with_options). To use
     /// these, too, pass them to [`options`](Self::options).
@@ -88,8 +91,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// | any other node | asks the next node in the usual order, whatever the class of the error is |
     /// | `None` | goes on as `failover` does |
     ///
-    /// So a round asks each node at most once, even if the hints form a loop. With `wait_for_ready`, `hint` does not get the errors
-    /// of nodes that are down, because the call still waits for these.
+    /// So a round asks each node at most once, even if the hints form a loop.
     ///
     /// A hint does not change the rules for **a request that may have taken effect**: it goes to no other node unless its method is
     /// idempotent, and the error of the call is [ambiguous](NodeError::is_ambiguous). A [`ServiceError`](crate::ServiceError) is

@@ -125,6 +125,11 @@ impl Endpoint {
         (&*self.connectivity.borrow()).into()
     }
 
+    /// When the current outage of the node began.
+    pub(crate) fn down_since(&self) -> Option<Instant> {
+        self.connectivity.borrow().down_since()
+    }
+
     pub(crate) fn is_up(&self) -> bool {
         self.connectivity.borrow().is_up()
     }

@@ -1,6 +1,5 @@
 //! Why a connection or a stream ends, and what follows from that.
 
-use std::io::ErrorKind::InvalidData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -97,16 +96,7 @@ impl TransportError {
     pub(crate) fn to_source(&self) -> Source {
         match self {
             Self::Status(status) => Arc::new(status.clone()),
-            error if error.may_recur() => Arc::new(std::io::Error::new(InvalidData, error.to_string())),
             error => Arc::new(std::io::Error::other(error.to_string())),
-        }
-    }
-
-    /// Whether this [source](Self::to_source) was made of an error that [may recur](Self::may_recur).
-    pub(crate) fn is_recurring_source(source: &Source) -> bool {
-        match source.downcast_ref::<StreamStatus>() {
-            Some(status) => Self::Status(status.clone()).may_recur(),
-            None => source.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == InvalidData),
         }
     }
 

@@ -230,13 +230,11 @@ impl Calling {
         let result = rpc.failover_with(&self.nodes, hint).await;
         answered.extend(result.as_ref().map(|(node, _)| *node));
         let call = self.call();
-        let waits_for_ready = self.scene.plan.waits_for_ready(call);
         let times = |node, answers: &[NodeId]| answers.iter().filter(|other| **other == node).count();
         // Without admission control there is no retry budget, so only the deadline can cut the rounds of such a call short.
         let has_all_rounds =
             self.scene.plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
                 && !call.is_idempotent
-                && !waits_for_ready
                 && call.timeout().is_none_or(|timeout| sim::elapsed() + oracle::SLACK < started + timeout);
         if let Err(error) = &result
             && has_all_rounds
@@ -250,11 +248,9 @@ impl Calling {
             let earlier = &answered[..position];
             let hinted = hint_of(earlier[position - 1]).filter(|id| self.nodes.node(*id).is_some());
             let due = hinted.filter(|id| times(*id, earlier) == 0);
-            // An idempotent call passes silent nodes, so their answers may come in any order. With `wait_for_ready`, the hint does not
-            // hear of a node that is down.
-            let is_ignored = due.is_some_and(|due| due != node) && !call.is_idempotent && !waits_for_ready;
-            // After a node that was down has refused, the others are asked again.
-            if is_ignored || times(node, earlier) >= call.attempts() && !waits_for_ready {
+            // An idempotent call passes silent nodes, so their answers may come in any order.
+            let is_ignored = due.is_some_and(|due| due != node) && !call.is_idempotent;
+            if is_ignored || times(node, earlier) >= call.attempts() {
                 let how = format_args!("call {} was answered by {answered:?}", self.number);
                 self.scene.violation("a failover follows hints, and asks each node once in a round", how);
             }

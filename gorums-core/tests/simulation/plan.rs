@@ -172,11 +172,6 @@ pub struct Step {
 }
 
 impl Plan {
-    /// Whether the call has `wait_for_ready`, from its own options or from those of the builder.
-    pub fn waits_for_ready(&self, call: &Call) -> bool {
-        call.options.waits_for_ready || self.swarm.limits.clients_have(ConfigurationSetting::CallOptions)
-    }
-
     pub fn draw() -> Self {
         let mut kinds = subset(CallKind::ALL);
         kinds.push(one_of(CallKind::ALL));

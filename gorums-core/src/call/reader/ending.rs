@@ -84,7 +84,7 @@ impl Reader {
     ) -> Vec<(Target, NodeError)> {
         self.flight.take_unanswered_errors(kind, &|target| {
             let Schedule::Attempts(attempts) = self.schedule.as_deref()? else { return None };
-            attempts.fault_of_held_request(target, kind)
+            attempts.fault_of_held_request(target)
         })
     }
 }

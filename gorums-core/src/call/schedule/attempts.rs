@@ -10,22 +10,19 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::call::flight::Flight;
 use crate::call::prepared::PreparedRequests;
-use crate::call::schedule::reconnects::Reconnects;
 use crate::call::scheduler::{Scheduler, Step};
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::{Progress, RawReply};
 use crate::link::ids::Target;
-use crate::transport::TransportError;
 
 pub(in crate::call) struct Attempts {
     pub(in crate::call) scheduler: Scheduler,
     requests: PreparedRequests,
     /// For each target, whether it may have executed the last attempt: it has replied, or its error was ambiguous.
     may_have_run: SmallVec<[bool; 8]>,
-    /// Present if the call is a failover with `wait_for_ready`. Its requests do not wait in the queue of one node, because another node
-    /// may be up, or come back first. The call defers the nodes that are down, and waits for all of them at once.
-    reconnects: Option<Reconnects>,
+    /// Set while a failover with `wait_for_ready` asks other nodes before its first one, which is down. Those requests do not wait.
+    waits_from_first_node: bool,
     /// Wakes a call that waits for a retry when its nodes are closed.
     pool_closing: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
@@ -38,11 +35,15 @@ impl Attempts {
         mut requests: PreparedRequests,
         flight: &mut Flight,
     ) -> Self {
-        let has_other_nodes = scheduler.is_failover() && flight.node_count() > 1;
-        let defers_down_nodes = has_other_nodes && mem::take(&mut requests.template.wait_for_ready);
-        let reconnects = defers_down_nodes.then(|| Reconnects::new(flight));
-        let waits_in_first_queue = reconnects.as_ref().is_some_and(Reconnects::waits_in_first_queue);
-        requests.template.wait_for_ready |= waits_in_first_queue;
+        // Further rounds come back to a node that is down, so a failover with them waits in no queue.
+        requests.template.wait_for_ready &= !(scheduler.is_failover() && scheduler.has_rounds());
+        let has_postponed_first_node = scheduler.is_failover()
+            && scheduler
+                .stages
+                .as_ref()
+                .is_some_and(|stages| stages.selection.first_and_later_stages().0 != [0]);
+        let waits_from_first_node =
+            has_postponed_first_node && mem::take(&mut requests.template.wait_for_ready);
         let now = flight.started;
         for target in Target::all(flight.node_count()) {
             if scheduler.stages.is_none() {
@@ -56,9 +57,8 @@ impl Attempts {
             scheduler.watch_attempt(index, now);
             requests.offer(flight, Target::at(index), now);
         }
-        requests.template.wait_for_ready &= !waits_in_first_queue;
         let may_have_run = smallvec![false; flight.node_count()];
-        Self { scheduler, requests, may_have_run, reconnects, pool_closing: None }
+        Self { scheduler, requests, may_have_run, waits_from_first_node, pool_closing: None }
     }
 
     /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
@@ -70,46 +70,8 @@ impl Attempts {
         }
         self.may_have_run[target.index()] = fault.is_none_or(Fault::is_ambiguous);
         fault.is_some_and(|fault| {
-            self.try_defer_until_ready(flight, target, fault)
-                || self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))
+            self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))
         })
-    }
-
-    fn try_defer_until_ready(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
-        // If the node ends a second stream with an error while it has the request, the request may be the cause.
-        let is_suspect = matches!(fault.kind, NodeErrorKind::ConnectionLost)
-            && fault.source.as_ref().is_some_and(TransportError::is_recurring_source)
-            && self.scheduler.last_failure(target.index()).is_some_and(|(last, _)| last.is_ambiguous());
-        self.waits_after(fault) && !is_suspect && self.try_defer(flight, target, fault)
-    }
-
-    /// Keeps a node that has refused the call, if a node that was down is still to be asked. A leader that restarts may no longer be
-    /// the leader when it is back, so the call then asks the others again.
-    fn try_defer_behind_down_node(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
-        let deferred = self.scheduler.stages.as_ref().map_or(&[][..], |stages| stages.selection.deferred());
-        deferred.iter().any(|index| self.was_down(*index))
-            && !self.waits_after(fault)
-            && self.try_defer(flight, target, fault)
-    }
-
-    /// Keeps the request for a node, to send it again when a node that was down is back. Returns false if that is not safe.
-    fn try_defer(&mut self, flight: &Flight, target: Target, fault: &Fault) -> bool {
-        let is_deferred = self.may_ask_again(flight, target);
-        if is_deferred {
-            self.scheduler.defer_until_ready(target.index(), fault);
-            self.hold_request(flight, target);
-        }
-        is_deferred
-    }
-
-    fn was_down(&self, index: usize) -> bool {
-        self.scheduler.last_failure(index).is_some_and(|(fault, _)| self.waits_after(fault))
-    }
-
-    /// Whether the fault says that the node is down, and the call waits for such nodes.
-    fn waits_after(&self, fault: &Fault) -> bool {
-        self.reconnects.is_some()
-            && matches!(fault.kind, NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost)
     }
 
     /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did. A failover decides that later, in
@@ -139,8 +101,7 @@ impl Attempts {
         }
         if let Some(index) = index_of(node)
             && !error.was_left_out()
-            && (self.try_ask_again(flight, Target::at(index), error, hinted.is_some())
-                || self.try_defer_behind_down_node(flight, Target::at(index), error.fault()))
+            && self.try_ask_again(flight, Target::at(index), error, hinted.is_some())
         {
             // The reader has counted the error as final.
             flight.result_counts.failures -= 1;
@@ -153,7 +114,7 @@ impl Attempts {
         let is_asked_again = self.may_ask_again(flight, target)
             && self.scheduler.try_retry(target.index(), error, has_hint, &take_token);
         if is_asked_again {
-            self.hold_request(flight, target);
+            flight.with_entry(|entry| entry.reopen_for_retry(target, self.may_have_run[target.index()]));
         }
         is_asked_again
     }
@@ -166,34 +127,19 @@ impl Attempts {
             && !flight.node(target).channel().pool().closing().is_cancelled()
     }
 
-    fn hold_request(&self, flight: &Flight, target: Target) {
-        flight.with_entry(|entry| entry.reopen_for_retry(target, self.may_have_run[target.index()]));
-    }
-
-    /// The fault to report for a node that was to be asked again, when the call ends for the reason `kind`.
-    pub(in crate::call) fn fault_of_held_request(
-        &self,
-        target: Target,
-        kind: &NodeErrorKind,
-    ) -> Option<Fault> {
+    /// The fault to report for a node that was still to be asked again when the call ended. A failover has reported it already.
+    pub(in crate::call) fn fault_of_held_request(&self, target: Target) -> Option<Fault> {
         let (fault, _) = self.scheduler.last_failure(target.index())?;
-        if self.waits_after(fault) && matches!(kind, NodeErrorKind::DeadlineExceeded) {
-            return Some(Fault { kind: kind.clone(), ..fault.clone() });
-        }
-        // A failover has reported all other faults already.
-        (self.waits_after(fault) || !self.scheduler.is_failover()).then(|| fault.clone())
+        (!self.scheduler.is_failover()).then(|| fault.clone())
     }
 
     /// Takes the steps that are due, until the scheduler has set its timer for the next.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         let Some(id) = flight.id() else { return };
-        if let Some(reconnects) = &mut self.reconnects {
-            reconnects.leave_first_queue_if_other_node_is_back(flight, id, cx);
-        }
         loop {
             self.fail_retries_if_closing(flight, cx);
             let steps = self.scheduler.poll_steps(flight.success_and_failure_counts(), cx);
-            if steps.is_empty() && !self.recall_reconnected_node(flight, cx) {
+            if steps.is_empty() {
                 return;
             }
             for (index, step) in steps {
@@ -209,10 +155,11 @@ impl Attempts {
         let (node, now) = (flight.node(target), Instant::now());
         if let Some((fault, backoff)) = self.scheduler.last_failure(target.index()) {
             node.channel().forget_deferred_cancellation(id);
-            if let Some(telemetry) = flight.telemetry.as_deref().filter(|_| !self.waits_after(fault)) {
+            if let Some(telemetry) = &*flight.telemetry {
                 telemetry.record_retry(&fault.clone().into_node_error(node), *backoff);
             }
         }
+        self.requests.template.wait_for_ready |= self.waits_from_first_node && target.index() == 0;
         self.scheduler.watch_attempt(target.index(), now);
         self.requests.offer_held_request(flight, target, now);
     }
@@ -227,21 +174,6 @@ impl Attempts {
             channel.cancel(id);
         }
         self.scheduler.record_timed_out_attempt(channel.counters());
-    }
-
-    /// If the call has only deferred nodes left, and one that was down is back, makes that node due, and after it those that have refused
-    /// meanwhile. Returns whether it did.
-    fn recall_reconnected_node(&mut self, flight: &Flight, cx: &mut Context<'_>) -> bool {
-        let (true, Some(stages)) = (self.reconnects.is_some(), &self.scheduler.stages) else { return false };
-        let counts = flight.success_and_failure_counts();
-        let (down, mut due): (Vec<usize>, Vec<usize>) =
-            stages.awaited_nodes(counts).iter().partition(|index| self.was_down(**index));
-        let is_back =
-            |index: &usize| self.reconnects.as_mut().is_some_and(|nodes| nodes.is_back(flight, *index, cx));
-        let Some(index) = down.into_iter().find(is_back) else { return false };
-        due.insert(0, index);
-        self.scheduler.stages.iter_mut().for_each(|stages| stages.recall(&due, counts));
-        true
     }
 
     /// While the pool closes, each channel fails its own requests. That leaves those that wait for a retry.

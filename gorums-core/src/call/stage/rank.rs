@@ -65,7 +65,7 @@ pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
     order
 }
 
-fn is_usable(node: &Node) -> bool {
+pub(in crate::call) fn is_usable(node: &Node) -> bool {
     matches!(node.state(), NodeState::Idle | NodeState::Connected)
 }
 
@@ -89,9 +89,11 @@ mod tests {
             nodes.nodes()[index].counters().record_latency(latency);
         }
         let refused = Arc::new(std::io::Error::other("refused"));
-        for (index, state) in
-            [(0, Connectivity::Up), (2, Connectivity::Down(refused)), (4, Connectivity::Closed)]
-        {
+        for (index, state) in [
+            (0, Connectivity::Up),
+            (2, Connectivity::Down { source: refused, since: Instant::now() }),
+            (4, Connectivity::Closed),
+        ] {
             nodes.nodes()[index].channel().set_connectivity(state);
         }
         assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [5, 1, 3, 0, 2, 4]);

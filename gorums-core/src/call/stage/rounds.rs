@@ -83,12 +83,6 @@ impl Stages {
         *self.backoff.get_or_insert(backoff)
     }
 
-    /// The nodes that are down and that the call has to wait for, because no other node and no further round is left.
-    pub(in crate::call) fn awaited_nodes(&self, successes_and_failures: (usize, usize)) -> &[usize] {
-        let is_waiting = self.backoff.is_none() && self.selection.needs_deferred(successes_and_failures);
-        if is_waiting { self.selection.deferred() } else { &[] }
-    }
-
     /// When the call has to [advance](Self::advance).
     pub(in crate::call) fn next_change_at(&self) -> Option<Instant> {
         let has_more_nodes = self.selection.unasked_count() + self.selection.deferred().len() > 0;
@@ -109,7 +103,7 @@ impl Stages {
     }
 
     /// Lets the call ask these deferred nodes again.
-    pub(in crate::call) fn recall(&mut self, nodes: &[usize], (_, failures): (usize, usize)) {
+    fn recall(&mut self, nodes: &[usize], (_, failures): (usize, usize)) {
         for node in nodes {
             self.selection.recall(*node);
         }

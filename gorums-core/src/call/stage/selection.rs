@@ -139,7 +139,7 @@ impl Selection {
     }
 
     /// Records that a node has failed, but may be [recalled](Self::recall).
-    pub(in crate::call) fn defer(&mut self, node: usize) {
+    pub(super) fn defer(&mut self, node: usize) {
         self.deferred.push(node);
     }
 

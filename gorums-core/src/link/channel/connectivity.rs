@@ -1,7 +1,6 @@
 //! Whether a channel has a stream, and whether it needs one.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -39,7 +38,8 @@ impl Channel {
             let failed = self.with_queue(|queue| queue.start_failing_fast(Some(source.clone())));
             self.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
         }
-        self.set_connectivity(Connectivity::Down(source));
+        let since = self.liveness.connectivity.lock().down_since().unwrap_or_else(Instant::now);
+        self.set_connectivity(Connectivity::Down { source, since });
     }
 
     pub(crate) fn set_connectivity(&self, to: Connectivity) {
@@ -58,7 +58,7 @@ impl Channel {
     /// Why there is no connection, if the last attempt failed.
     pub(crate) fn disconnect_cause(&self) -> Option<Source> {
         match &*self.liveness.connectivity.lock() {
-            Connectivity::Down(source) => Some(source.clone()),
+            Connectivity::Down { source, .. } => Some(source.clone()),
             Connectivity::Waiting | Connectivity::Up | Connectivity::Lagging | Connectivity::Closed => None,
         }
     }
@@ -129,16 +129,6 @@ impl Channel {
         }
     }
 
-    /// Resolves when the channel has a stream again, or is closed. Until then, the node is dialled as for a request that waits.
-    pub(crate) async fn reconnected(self: Arc<Self>) {
-        let mut connectivity = self.endpoint.connectivity();
-        while !self.is_up() && !self.is_closed() {
-            self.record_demand();
-            // Never an error, because this channel keeps the sender.
-            let _ = connectivity.changed().await;
-        }
-    }
-
     /// Lets requests wait instead of failing, because there is a new connection or soon will be. The channels of the other order keys
     /// follow the main one at once, because a call may come before their tasks have run.
     pub(crate) fn resume_accepting(&self) {
@@ -171,6 +161,8 @@ impl Channel {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::link::node::Node;
 

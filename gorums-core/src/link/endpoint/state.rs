@@ -1,5 +1,7 @@
 //! The state of the connection to a node, or of one of its channels.
 
+use tokio::time::Instant;
+
 use crate::error::Source;
 
 /// The state of the connection to a node.
@@ -37,7 +39,7 @@ impl From<&Connectivity> for NodeState {
             Connectivity::Waiting => Self::Idle,
             Connectivity::Up => Self::Connected,
             Connectivity::Lagging => Self::Lagging,
-            Connectivity::Down(_) => Self::Unreachable,
+            Connectivity::Down { .. } => Self::Unreachable,
             Connectivity::Closed => Self::Closed,
         }
     }
@@ -52,8 +54,11 @@ pub(crate) enum Connectivity {
     Up,
     /// There is a connection, but the node does not keep up with the requests.
     Lagging,
-    /// The last dial failed, or the connection broke.
-    Down(Source),
+    /// The last dial failed, or the connection broke. There has been no connection `since` then.
+    Down {
+        source: Source,
+        since: Instant,
+    },
     /// There will be no connection any more.
     Closed,
 }
@@ -61,5 +66,9 @@ pub(crate) enum Connectivity {
 impl Connectivity {
     pub(crate) fn is_up(&self) -> bool {
         matches!(self, Self::Up | Self::Lagging)
+    }
+
+    pub(crate) fn down_since(&self) -> Option<Instant> {
+        if let Self::Down { since, .. } = self { Some(*since) } else { None }
     }
 }

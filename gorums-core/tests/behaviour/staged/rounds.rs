@@ -1,4 +1,4 @@
-//! Failovers and staged calls that ask their nodes again: in further rounds, or when a node is back.
+//! Failovers and staged calls that ask their nodes again in further rounds, and failovers that wait for a node.
 
 use std::time::Duration;
 
@@ -253,7 +253,7 @@ async fn the_deadline_does_not_hide_what_a_node_has_said_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_passes_a_node_that_is_down() {
+async fn wait_for_ready_passes_a_node_that_has_been_down_for_longer_than_the_timeout() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1]).await;
     for method in [&READ, &SAFE] {
@@ -264,11 +264,11 @@ async fn wait_for_ready_passes_a_node_that_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_waits_for_whichever_node_is_back_first() {
+async fn wait_for_ready_waits_for_that_node_if_no_other_answers() {
     for (method, key) in [(&READ, 0), (&READ, 1), (&SAFE, 0)] {
-        for (down, back) in [(&[1][..], 1), (&[1, 2], 2), (&[1, 2, 3], 1), (&[1, 2, 3], 3)] {
+        for down in [&[1][..], &[1, 2], &[1, 2, 3]] {
             let mut nodes = all_do(3, Does::Fail(MS)).await;
-            nodes.set(back as usize, Does::Reply(MS));
+            nodes.set(1, Does::Reply(MS));
             kill(&mut nodes, down).await;
             let call = || failover(&nodes, method).order_key(key).wait_for_ready(true);
             let start = Instant::now();
@@ -276,17 +276,45 @@ async fn wait_for_ready_waits_for_whichever_node_is_back_first() {
             assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error:#}");
             assert_eq!((start.elapsed(), error.is_ambiguous()), (5 * SECOND, false), "{error:#}");
             assert_eq!(nodes.requests(), 3 - down.len());
-            // If all nodes are known to be down, the request can stay in the first queue, so that no other node is asked.
-            if down.len() < 3 {
-                assert_eq!(error.earlier_errors().len(), 2, "{error:#}");
-            }
 
-            let call = spawn(call().timeout(60 * SECOND).send());
-            sleep(30 * SECOND).await;
-            nodes.cluster.start(back).await;
-            assert_eq!(timeout(SECOND, call).await.unwrap().unwrap().unwrap(), u64::from(back));
+            let call = spawn(call().timeout(20 * SECOND).send());
+            sleep(10 * SECOND).await;
+            nodes.cluster.start(1).await;
+            assert_eq!(timeout(SECOND, call).await.unwrap().unwrap().unwrap(), 1);
+            assert_eq!(nodes.requests(), 2 * (3 - down.len()) + 1);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_ready_does_not_wait_at_a_node_that_it_asks_instead() {
+    let mut nodes = Nodes::measured(3).await;
+    kill(&mut nodes, &[1, 2]).await;
+    // Node 2 is not known to be down on these connections.
+    let lazy = nodes.cluster.configure(|builder| builder).unwrap();
+    let call = || lazy.nodes()[0].rpc(&READ, String::new()).wait_for_ready(true).failover(&lazy);
+    call().await.unwrap_err();
+    sleep(SECOND).await;
+    assert_eq!(call().await.unwrap(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_ready_keeps_the_order_of_requests_through_a_restart() {
+    let mut nodes = all_do(3, Does::Fail(MS)).await;
+    nodes.set(1, Does::Reply(MS));
+    nodes.cluster.kill(1).await;
+    let mut calls = Vec::new();
+    for number in 0..20 {
+        sleep(100 * MS).await;
+        let call = nodes.configuration.nodes()[0].rpc(&READ, format!("{number:02}"));
+        calls.push(call.wait_for_ready(true).failover(&nodes.configuration).send());
+    }
+    nodes.cluster.start(1).await;
+    for call in calls.into_iter().rev() {
+        assert_eq!(call.await.unwrap(), 1);
+    }
+    assert_eq!(times_asked(&nodes), [20, 0, 0]);
+    assert!(nodes.peers[0].asked.lock().unwrap().is_sorted_by_key(|asked| asked.request.clone()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -303,21 +331,7 @@ async fn wait_for_ready_sends_again_only_what_is_safe_after_a_crash() {
     nodes.set(1, Does::Reply(MS));
     nodes.cluster.start(1).await;
     assert_eq!(safe.await.unwrap().unwrap(), 1);
-    assert_eq!(times_asked(&nodes), [3, 1]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn wait_for_ready_outlasts_any_number_of_restarts() {
-    let mut nodes = all_do(2, Does::Hang).await;
-    let call = spawn(failover(&nodes, &SAFE).wait_for_ready(true).timeout(3_600 * SECOND).send());
-    for id in [1, 2].repeat(3) {
-        sleep(SECOND).await;
-        kill(&mut nodes, &[id]).await;
-        nodes.cluster.start(id).await;
-    }
-    nodes.set(2, Does::Reply(MS));
-    kill(&mut nodes, &[1]).await;
-    assert_eq!(call.await.unwrap().unwrap(), 2);
+    assert_eq!(times_asked(&nodes), [3, 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -335,15 +349,16 @@ async fn if_all_nodes_are_down_the_request_keeps_its_place_in_the_first_queue() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_finds_the_leader_that_was_elected_during_a_restart() {
-    let mut nodes = all_do(3, Does::Fail(MS)).await;
-    kill(&mut nodes, &[1]).await;
-    let call = spawn(failover(&nodes, &READ).wait_for_ready(true).send());
-    sleep(SECOND).await;
-    nodes.set(3, Does::Reply(MS));
-    nodes.cluster.start(1).await;
-    assert_eq!(call.await.unwrap().unwrap(), 3);
-    assert_eq!(order(&nodes), [2, 3, 1, 2, 3]);
+async fn wait_for_ready_finds_the_successor_of_a_leader_that_has_just_died() {
+    for (method, retry) in [(&SAFE, Retry::up_to(1)), (&SAFE, rounds()), (&READ, rounds())] {
+        let mut nodes = all_do(3, Does::Fail(MS)).await;
+        nodes.cluster.kill(1).await;
+        sleep(500 * MS).await;
+        let call = spawn(failover(&nodes, method).wait_for_ready(true).retry(retry).send());
+        sleep(SECOND).await;
+        nodes.set(3, Does::Reply(MS));
+        assert_eq!(call.await.unwrap().unwrap(), 3);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -351,8 +366,6 @@ async fn rounds_outlast_a_restart_of_all_nodes() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1, 2, 3]).await;
     let call = spawn(failover(&nodes, &READ).retry(rounds()).send());
-    // Nodes that the call waits for use up no rounds.
-    let waiting = spawn(failover(&nodes, &READ).wait_for_ready(true).retry(Retry::up_to(2).rounds()).send());
     let staged = spawn(nodes.call().timeout(5 * SECOND).staged(Stage::adaptive()).retry(rounds()).majority());
     let each = nodes.configuration.each(|node| node.rpc(&READ, String::new()));
     let each = spawn(each.staged(Stage::adaptive()).retry(rounds()).majority());
@@ -361,7 +374,6 @@ async fn rounds_outlast_a_restart_of_all_nodes() {
         nodes.cluster.start(id).await;
     }
     call.await.unwrap().unwrap();
-    waiting.await.unwrap().unwrap();
     staged.await.unwrap().unwrap();
     each.await.unwrap().unwrap();
 }

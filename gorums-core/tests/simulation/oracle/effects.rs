@@ -70,10 +70,8 @@ fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
             if is_failover { "a failover made another round" } else { "a staged call made another round" };
         sim::count(state, (runs > 1).into());
     }
-    // A retry may repeat a request that was refused, and so may a failover that has waited for a node.
-    let may_have_waited =
-        case.call.kind == CallKind::Rpc && case.call.is_staged() && case.plan.waits_for_ready(case.call);
-    if (effects > 1 || runs > case.call.attempts() && !may_have_waited) && !case.call.may_repeat() {
+    // A retry may repeat a request that was refused.
+    if (effects > 1 || runs > case.call.attempts()) && !case.call.may_repeat() {
         case.violates(verdict, "G5 no silent repeat", format_args!("ran {runs} times at node {node}"));
     }
 }

@@ -1,9 +1,9 @@
 //! What a failed failover has to have tried, and what its error has to say.
 
+use gorums::NodeErrorKind;
 use gorums::testing::sim;
-use gorums::{NodeError, NodeErrorKind};
 
-use super::{Case, is_refusal};
+use super::Case;
 use crate::plan::call::Shape;
 use crate::record::CallResult;
 use crate::verdict::Verdict;
@@ -22,8 +22,9 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
         let how = format_args!("has no error of node {node}: {error:#}");
         case.violates(verdict, "a failover keeps the error of each node", how);
     }
-    let is_down = |error: &NodeError| matches!(error.kind(), NodeErrorKind::Unavailable);
-    if case.call.options.waits_for_ready && (is_down(error) || is_refusal(error) && errors().any(is_down)) {
+    let has_not_waited =
+        matches!(error.kind(), NodeErrorKind::Unavailable) && error.stream_status().is_none();
+    if case.call.options.waits_for_ready && case.call.attempts() == 1 && has_not_waited {
         case.violates(verdict, "a failover waits for its last nodes", format_args!("failed with {error:#}"));
     }
 }
