@@ -232,8 +232,7 @@ impl Dialler {
             // Both reasons may hold, and one dial serves them.
             self.channel.set_refused_metadata(None);
             self.channel.take_redial_request();
-            // A node that refuses streams was running all along, and may well refuse the next one.
-            if self.last_refusal.is_none() {
+            if !self.last_refusal.as_ref().is_some_and(|refusal| refusal.is_recent(Instant::now())) {
                 self.redial_state.reset_backoff();
             }
             self.channel.resume_accepting();

@@ -180,6 +180,32 @@ async fn renewals_that_are_refused_cause_a_dial_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_renewal_after_a_long_refusal_starts_the_back_off_anew() {
+    let is_known = Arc::<std::sync::atomic::AtomicBool>::default();
+    let checked = is_known.clone();
+    let server = move |_| {
+        let checked = checked.clone();
+        Server::builder().add_service(Test::new(1)).on_connect(move |_| {
+            let is_known = checked.load(SeqCst);
+            async move { is_known.then_some(()).ok_or_else(|| Status::unauthenticated("unknown issuer")) }
+        })
+    };
+    let mut cluster = Cluster::in_memory(3, server).await;
+    let (tokens, backoff) =
+        (watch::Sender::new(token(1)), Backoff { initial: 100 * MS, max: 3_600 * SECOND });
+    let nodes =
+        cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).backoff(backoff)).unwrap();
+    echo(&nodes, 0).await.unwrap_err();
+    sleep(300 * SECOND).await;
+    tokens.send_replace(token(2));
+    // The nodes learn of the token a little later than the client.
+    sleep(50 * MS).await;
+    is_known.store(true, SeqCst);
+    sleep(300 * MS).await;
+    echo(&nodes, 0).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_do_not_wait_for_a_renewal_that_is_not_due() {
     let (mut cluster, _) = demanding_a_token().await;
     let tokens = watch::Sender::new(token(1));

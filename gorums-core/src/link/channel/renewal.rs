@@ -38,6 +38,12 @@ impl RefusedMetadata {
         now >= self.next_renewal_at && self.differs_from(&latest.borrow())
     }
 
+    /// Whether the node has only just begun to refuse, or has just refused a renewal. The next renewal then keeps the back-off, so that
+    /// a program which renews all the time causes no more dials than [`RENEWAL_INTERVAL`] allows.
+    pub(crate) fn is_recent(&self, now: Instant) -> bool {
+        now < self.next_renewal_at + RENEWAL_INTERVAL
+    }
+
     fn differs_from(&self, other: &MetadataMap) -> bool {
         (*self.metadata).as_ref() != other.as_ref()
     }
