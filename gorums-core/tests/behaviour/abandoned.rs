@@ -5,11 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums_core::testing::Cluster;
-use gorums_core::{Code, Next, Reply, Server, ServerBuilder, ServerCall, ServerContext, Status};
+use gorums_core::{
+    CallType, Code, Method, Next, NodeTarget, Reply, Server, ServerBuilder, ServerCall, ServerContext, Status,
+};
 use tokio::task;
 use tokio::time::sleep;
 
-use crate::common::within;
+use crate::common::{answering, within};
 
 const TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -148,4 +150,22 @@ async fn a_handler_leaves_the_task_of_its_stream_at_its_first_await() {
             serve(move |server| server.drop_abandoned_handlers(drops).interceptor(stall)).await;
         intercepted.run("moves".into()).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_handler_frees_its_turn_although_another_task_has_its_context() {
+    const DELEGATE: Method<(), ()> = Method::prost("test.Delegating.Run", CallType::Rpc);
+    let delegate = async |_, ctx: ServerContext, ()| {
+        let hang = async move {
+            pending::<()>().await;
+            drop(ctx);
+        };
+        task::spawn(hang).await.map_err(|_| Status::internal("the task has ended"))
+    };
+    let (_cluster, node) = serve(move |server| {
+        server.add_service(answering(&DELEGATE, (), delegate)).drop_abandoned_handlers(true)
+    })
+    .await;
+    node.rpc(&DELEGATE, ()).timeout(TIMEOUT).await.unwrap_err();
+    node.run(String::new()).await.unwrap();
 }

@@ -76,6 +76,10 @@ async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_st
     if !has_finished.await {
         drop(running);
         replier.refuse(&dropped(&replier.request));
+        // The handler may have given its context to another task. Interceptors hold the turn until they have answered.
+        if !replier.is_intercepted {
+            replier.request.release();
+        }
     }
 }
 
