@@ -15,6 +15,7 @@ const ADDRESS: &str = "node:1";
 const CALLS: usize = 8;
 /// What one call may hold. An upload has a window of 4 MiB.
 const DOWNLOAD_BYTES: usize = MIB;
+const STRICT_DOWNLOAD_BYTES: usize = 7 * MIB / 2;
 const UPLOAD_BYTES: usize = 9 * MIB / 2;
 
 /// Zeros are also a sequence of empty gRPC messages. They are static, so that the client needs no heap for them.
@@ -48,15 +49,20 @@ enum Stall {
 }
 
 pub async fn stalled_calls(faults: &mut Faults) {
+    let like_tonic = || Server::builder().plain_grpc_like_tonic();
     for len in [100, 10_000, 20_000, 100_000, 1_000_000] {
         // Of long replies, one is in `h2`, one waits for it, and one is in the outbox.
         let bound = DOWNLOAD_BYTES.max(3 * len as usize + MIB / 4);
         for stall in [Stall::Window(len), Stall::Socket(len)] {
-            check(faults, Server::builder(), stall, 1, CALLS * bound).await;
+            check(faults, like_tonic(), stall, 1, CALLS * bound).await;
+            if len <= 100_000 {
+                check(faults, Server::builder().plain_grpc(true), stall, 1, CALLS * STRICT_DOWNLOAD_BYTES)
+                    .await;
+            }
         }
     }
-    check(faults, Server::builder(), Stall::Upload, 1, CALLS * UPLOAD_BYTES).await;
-    let limited = Server::builder().max_streams(2).max_connections(2);
+    check(faults, like_tonic(), Stall::Upload, 1, CALLS * UPLOAD_BYTES).await;
+    let limited = like_tonic().max_streams(2).max_connections(2);
     check(faults, limited, Stall::Upload, 4, 2 * 2 * UPLOAD_BYTES).await;
 }
 
@@ -67,7 +73,7 @@ async fn check(faults: &mut Faults, server: ServerBuilder, stall: Stall, connect
     if let Stall::Socket(_) = stall {
         listener.faults().set(Direction::ToClient, Traffic::StopReading);
     }
-    let server = server.add_service(FilesServer::new(())).plain_grpc_like_tonic().with_incoming(listener);
+    let server = server.add_service(FilesServer::new(())).with_incoming(listener);
     let handle = server.handle();
     tokio::spawn(server.serve());
     let idle = live_bytes();

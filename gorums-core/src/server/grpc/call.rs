@@ -77,7 +77,7 @@ async fn serve(
     };
     let client = match (admitted, route) {
         (Ok(client), _) => client,
-        (Err(status), Route::Plain(_)) => return reply.send(plain::refusal(status)).await,
+        (Err(status), Route::Plain(_)) => return reply.send(plain::refusal(status), false).await,
         (Err(status), Route::Hosted(_)) => {
             reply.fail(&status);
             return Ok(());
@@ -103,7 +103,7 @@ async fn serve(
     let answering = async {
         let response = reply.unless_gone(responding).await?;
         has_begun.store(true, Relaxed);
-        reply.send(response).await
+        reply.send(response, server.options.like_tonic().is_some()).await
     };
     let reason = tokio::select! {
         biased;

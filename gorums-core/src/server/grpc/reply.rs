@@ -12,10 +12,10 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::writer::{Gone, Writer};
+use crate::transport::grpc_response;
 
 /// How long a client has to take the rest of a message after its deadline. One that never reads must not keep that memory.
 const TIME_TO_FINISH_MESSAGE: Duration = Duration::from_secs(2);
-use crate::transport::grpc_response;
 
 /// Where the response goes.
 pub(super) enum Reply {
@@ -50,13 +50,16 @@ impl Reply {
         }
     }
 
-    /// Sends a whole response.
-    pub(super) async fn send(&mut self, response: Response<Body>) -> Result<(), Gone> {
+    /// Sends a whole response. If it `is_paced`, its body is read only as fast as the data leaves.
+    pub(super) async fn send(&mut self, response: Response<Body>, is_paced: bool) -> Result<(), Gone> {
         let (head, body) = response.into_parts();
         let mut body = std::pin::pin!(body);
         let is_all = http_body::Body::is_end_stream(&*body);
         let Self::Awaited(respond) = self else { return Err(Gone) };
-        *self = Self::Begun(Writer::new(respond.send_response(Response::from_parts(head, ()), is_all)?));
+        *self = Self::Begun(Writer::new(
+            respond.send_response(Response::from_parts(head, ()), is_all)?,
+            is_paced,
+        ));
         if is_all {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Writes the messages of a response to its HTTP/2 stream: only as fast as they leave, and never with trailers behind half a message.
+//! Writes the messages of a response to its HTTP/2 stream: as the client has room for them, and never with trailers behind half a message.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -34,17 +34,20 @@ pub(super) struct Writer {
     /// The data that waits for room.
     unsent: Bytes,
     position: Position,
+    /// Whether chunks are watched. Otherwise, `h2` takes megabytes, so a reply can be complete at a deadline although it is still on its way.
+    is_paced: bool,
     bytes_since_watch: usize,
     /// Resolves when `h2` has written the last watched chunk.
     watch: Option<oneshot::Receiver<()>>,
 }
 
 impl Writer {
-    pub(super) fn new(stream: SendStream<Bytes>) -> Self {
+    pub(super) fn new(stream: SendStream<Bytes>, is_paced: bool) -> Self {
         Self {
             stream,
             unsent: Bytes::new(),
             position: Position::default(),
+            is_paced,
             bytes_since_watch: 0,
             watch: None,
         }
@@ -62,7 +65,7 @@ impl Writer {
     pub(super) async fn write(&mut self, data: Bytes) -> Result<(), Gone> {
         self.unsent = data;
         while !self.unsent.is_empty() {
-            let is_watched = self.bytes_since_watch >= WATCH_INTERVAL;
+            let is_watched = self.is_paced && self.bytes_since_watch >= WATCH_INTERVAL;
             if is_watched && let Some(watch) = self.watch.take() {
                 tokio::select! {
                     biased;
@@ -84,7 +87,7 @@ impl Writer {
                 chunk = Bytes::from_owner(WatchedChunk { chunk, _written: written });
                 (self.watch, self.bytes_since_watch) = (Some(watch), 0);
             }
-            self.bytes_since_watch += chunk.len();
+            self.bytes_since_watch = self.bytes_since_watch.saturating_add(chunk.len());
             self.stream.send_data(chunk, false)?;
         }
         Ok(())

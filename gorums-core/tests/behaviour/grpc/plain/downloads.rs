@@ -91,3 +91,11 @@ async fn small_buffers_do_not_slow_down_a_download_over_a_long_link() {
     // The link needs 67 ms for one window. A server that waited for the client would need another round trip.
     assert!(start.elapsed() < 80 * MS, "{:?}", start.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn under_the_strict_rules_a_deadline_spares_the_replies_that_wait_for_a_slow_link() {
+    let world = World::start(false, &|server| server);
+    world.faults.set_link(MS, 2_000_000);
+    let (len, code) = read_rest(download(&world, MANY, "flood", 15 * REPLY, "1S").await).await;
+    assert!(len >= 15 * REPLY && code == Ok(Code::DeadlineExceeded), "{len}, {code:?}");
+}
