@@ -66,8 +66,12 @@ impl Client {
         let request = AddRequest { node: new, member: Some(Member { address: address.into() }) };
         let add = |leader: &Node, _, time| leader.add_learner(request.clone()).timeout(time).send();
         let (leader, _) = self.attempts(Kind::Change, self.deadline()).run_with_node(add).await?;
-        let before = self.ask_members(&leader).await;
-        let before = before.map_err(|error| incomplete(old, new, Error::of_call(error)))?;
+        let before = match self.ask_members(&leader).await {
+            Ok(known) => known,
+            // The leader may have died just now, and its successor can finish the change.
+            Err(error) => (self.ask_all_for_members().await.into_iter().max_by_key(|known| known.progress))
+                .ok_or_else(|| incomplete(old, new, Error::of_call(error)))?,
+        };
         self.change_voter(new, Some(old)).await.map_err(|error| incomplete(old, new, error))?;
         let voters = before.voters.iter().copied().filter(|id| *id != old).chain([new]).collect();
         Ok(Replacement {
@@ -82,10 +86,14 @@ impl Client {
     /// Asks all nodes that the client knows whether a change of the voters is unfinished. Nodes that fail to answer are left
     /// out. Nodes of 0.1.5 and earlier cannot tell, so at least one has to be newer.
     pub async fn unfinished_change(&self) -> Option<UnfinishedChange> {
+        judge(&self.ask_all_for_members().await)
+    }
+
+    async fn ask_all_for_members(&self) -> Vec<KnownMembers> {
         let nodes: Vec<_> =
             self.nodes().iter().filter_map(|(id, _)| self.inner.directory.node(*id)).collect();
         let answers = join_all(nodes.iter().map(|node| self.ask_members(node))).await;
-        judge(&answers.into_iter().flatten().collect::<Vec<_>>())
+        answers.into_iter().flatten().collect()
     }
 
     async fn ask_members(&self, node: &Node) -> Result<KnownMembers, NodeError> {

@@ -197,6 +197,25 @@ async fn a_node_that_was_added_and_replaces_nobody_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replacement_goes_on_if_the_leader_fails_to_list_the_members() {
+    let refuse = |id| {
+        move |call: ServerCall, next: Next| async move {
+            if id == 1 && call.method().starts_with("raft.MemberList.") {
+                return Err(gorums::Status::unavailable("the node stops"));
+            }
+            next.run(call).await
+        }
+    };
+    let mut cluster =
+        Cluster::builder(3).spare(1).server(move |id, server| server.interceptor(refuse(id))).start().await;
+    assert_eq!(cluster.leader().await, 1);
+    cluster.start(4).await;
+    let replacement = cluster.client().replace_and_report(3, 4, Links::address(4)).await.unwrap();
+    assert_eq!((replacement.former_voters, replacement.voters), ([1, 2, 3].into(), [1, 2, 4].into()));
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_first_leader_holds_a_change_until_its_first_commit_but_not_for_ever() {
     let (open, gate) = watch::channel(false);
     let hold = move |call: ServerCall, next: Next| {
