@@ -221,7 +221,7 @@ impl File {
         if content.generation != self.generation
             || World::current().is_some_and(|world| world.runs_crashed_host())
         {
-            return Err(io::Error::other("the power was lost since this file was opened: open it again"));
+            return Err(io::Error::other("the host has crashed since this file was opened: open it again"));
         }
         Ok(content)
     }
