@@ -32,6 +32,8 @@ use crate::util::cooperation::cooperate;
 /// # Ok(()) }
 /// ```
 ///
+/// In a streaming call, each update raises the level by one, even if its node has replied before.
+///
 /// Nothing runs in the background: each method processes the replies that have arrived when you call it. Dropping the
 /// `Correctable` cancels the call.
 #[must_use = "dropping it cancels the call"]

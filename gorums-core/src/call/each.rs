@@ -108,7 +108,8 @@ impl<'a, T, E> Each<'a, T, E> {
     /// Says which errors of the function are transient.
     ///
     /// By default, an error has the class of the first [`NodeError`], [`QuorumError`] or [`Status`] among itself and its
-    /// sources. Any other error is permanent.
+    /// sources. Any other error is permanent. The status of a tonic call also counts as transient if that call has lost its
+    /// connection, or the client's own timeout has expired.
     pub fn classify(mut self, classify: fn(&E) -> ErrorClass) -> Self {
         self.classify_error = Some(classify);
         self
@@ -116,7 +117,7 @@ impl<'a, T, E> Each<'a, T, E> {
 
     /// Limits how many stragglers of all calls run for one node; 1,024 by default. Lower it if each holds much memory.
     ///
-    /// At the limit, calls wait for room while the node nearly keeps up. Otherwise it [lags](crate::NodeState::Lagging): its new
+    /// At the limit, calls wait for room while the node nearly keeps up. Otherwise it lags, though its state does not say so: its new
     /// stragglers are dropped, and it [misses](crate::NodeStats::missed) these calls, until it has caught up.
     pub fn max_stragglers(mut self, limit: usize) -> Self {
         self.options.max_stragglers = limit;

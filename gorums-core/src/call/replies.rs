@@ -80,6 +80,8 @@ impl<Resp> Replies<Resp> {
     /// Ends the call as a success, as a terminal does at its quorum: the nodes that have not answered still get the request,
     /// or count it as [missed](crate::NodeStats::missed). It waits only while the queue of a slower node is full.
     ///
+    /// If the call was refused as overloaded, you get no error, and it counts as missed by its nodes.
+    ///
     /// A streaming call is cancelled. To check each reply with async code, see also [`each`](crate::ConfigurationExt::each).
     ///
     /// # Cancel safety

@@ -86,6 +86,9 @@ impl QuorumTarget<Decided> for QuorumConfiguration {
 
 /// What the generated traits such as `StorageNodeClient` extend: their methods are those of a [`Node`].
 ///
+/// If a quorum call or multicast has the name of a method of `Node`, such as `state`, call it on one node through the generated
+/// trait: `StorageNodeClient::state(&node, request)`.
+///
 /// Its functions take no `self`, so that they do not clash with the methods of a service.
 #[diagnostic::on_unimplemented(
     message = "this client trait has the calls on a `Node`, not on `{Self}`",
