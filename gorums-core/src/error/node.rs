@@ -42,6 +42,15 @@ pub enum NodeErrorKind {
     /// - a handler calls its own node before it has [released](crate::ServerContext::release) its turn (`INTERNAL`).
     ///
     /// An interceptor of the call can also [create](NodeError::from_status) one.
+    ///
+    /// The details of a status may be any bytes, and reach a Rust caller unchanged. A Go caller sees them as a list of typed
+    /// messages: the field `details` if they are an encoded `google.rpc.Status`, and otherwise one detail without a type.
+    ///
+    /// If a handler returns `Err` with the code `OK`, the caller gets `INTERNAL`. In a streaming call, the node's replies
+    /// just end, without an error.
+    ///
+    /// Errors and logs escape the control characters in the text of a status, so that its sender cannot forge a line of the log.
+    /// `status.message()` is the text as it was sent.
     Status(Status),
     /// There is no connection, and the request was never sent.
     Unavailable,
@@ -366,6 +375,11 @@ impl NodeError {
     /// (`UNKNOWN`, `INTERNAL`, `DEADLINE_EXCEEDED`, `CANCELLED`, `DATA_LOSS`), or the handler passed on an ambiguous
     /// error, such as that of a tonic call whose connection broke. A [`ServiceError`](crate::ServiceError) decides for itself.
     ///
+    /// The status of a tonic client's call is ambiguous if that call timed out or broke after connecting, if a proxy answered with
+    /// an HTTP status of 500 or more, or if a message was too long to decode. So is a status whose source is the `io::Error` of a lost
+    /// connection. A handler that makes its own status from such an error has to attach the error with `Status::set_source`:
+    /// tonic's conversion from `io::Error` does not keep it.
+    ///
     /// All attempts count: if an earlier one was lost with its connection, the error is ambiguous, whatever the
     /// node answered to the last one.
     pub fn is_ambiguous(&self) -> bool {
@@ -415,6 +429,10 @@ impl From<NodeError> for Status {
     /// Lets a handler pass on the errors of other nodes with `?`. If the nested call may have taken effect,
     /// the status says so, and the error of the handler's caller [is ambiguous](NodeError::is_ambiguous),
     /// whatever its code. To pass on the node's details and metadata, too, use [`NodeError::into_forwarded_status`].
+    ///
+    /// A status keeps its code. A timeout gives `DEADLINE_EXCEEDED`, and a node that is down, lost or lagging gives `UNAVAILABLE`.
+    /// An overload, a full queue or an overrun gives `RESOURCE_EXHAUSTED`, and a failure to encode or decode gives `INTERNAL`.
+    /// A node that was cancelled, closed or left out gives `CANCELLED`.
     fn from(error: NodeError) -> Self {
         let code = match &error.0.fault.kind {
             NodeErrorKind::Status(status) => status.code(),

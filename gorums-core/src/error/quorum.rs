@@ -27,7 +27,8 @@ use crate::util::ordered::sort_by_key;
 pub enum QuorumErrorKind {
     /// The quorum is out of reach: too many nodes have failed, or there were never enough.
     Incomplete,
-    /// The deadline passed first.
+    /// The deadline passed first. A call also has this kind if it fails after the last attempt at a node has reached its
+    /// `attempt_timeout`. If only a handler's own call times out, that node fails with the status `DEADLINE_EXCEEDED` instead.
     DeadlineExceeded,
     /// The call was cancelled first.
     Cancelled,
@@ -146,7 +147,11 @@ impl QuorumError {
     /// What to do after this error.
     ///
     /// A deadline that passed is transient. If the quorum was out of reach, the class is that of the failures
-    /// that would have to go away for the quorum to be possible again.
+    /// that would have to go away for the quorum to be possible again. For example, if two of three nodes have stepped down and
+    /// the third is down, a call that needs a majority has stepped down: the third node alone would not be enough.
+    ///
+    /// Nodes that had not answered when the call failed are assumed to succeed. So if one of three nodes is down and another answers
+    /// `NOT_FOUND`, the error is transient, although no retry can succeed if the third node answers `NOT_FOUND`, too.
     ///
     /// For quorum functions, and for rules with a [`Reason`] of their own, it is not known how many replies
     /// were needed. Then the worst failure decides: permanent, then stepped down, then transient.
@@ -242,7 +247,12 @@ impl Error for QuorumError {}
 
 impl From<QuorumError> for Status {
     /// Lets a handler pass on the failure of a quorum call with `?`. The status has the code that all
-    /// answering nodes agreed on, or else one for the kind of failure.
+    /// answering nodes agreed on, or else one for the kind of failure. The first of these rules that applies chooses it:
+    ///
+    /// 1. A call that was refused as overloaded gives `RESOURCE_EXHAUSTED`.
+    /// 2. A call that timed out gives `DEADLINE_EXCEEDED`, and one that was cancelled gives `CANCELLED`.
+    /// 3. If some nodes failed with a status, and all of these have the same code, that code is used.
+    /// 4. If the caller left out all nodes that did not succeed, the code is `CANCELLED`. Otherwise, it is `UNAVAILABLE`.
     ///
     /// If the request may have taken effect on any node, the status says so, and the error of the handler's
     /// caller [is ambiguous](NodeError::is_ambiguous), whatever its code.
