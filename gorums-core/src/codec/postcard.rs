@@ -17,6 +17,9 @@ use crate::codec::{Encoding, Format, MessageError, limited};
 ///
 /// It sends no names and no types, so both ends have to use the same type: another version of it may be misread
 /// without an error. Encoding fails if `skip_serializing_if` leaves out a named field.
+///
+/// Decoding fails if bytes are left over, or if values are nested more than 128 levels deep. A linked list of
+/// `Option<Box<_>>` takes two levels for each element, so use a `Vec` instead.
 #[derive(Clone, Copy, Debug)]
 pub struct Postcard;
 
