@@ -108,7 +108,11 @@ fn cluster_metadata(view: &View) -> MetadataMap {
 impl Members {
     /// Creates a handle from some nodes that know the current members. The first call learns the members from these
     /// nodes, and fails if they are of different clusters. It waits for silent nodes for up to 100 ms once most have answered,
-    /// and otherwise for up to a second.
+    /// and otherwise for up to a second. The handle asks these nodes again if it later reaches too few members.
+    ///
+    /// The first call also fails if half or more of these nodes are silent, and the view of the others has their ids at other
+    /// addresses. The nodes that answered may then belong to another cluster. This check is left out if the configuration has
+    /// the cluster id of that view.
     ///
     /// The options of the configuration and of its builder also apply to members that join later.
     ///

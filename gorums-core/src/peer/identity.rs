@@ -96,6 +96,17 @@ impl FromStr for Token {
 
 /// Who a server says it is when it accepts a stream.
 ///
+/// A client uses no server with another node id or cluster id than it expects, and none that it already reaches at another
+/// address. If all servers report their identities, no call counts a server twice or mixes two clusters, even if a server moves
+/// to another address during the call. In detail:
+///
+/// - A client that has only a list of addresses numbers the nodes by their positions, and does not compare these numbers with the
+///   servers' ids.
+/// - A client that has no cluster id, and is not a member itself, may dial a member of a system under any id except that of another
+///   member. With the members 1, 2 and 3, it may dial member 1 as node 101, but not as node 2.
+/// - A client without a cluster id may find servers of two clusters in its list. If one cluster answers at more than half of the
+///   addresses, the client uses that cluster. Otherwise, it refuses the servers of both.
+///
 /// ```
 /// # fn show(node: gorums::Node) {
 /// if let Some(server) = node.identity() {
