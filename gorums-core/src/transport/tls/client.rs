@@ -146,7 +146,8 @@ impl ClientTls {
     /// # Errors
     ///
     /// If the new files cannot be used, or if there are no files. The old certificates then stay in use. A certificate that
-    /// works is not replaced by one that is not valid now, or that has lost its node id or intermediate CA.
+    /// works is not replaced by one that is not valid now, may not be used by a client, or has lost its node id or
+    /// intermediate CA.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { ca, identity } = self.setup()?.material();
         if !ca.is_file() && !identity.is_some_and(|identity| identity.has_files()) {

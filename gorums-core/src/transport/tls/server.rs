@@ -130,7 +130,8 @@ impl ServerTls {
     /// # Errors
     ///
     /// If the new files cannot be used, or if there are no files. The old certificates then stay in use. A certificate that
-    /// works is not replaced by one that is not valid now, or that has lost its hosts, node id or intermediate CA.
+    /// works is not replaced by one that is not valid now, may not be used by a server, or has lost its node id, its
+    /// intermediate CA, or all of its host names and IP addresses.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { identity, client_ca } = self.setup()?.material();
         if !identity.has_files() && !client_ca.is_some_and(|ca| ca.is_file()) {
