@@ -53,10 +53,8 @@ mod pages {
         mocks: "mocks.md"
         testing: "testing.md"
         simulated_faults: "simulated-faults.md"
-        ports: "ports.md"
         load: "load.md"
         limits: "limits.md"
-        protocols: "protocols.md"
         python: "python.md"
         from_go: "from-go.md"
         from_tonic: "from-tonic.md"
@@ -68,6 +66,11 @@ mod pages {
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 mod readme {}
+
+/// The example in the README of `examples/protocols`.
+#[cfg(doctest)]
+#[doc = include_str!("../../examples/protocols/README.md")]
+mod protocols_readme {}
 
 /// What is generated from the `.proto` file of the guide.
 #[allow(missing_docs, reason = "of messages without comments")]

@@ -1,4 +1,4 @@
-// The recipes of first-protocol.md and protocols.md, and the clients of examples/protocols.
+// The recipe of first-protocol.md, the proposer of recipes.md, and the clients of examples/protocols.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use protocols::paxos::{self, AcceptorClient, Ballot, Proposal};
 use crate::first_day::register;
 use crate::harness::{self, Cluster, History, Outcome, Place};
 
-recipe!("protocols.md#paxos");
+recipe!("recipes.md#a-paxos-proposer");
 
 /// Returns a function that gives each client a new id.
 fn ids() -> impl Fn() -> u32 {
