@@ -127,7 +127,8 @@ impl Cluster {
     /// On a current-thread runtime with a paused clock, each run is the same if your own code
     /// [avoids randomness](super::sim#repeating-a-run). The back-off of the members has a
     /// fixed seed, unless [options](Self::of_systems_with) set another one. If a client of yours may lose
-    /// connections, give it a [seed](ConfigurationBuilder::jitter_seed), too.
+    /// connections, give it a [seed](ConfigurationBuilder::jitter_seed), too:
+    /// `cluster.configure(|options| options.jitter_seed(1))`.
     ///
     /// # Panics
     ///

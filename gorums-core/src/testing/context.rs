@@ -23,6 +23,9 @@ use crate::testing::Network;
 /// By default, the request has no metadata and no deadline, and its sender is an anonymous client. It has no peers and no
 /// clients. Calls that the handler makes do not inherit the deadline or the cancellation.
 ///
+/// A test cannot construct the `Updates` of a streaming method, or the `Requests` of an upload. Call such a handler through a
+/// [node in the test's own process](crate::ConfigurationBuilder::local_node) instead.
+///
 /// ```
 /// use gorums::testing::TestContext;
 /// use gorums::{ServerContext, Status};

@@ -35,7 +35,11 @@
 //! late: by half the width of the range of [latencies](Simulation::latency), or by a sixteenth of the time for which it has
 //! heard nothing, and at most by 32 ms. A `Workload` saves steps while its clients rest: their timers may then be up to 128 ms
 //! late, and a message to a node up to 32 ms, unless the nodes call one another. If they do, and its nemesis may cause jitter on all hosts,
-//! messages may be late by the whole width or by a quarter of that time, until the calm phase.
+//! messages may be late by the whole width or by a quarter of that time, until the calm phase. The sync of a [`File`] is only
+//! late if its disk stalls.
+//!
+//! Tokio's clock runs at the same rate on all hosts, and never backwards. When a host restarts, that clock jumps forward by some
+//! microseconds. After every 32 starts of a host, it jumps by the real time that has passed since the first of them.
 //!
 //! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that made it. To use one from the script,
 //! [spawn](Host::spawn) a task on its host.

@@ -189,7 +189,7 @@ impl<Req, Resp> Held<Req, Resp> {
     /// Answers the request. If it has not arrived yet, it gets this answer when it does.
     ///
     /// On a current-thread runtime, the replies of several nodes arrive in the order in which they were
-    /// released.
+    /// released. A reply that is released before its request has arrived may come out of order.
     pub fn release(self, answer: Result<Resp, Status>) {
         // Fails if the caller has gone, and nobody waits any more.
         let _ = self.answer.send(answer);

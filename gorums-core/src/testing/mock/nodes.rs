@@ -52,6 +52,17 @@ use crate::util::sync::Mutex;
 /// assert_eq!(nodes[1].read.requests(), ["key"]);
 /// # Ok(()) }
 /// ```
+///
+/// # Calling a mock directly
+///
+/// A mock also implements the trait of its service, so you can call its methods without a node. If that trait has supertraits,
+/// you have to implement those for the mock first. Direct calls have two limits:
+///
+/// - If a method returns an error type of yours, a direct call can fail only with that type. The call panics if the mock fails
+///   with a `Status` that was not made from such an error, as it does if you have set no answer.
+/// - If a method has no context argument, the mock cannot [release](crate::ServerContext::release) the turn. Suppose that you have
+///   set `hold()` or `hangs()` on such a method, and one of your own handlers calls it directly. Your handler then waits for the
+///   mock, and the client's later requests wait for your handler.
 pub struct MockNodes<M> {
     mocks: Vec<M>,
     members: Vec<Member>,

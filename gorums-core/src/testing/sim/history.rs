@@ -66,7 +66,7 @@ impl Sim {
     ///
     /// A history in which all operations fail is linearizable, and proves nothing. So the sweep fails if no operation of any
     /// seed has returned. It also fails if more than a fifth of the seeds are [undecided](NotLinearizable::is_undecided), and
-    /// warns of fewer.
+    /// warns of fewer. An empty history gets a warning, too.
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
         let (checked, world) = (history.clone(), self.world.clone());

@@ -146,6 +146,8 @@ impl Nemesis {
     ///
     /// After each crash, a node counts as recovering until its program calls [`Host::recovered`]. It may crash again meanwhile.
     /// Pauses and faults of the network do not count, because they lose no state.
+    ///
+    /// As soon as a node has recovered, the nemesis often crashes another one, to test whether the first has said so too early.
     pub fn max_down(mut self, nodes: usize) -> Self {
         self.max_down = Some(nodes);
         self
@@ -209,6 +211,7 @@ impl_debug! { Nemesis, |nemesis| duration = nemesis.duration, victims = nemesis.
 impl Sim {
     /// Causes faults that are drawn from the seed, among the hosts that were added so far. Returns when all have ended: the hosts
     /// that it has crashed run again, and its links are healed. A call that has lost its reply to a loss of power may still wait.
+    /// With [`Nemesis::mostly_bursts`], a host may also still hold a dead connection to a peer that has lost power.
     ///
     /// # Cancel safety
     ///

@@ -26,6 +26,8 @@ const SEEDS_PER_UNDECIDED: u64 = 5;
 
 /// Runs a script once for each of many seeds, on all cores. The [module](super) has an example.
 ///
+/// If the standard error stream is a terminal, a long sweep or [shrink](Self::shrink) prints its progress there every 3 s.
+///
 /// Environment variables change what runs:
 ///
 /// | variable | effect |
@@ -124,6 +126,8 @@ impl Simulation {
     }
 
     /// Runs each seed twice, and fails if the two traces differ. The failure shows where they part.
+    ///
+    /// Even without this, a seed that fails is run again, and is shrunk only if the two traces are the same.
     pub fn check_repeats(mut self) -> Self {
         self.checks_repeats = true;
         self
@@ -131,7 +135,7 @@ impl Simulation {
 
     /// Sets whether a failing run is repeated with fewer faults, and a workload also with less time and fewer clients. That takes
     /// about as much virtual time as 150 runs at most. It uses all cores, and has the same result on any number of
-    /// them. The default is `true`.
+    /// them. Some attempts at a workload draw other latencies. The default is `true`.
     pub fn shrink(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;
         self

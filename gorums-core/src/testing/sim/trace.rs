@@ -27,10 +27,16 @@ pub(super) struct OperationId(usize);
 ///
 /// Printing it gives one line for each event. A message is shown when it is sent, with when it arrived or that it never did.
 /// A payload of up to about 2 KB is shown by its `Debug`, or else as escaped bytes. Protobuf is shown by its field numbers, unless
-/// the script asks for [details](super::Sim::trace_details). Calls of a process to itself are not messages.
+/// it is that short and the script asks for [details](super::Sim::trace_details). Calls of a process to itself are not messages.
 /// A request and its reply have the same number, and name their method: `alice -> node1: Read #7`, and then
 /// `Read at node1 -> alice: reply #7`. If a method carries an enum, they also name its variant, as in `Deliver/Prepare`.
 /// A trace keeps the last 500,000 events.
+///
+/// # Variants
+///
+/// The simulator takes the names of variants from the `Debug` of a request, including those of nested enums. It does so for three
+/// kinds of methods: a one-way method, the only method of a service, and a method whose request type is an enum. It does not look
+/// inside lists, maps, or messages of more than about 2 KB. A [nemesis](super::Nemesis) prefers rare variants as it does rare methods.
 #[derive(Clone, Default)]
 pub struct Trace {
     pub(super) hosts: Vec<String>,

@@ -82,7 +82,8 @@ impl<M: Model> Workload<M> {
     }
 
     /// Sets the number of clients. They take these habits in turn: mostly writes, only reads, does both, reads now and then,
-    /// does both now and then, and reads rarely. So with two clients, there is a single writer.
+    /// does both now and then, and reads rarely. So with two clients, there is a single writer. All clients are busiest when a
+    /// fault begins or ends.
     pub fn clients(mut self, count: usize) -> Self {
         self.clients = count;
         self
