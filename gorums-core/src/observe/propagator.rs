@@ -7,8 +7,8 @@ use tracing::Span;
 /// this a propagator.
 ///
 /// gorums uses spans of the crate [`tracing`], which have no identity outside of their process. A tracing
-/// system such as OpenTelemetry gives them one, and a propagator passes it on. The guide has a propagator for
-/// OpenTelemetry. Pass it to [`ConfigurationBuilder::propagator`](crate::ConfigurationBuilder::propagator) for
+/// system such as OpenTelemetry gives them one, and a propagator passes it on.
+/// Pass it to [`ConfigurationBuilder::propagator`](crate::ConfigurationBuilder::propagator) for
 /// calls, and to [`TraceHandlers::propagator`](crate::TraceHandlers::propagator) for handlers.
 ///
 /// Without a propagator, `traceparent` and `tracestate` are still passed on: the calls that a handler makes
@@ -32,6 +32,64 @@ use tracing::Span;
 ///         tracing::debug!(parent: span, caller = ?metadata.get("caller-span"));
 ///     }
 /// }
+/// ```
+///
+/// # OpenTelemetry
+///
+/// This propagator uses the crates `opentelemetry` and `opentelemetry_sdk` 0.32, and `tracing-opentelemetry` 0.33:
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
+/// use gorums::{MetadataMap, Propagator};
+/// use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
+/// use opentelemetry_sdk::propagation::TraceContextPropagator;
+/// use tracing_opentelemetry::OpenTelemetrySpanExt;
+///
+/// struct Entries<'a>(&'a MetadataMap);
+/// struct EntriesMut<'a>(&'a mut MetadataMap);
+///
+/// impl Extractor for Entries<'_> {
+///     fn get(&self, key: &str) -> Option<&str> {
+///         self.0.get(key)?.to_str().ok()
+///     }
+///
+///     fn keys(&self) -> Vec<&str> {
+///         Vec::new() // those that are asked for are known
+///     }
+/// }
+///
+/// impl Injector for EntriesMut<'_> {
+///     fn set(&mut self, key: &str, value: String) {
+///         let key = tonic::metadata::AsciiMetadataKey::from_bytes(key.as_bytes());
+///         if let (Ok(key), Ok(value)) = (key, value.parse()) {
+///             self.0.insert(key, value);
+///         }
+///     }
+/// }
+///
+/// #[derive(Default)]
+/// struct OpenTelemetry(TraceContextPropagator);
+///
+/// impl Propagator for OpenTelemetry {
+///     fn inject(&self, span: &tracing::Span, metadata: &mut MetadataMap) {
+///         self.0.inject_context(&span.context(), &mut EntriesMut(metadata));
+///     }
+///
+///     fn extract(&self, metadata: &MetadataMap, span: &tracing::Span) {
+///         // Fails without a subscriber of OpenTelemetry, which then wants no parent either.
+///         let _ = span.set_parent(self.0.extract(&Entries(metadata)));
+///     }
+/// }
+///
+/// use gorums::{Configuration, Server, TraceHandlers};
+///
+/// let configuration = Configuration::builder()
+///     .nodes(["10.0.0.1:8080", "10.0.0.2:8080"])
+///     .propagator(OpenTelemetry::default())
+///     .connect_lazy()?;
+/// let server = Server::builder().interceptor(TraceHandlers::new().propagator(OpenTelemetry::default()));
+/// # let _ = (configuration, server);
+/// # Ok(()) }
 /// ```
 pub trait Propagator: Send + Sync + 'static {
     /// Writes the context of `span` into the metadata of a call that is about to be sent.
