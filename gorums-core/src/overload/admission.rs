@@ -10,6 +10,27 @@
 //! Of the nodes' reports, the longest wait counts, so that even the slowest replica keeps up. But one very slow node must not stop all
 //! calls, so that wait is capped at twice the wait of the fastest quorum. For example, three nodes report 0.1, 0.2 and 3 s. A majority
 //! then takes 0.2 s, so the expected wait is 0.4 s. The closer the expected wait is to the call's timeout, the likelier a refusal is.
+//!
+//! # Bounds
+//!
+//! `tests/load/shapes.rs` draws mixes of clients, methods, order keys, costs, timeouts, stalls and retries, and checks these bounds:
+//!
+//! - If all calls of a mix succeed without admission control, at least 99 % of them succeed with it.
+//! - In nine of ten overloads, the goodput is at least 80 % of the nodes' capacity.
+//! - If a stall causes a storm of retries, the storm ends at most five timeouts after the stall.
+//!
+//! # Blind spots
+//!
+//! The guide's page "Load and distance" has those that users can work around. The others are:
+//!
+//! - The first calls of `each` with a new function overlook the waits in handlers, because the methods that the function calls are
+//!   not known yet.
+//! - The wait is hard to predict if the handlers of several methods wait for the same workers, if calls have an `attempt_timeout`,
+//!   or if the durations of requests vary widely and a node answers fewer than 100 of them in a timeout.
+//! - If every request that has queued for its turn has waited for over 70 % of its timeout, the node cannot tell overloaded handlers
+//!   from hung ones. It reports nothing, and calls fail at their deadlines.
+//! - The caller assumes that one reply is enough, and so may expect too short a wait, unless the call only counts its successes. That
+//!   concerns rules such as `matching(n)`, and calls with retries, stages, a grace period or an interceptor of replies.
 
 pub(crate) mod meter;
 
