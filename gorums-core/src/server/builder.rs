@@ -191,7 +191,7 @@ impl ServerBuilder {
     /// Sets the longest message that the server accepts, in bytes; 4 MiB by default.
     ///
     /// A longer request fails with `OUT_OF_RANGE`, and its handler does not run. A request that is more than 64
-    /// times as long as the limit ends its stream, and all calls on it.
+    /// times as long as the limit ends its stream, and all calls on it. A plain gRPC call fails with `RESOURCE_EXHAUSTED` instead.
     #[must_use]
     pub fn max_message_size(mut self, bytes: usize) -> Self {
         self.transport.max_message_size = bytes;
@@ -200,7 +200,7 @@ impl ServerBuilder {
     }
 
     /// Sets the largest metadata that the server accepts, in bytes; 16 KiB by default. A request with more
-    /// fails with `OUT_OF_RANGE`.
+    /// fails with `OUT_OF_RANGE`, or with `RESOURCE_EXHAUSTED` if it is a plain gRPC call.
     ///
     /// The limit applies to the metadata of a connection, and to that of each request. The size includes names, values,
     /// and 32 bytes for each entry, as for HTTP/2 headers.
@@ -216,8 +216,8 @@ impl ServerBuilder {
     /// Use this instead of a semaphore in the handler. Further requests wait in the order of their arrival, and are dropped if
     /// they are cancelled or expire meanwhile. So the server does no work that nobody waits for.
     ///
-    /// A request of a `concurrent` method releases its turn while it waits, so later requests of its sender may start first.
-    /// A request of any other method keeps its turn. A handler counts until it returns, also while it waits for a call.
+    /// A request of a `concurrent` or `parallel` method releases its turn while it waits, so later requests of its sender may start
+    /// first. A request of any other method keeps its turn. A handler counts until it returns, also while it waits for a call.
     /// So if members call this method on one another, give the calls that its handlers make an
     /// [order key](crate::CallOptions::order_key) of their own. Otherwise, they can wait behind a request that waits for them.
     ///
@@ -262,7 +262,7 @@ impl ServerBuilder {
 
     /// Sets how many streams one connection may have at the same time. A gorums client uses one for each
     /// [order key](crate::CallOptions::order_key), and each call of an ordinary gRPC service (feature `grpc`) uses one.
-    /// The default is 16, or 1,024 if the server has such services or sets `plain_grpc`.
+    /// The default is 16, or 1,024 if the server has such services or sets `plain_grpc`. With `plain_grpc_like_tonic`, it is 65,536.
     #[must_use]
     pub fn max_streams(mut self, streams: u32) -> Self {
         self.options.max_streams = Some(streams);

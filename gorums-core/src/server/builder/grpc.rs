@@ -60,6 +60,20 @@ impl ServerBuilder {
     /// A [gRPC service](Self::add_grpc_service) of the same name takes precedence. Services in the package `gorums` are never
     /// offered. For a mounted server, also add a `MountedServer::plain_service` to the host for each service.
     ///
+    /// # Limits and failures
+    ///
+    /// These rules also hold with `plain_grpc_like_tonic`:
+    ///
+    /// - A request or a reply over its limit, [`max_message_size`](Self::max_message_size), fails as `RESOURCE_EXHAUSTED`.
+    /// - A request's data counts towards [`max_peer_memory`](Self::max_peer_memory) only after gorums has read it from the call's HTTP/2
+    ///   stream. Until then, only HTTP/2's flow control limits that data.
+    /// - The server does not cut off a large reply on a slow link, as long as the reply's data still flows.
+    /// - A refused or cancelled call does not affect the other calls of its connection.
+    /// - A status never follows half a reply. If a deadline ends a call within a reply, the server completes that reply if the client
+    ///   takes it within 2 s, and otherwise resets the stream. A mounted server leaves the writing of replies to its host.
+    ///
+    /// # Example
+    ///
     /// ```
     /// # async fn run(storage: impl gorums::Service) -> Result<(), gorums::ServerError> {
     /// gorums::Server::builder().add_service(storage).plain_grpc(true).serve("0.0.0.0:8080").await
@@ -75,16 +89,20 @@ impl ServerBuilder {
     /// gorums clients:
     ///
     /// - A connection stays open while its client is idle or busy with other work, and may have 65,536 calls.
-    /// - Replies, headers and statuses may have any size.
+    /// - A reply may have up to 2 GiB, and a handler's headers, trailers and status may have any size.
     /// - A stream of replies lasts until its [`Updates`](crate::Updates) is dropped, so a handler may pass that to a task and return.
     /// - A deadline ends a call only until its response begins. A streaming handler has no deadline.
-    /// - A handler is [dropped](Self::drop_abandoned_handlers) when its client gives up, so it may stop at any `await`.
+    /// - A handler is [dropped](Self::drop_abandoned_handlers) when its client gives up, so it may stop at any `await`. One-way handlers
+    ///   run on.
     /// - A shutdown lets calls and streams go on for 30 s.
     ///
     /// What you set with [`idle_timeout`](Self::idle_timeout), [`keepalive`](Self::keepalive), [`max_streams`](Self::max_streams),
     /// [`max_concurrent_requests`](Self::max_concurrent_requests), [`max_message_size`](Self::max_message_size),
     /// [`drop_abandoned_handlers`](Self::drop_abandoned_handlers) or [`drain_timeout`](Self::drain_timeout) wins, before or after this
     /// call. Set limits if you do not trust your clients: each can now hold connections and memory for as long as it likes.
+    ///
+    /// A proxy may carry gorums clients and gRPC clients over the same connection. Once a gorums client has used that connection, it gets
+    /// the strict rules for idle time, pings and shutdown. The other rules for its gRPC calls stay as they are.
     ///
     /// ```
     /// # async fn run(storage: impl gorums::Service) -> Result<(), gorums::ServerError> {
