@@ -94,7 +94,7 @@ pub(crate) fn describe() {
         ("gorums_node_requests_failed_total", "Requests rejected, or withdrawn before they were sent"),
         (
             "gorums_node_requests_missed_total",
-            "Requests that the node never got although their calls succeeded",
+            "Requests that the node did not confirm although their calls succeeded",
         ),
         ("gorums_node_late_replies_total", "Replies that arrived after their call had ended"),
         ("gorums_node_connections_total", "Connections made"),

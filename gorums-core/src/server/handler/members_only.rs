@@ -35,7 +35,8 @@ use crate::transport::PeerCertificates;
 ///
 /// **Without mutual TLS, this does not stop attackers:** any caller can claim to be a member, so it only
 /// prevents mistakes. With mutual TLS, the certificate of the caller has to name a member, by a URI
-/// `gorums://node/<id>`, or its key has to be pinned for one.
+/// `gorums://node/<id>`, or its key has to be pinned for one. A server that answers when this process dials a member counts as that
+/// member, so also call `require_node_id` on the TLS settings of the client.
 #[derive(Clone, Copy, Debug)]
 pub struct MembersOnly<S>(pub S);
 
