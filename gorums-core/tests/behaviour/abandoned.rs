@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use gorums_core::testing::Cluster;
 use gorums_core::{
-    CallType, Code, Method, Next, NodeTarget, Reply, Server, ServerBuilder, ServerCall, ServerContext, Status,
+    CallType, Code, Method, Next, Reply, Server, ServerBuilder, ServerCall, ServerContext, Status,
 };
 use tokio::task;
 use tokio::time::sleep;
 
-use crate::common::{answering, within};
+use crate::common::{OnNode, answering, within};
 
 const TIMEOUT: Duration = Duration::from_millis(50);
 
