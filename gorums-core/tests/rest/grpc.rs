@@ -15,7 +15,7 @@ const ADDRESS: &str = "node:1";
 const CALLS: usize = 8;
 /// What one call may hold. An upload has a window of 4 MiB.
 const DOWNLOAD_BYTES: usize = MIB;
-const STRICT_DOWNLOAD_BYTES: usize = 7 * MIB / 2;
+const STRICT_DOWNLOAD_BYTES: usize = 5 * MIB;
 const UPLOAD_BYTES: usize = 9 * MIB / 2;
 
 /// Zeros are also a sequence of empty gRPC messages. They are static, so that the client needs no heap for them.

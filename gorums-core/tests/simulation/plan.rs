@@ -6,7 +6,7 @@ pub mod rule;
 
 use std::time::Duration;
 
-use gorums::testing::catalog::{CallKind, CallOption, ConfigurationSetting, ServerSetting};
+use gorums::testing::catalog::{CallKind, CallOption, ServerSetting};
 
 use self::call::Call;
 use self::limits::Limits;
