@@ -30,10 +30,15 @@ pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
 
 /// Lets a failover with `wait_for_ready` ask the nodes that are up before its first node, if that has been down for longer than the call
 /// may take. Through a shorter outage, such as a restart, the request keeps its place in that node's queue, and thus its order.
+///
+/// An idempotent call does not need this, because it goes on to the next node after its share of the time.
 pub(super) fn postpone_first_node_if_long_down(flight: &Flight, stages: &mut Stages) {
-    let down_since = flight.targets.get(0).channel().endpoint().down_since();
-    let (Some(down_since), Some(deadline)) = (down_since, flight.deadline()) else { return };
+    let first = flight.targets.get(0).channel();
+    let (Some(down_since), Some(deadline)) = (first.endpoint().down_since(), flight.deadline()) else {
+        return;
+    };
     if flight.started - down_since > deadline - flight.started {
+        first.record_demand();
         for index in (1..flight.node_count()).rev().filter(|index| is_usable(flight.targets.get(*index))) {
             stages.selection.ask_next(index);
         }

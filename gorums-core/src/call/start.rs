@@ -135,7 +135,7 @@ impl Setup {
                 .targets
                 .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), times))
         };
-        if stage.is_failover() && self.options.wait_for_ready == Some(true) {
+        if stage.is_failover() && self.options.wait_for_ready == Some(true) && !self.method.idempotent {
             postpone_first_node_if_long_down(flight, &mut stages);
         }
         let later = stages.selection.first_and_later_stages().1.iter().copied().map(Target::at);

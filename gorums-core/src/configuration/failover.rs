@@ -43,8 +43,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// ignores any other.
     ///
     /// The call passes a node that is down, unless it has [`wait_for_ready`](Self::wait_for_ready) and no rounds. Its request then waits
-    /// for such a node, which counts as silent. But if this node has been down for longer than the call's timeout, the call first asks
-    /// the nodes that are up, and waits only if none of them answers.
+    /// for such a node, which counts as silent. So a call that is not idempotent would stay at a dead node. If this node has been down for
+    /// longer than the call's timeout, such a call first asks the nodes that are up, and waits only if none of them answers.
     ///
     /// The call has the options of an rpc, and not those that `nodes` has from [`with_options`](Configuration::with_options). To use
     /// these, too, pass them to [`options`](Self::options).

@@ -38,6 +38,7 @@ impl Attempts {
         // Further rounds come back to a node that is down, so a failover with them waits in no queue.
         requests.template.wait_for_ready &= !(scheduler.is_failover() && scheduler.has_rounds());
         let has_postponed_first_node = scheduler.is_failover()
+            && requests.has_request_for(Target::at(0))
             && scheduler
                 .stages
                 .as_ref()

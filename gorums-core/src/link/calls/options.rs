@@ -104,8 +104,7 @@ impl CallOptions {
     /// Sets whether requests wait, within their deadline, for a node that is known to be down. By default, they
     /// fail at once on such a node, so quorum calls decide early.
     ///
-    /// A [failover](crate::Rpc::failover) passes such a node either way. With this option, it waits once no other node is left,
-    /// and asks the first node that comes back.
+    /// A [failover](crate::Rpc::failover) has rules of its own. With [rounds](crate::Retry::rounds), it ignores this option.
     #[must_use]
     pub fn wait_for_ready(mut self, wait: bool) -> Self {
         self.wait_for_ready = Some(wait);

@@ -111,7 +111,7 @@ impl Channel {
 
     /// Records that a call needs this channel, which has no stream. The main channel learns of it too, because the others need its
     /// connection.
-    pub(super) fn record_demand(&self) {
+    pub(crate) fn record_demand(&self) {
         self.endpoint.demand.notify_one();
         self.liveness.demand.notify_one();
     }

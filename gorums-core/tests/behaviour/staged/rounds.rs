@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use gorums_core::{
-    Backoff, CallType, Code, Method, NodeError, NodeErrorKind, NodeId, NodeState, QuorumErrorKind, Retry,
-    Rpc, Stage,
+    Backoff, CallInterceptor, CallType, Code, Method, NodeError, NodeErrorKind, NodeId, NodeRequest,
+    NodeState, QuorumErrorKind, Retry, Rpc, Stage,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -256,11 +256,25 @@ async fn the_deadline_does_not_hide_what_a_node_has_said_before() {
 async fn wait_for_ready_passes_a_node_that_has_been_down_for_longer_than_the_timeout() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1]).await;
-    for method in [&READ, &SAFE] {
-        let start = Instant::now();
-        assert_eq!(failover(&nodes, method).wait_for_ready(true).await.unwrap(), 2);
-        assert_eq!(start.elapsed(), 2 * MS);
+    let start = Instant::now();
+    assert_eq!(failover(&nodes, &READ).wait_for_ready(true).await.unwrap(), 2);
+    assert_eq!(start.elapsed(), 2 * MS);
+    assert_eq!(failover(&nodes, &SAFE).wait_for_ready(true).await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_wait_for_ready_passes_is_dialled_on_demand() {
+    let mut nodes = Nodes::measured(3).await;
+    let mut calls = Vec::new();
+    // The pauses of the back-off are random.
+    for _ in 0..10 {
+        kill(&mut nodes, &[1]).await;
+        nodes.cluster.start(1).await;
+        failover(&nodes, &READ).wait_for_ready(true).await.unwrap();
+        sleep(SECOND).await;
+        calls.push(failover(&nodes, &READ).wait_for_ready(true).await.unwrap());
     }
+    assert_eq!(calls, [1; 10]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -296,6 +310,24 @@ async fn wait_for_ready_does_not_wait_at_a_node_that_it_asks_instead() {
     call().await.unwrap_err();
     sleep(SECOND).await;
     assert_eq!(call().await.unwrap(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_ready_waits_although_an_interceptor_has_skipped_the_first_node() {
+    struct SkipFirst;
+    impl CallInterceptor<String, u64> for SkipFirst {
+        fn request(&mut self, request: &mut NodeRequest<'_, String>) {
+            if request.node().id().get() == 1 {
+                request.skip();
+            }
+        }
+    }
+    let mut nodes = Nodes::measured(2).await;
+    kill(&mut nodes, &[2]).await;
+    let call = spawn(failover(&nodes, &READ).intercept(SkipFirst).wait_for_ready(true).send());
+    sleep(SECOND).await;
+    nodes.cluster.start(2).await;
+    assert_eq!(call.await.unwrap().unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -349,11 +381,14 @@ async fn if_all_nodes_are_down_the_request_keeps_its_place_in_the_first_queue() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_finds_the_successor_of_a_leader_that_has_just_died() {
-    for (method, retry) in [(&SAFE, Retry::up_to(1)), (&SAFE, rounds()), (&READ, rounds())] {
+async fn wait_for_ready_finds_the_successor_of_a_dead_leader() {
+    let calls = [(&SAFE, Retry::up_to(1)), (&SAFE, rounds()), (&READ, rounds())];
+    for ((method, retry), outage) in
+        calls.into_iter().flat_map(|call| [(call, 500 * MS), (call, 60 * SECOND)])
+    {
         let mut nodes = all_do(3, Does::Fail(MS)).await;
         nodes.cluster.kill(1).await;
-        sleep(500 * MS).await;
+        sleep(outage).await;
         let call = spawn(failover(&nodes, method).wait_for_ready(true).retry(retry).send());
         sleep(SECOND).await;
         nodes.set(3, Does::Reply(MS));

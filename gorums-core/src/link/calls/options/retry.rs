@@ -119,6 +119,7 @@ impl Retry {
     ///   [ambiguous](NodeError::is_ambiguous) error, and a staged call goes on without that node.
     /// - A staged call replaces a node that it may ask again by the next one in its order, even if its rule has no use for that node.
     /// - A node that the retry budget has no room for is not asked again. A failover then makes at most one more round.
+    /// - A failover ignores `wait_for_ready`. It passes a node that is down, and asks it again in the next round.
     ///
     /// Other calls retry as they do without this method.
     #[must_use]
