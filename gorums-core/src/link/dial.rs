@@ -232,7 +232,11 @@ impl Dialler {
             // Both reasons may hold, and one dial serves them.
             self.channel.set_refused_metadata(None);
             self.channel.take_redial_request();
-            if !self.last_refusal.as_ref().is_some_and(|refusal| refusal.is_recent(Instant::now())) {
+            if !self
+                .last_refusal
+                .as_ref()
+                .is_some_and(|refusal| refusal.follows_recent_renewal(Instant::now()))
+            {
                 self.redial_state.reset_backoff();
             }
             self.channel.resume_accepting();

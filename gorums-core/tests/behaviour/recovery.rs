@@ -180,7 +180,7 @@ async fn renewals_that_are_refused_cause_a_dial_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_after_a_long_refusal_starts_the_back_off_anew() {
+async fn a_renewal_starts_a_long_back_off_anew() {
     let is_known = Arc::<std::sync::atomic::AtomicBool>::default();
     let checked = is_known.clone();
     let server = move |_| {

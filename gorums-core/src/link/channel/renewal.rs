@@ -18,16 +18,16 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct RefusedMetadata {
     metadata: Arc<MetadataMap>,
-    /// The earliest time at which other metadata is a reason to dial.
-    next_renewal_at: Instant,
+    /// The earliest time at which other metadata is a reason to dial. `None` until the node has refused a renewal.
+    next_renewal_at: Option<Instant>,
 }
 
 impl RefusedMetadata {
     /// Records a refusal. `previous` is that of the dial before, if the node has refused that one too.
     pub(crate) fn new(metadata: MetadataMap, previous: Option<&Self>, now: Instant) -> Self {
         let next_renewal_at = match previous {
-            None => now,
-            Some(previous) if previous.differs_from(&metadata) => now + RENEWAL_INTERVAL,
+            None => None,
+            Some(previous) if previous.differs_from(&metadata) => Some(now + RENEWAL_INTERVAL),
             Some(previous) => previous.next_renewal_at,
         };
         Self { metadata: Arc::new(metadata), next_renewal_at }
@@ -35,13 +35,13 @@ impl RefusedMetadata {
 
     /// Whether the `latest` metadata is different, and may be tried `now`.
     pub(crate) fn is_renewal_due(&self, latest: &watch::Receiver<MetadataMap>, now: Instant) -> bool {
-        now >= self.next_renewal_at && self.differs_from(&latest.borrow())
+        self.next_renewal_at.is_none_or(|at| now >= at) && self.differs_from(&latest.borrow())
     }
 
-    /// Whether the node has only just begun to refuse, or has just refused a renewal. The next renewal then keeps the back-off, so that
+    /// Whether the node has just refused a renewal. The next renewal then keeps the back-off, so that
     /// a program which renews all the time causes no more dials than [`RENEWAL_INTERVAL`] allows.
-    pub(crate) fn is_recent(&self, now: Instant) -> bool {
-        now < self.next_renewal_at + RENEWAL_INTERVAL
+    pub(crate) fn follows_recent_renewal(&self, now: Instant) -> bool {
+        self.next_renewal_at.is_some_and(|at| now < at + RENEWAL_INTERVAL)
     }
 
     fn differs_from(&self, other: &MetadataMap) -> bool {
@@ -59,8 +59,8 @@ impl Channel {
     pub(crate) async fn metadata_renewed(&self) {
         let refused = self.liveness.refused_metadata.lock().clone();
         if let Some(refused) = refused {
-            if Instant::now() < refused.next_renewal_at {
-                sleep_until(refused.next_renewal_at).await;
+            if let Some(at) = refused.next_renewal_at.filter(|at| Instant::now() < *at) {
+                sleep_until(at).await;
             }
             let mut latest = self.pool().options().headers.clone();
             loop {
