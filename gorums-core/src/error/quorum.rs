@@ -133,7 +133,7 @@ impl QuorumError {
     /// The errors of all nodes that did not contribute, by ascending node id.
     ///
     /// Nodes that the caller left out are [`NodeErrorKind::Skipped`] or [`NodeErrorKind::Filtered`]. Nodes
-    /// that had not answered when the call failed are [`NodeErrorKind::Cancelled`].
+    /// that had not answered when the call failed are [`NodeErrorKind::Cancelled`], or [`NodeErrorKind::DeadlineExceeded`] at its deadline.
     pub fn nodes(&self) -> &[NodeError] {
         &self.details.nodes
     }

@@ -327,8 +327,8 @@ impl Members {
     /// Prepares a quorum call, an upload or an [`each`](crate::ConfigurationExt::each) on the members. `make` gets the nodes
     /// to ask, and makes the call on them. Nothing is sent until you await a terminal method of [`MembersCall`].
     ///
-    /// If the members change during the call, `make` runs again, with the nodes that still have to be asked. So it has to
-    /// create the stream of an upload anew each time, and **the function of `each` must be safe to repeat**.
+    /// If the call learns of other members, or finds a node behind, `make` runs again, with the nodes that still have to be asked. So it
+    /// has to create the stream of an upload anew each time, and **the function of `each` must be safe to repeat**.
     pub fn call<Req: 'static, Resp: 'static, F: MakeCall<Req, Resp>>(&self, make: F) -> MembersCall<'_, F> {
         MembersCall { members: self, make }
     }

@@ -19,7 +19,7 @@ static ONE_IN: AtomicU32 = AtomicU32::new(1);
 
 /// Makes the histograms of gorums record only one in `n` durations, chosen at random. By default, they record all.
 ///
-/// Histograms are most of what metrics cost. Their quantiles keep their meaning, but their `_count` and `_sum` are divided by `n`: take
+/// Histograms are about half of what metrics cost. Their quantiles keep their meaning, but their `_count` and `_sum` are divided by `n`: take
 /// rates from the counters, which stay exact. Like the recorder, this applies to the whole process. 0 counts as 1.
 ///
 /// ```
@@ -112,7 +112,7 @@ pub(crate) fn describe() {
     for (name, what) in [
         ("gorums_client_pending_calls", "Calls in flight"),
         ("gorums_node_connected", "1 while there is a connection"),
-        ("gorums_node_lagging", "1 while the node does not keep up, and calls do not wait for it"),
+        ("gorums_node_lagging", "1 while the node does not keep up, and only calls that need it wait for it"),
         ("gorums_node_pending_calls", "Calls that wait for a reply of the node"),
         ("gorums_node_queue_requests", "Requests that wait to be sent"),
         ("gorums_node_wait_seconds", "How long requests wait at the node while it is overloaded"),

@@ -188,7 +188,7 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets the longest message that the server accepts, in bytes; 4 MiB by default.
+    /// Sets the longest message that the server accepts or sends, in bytes; 4 MiB by default.
     ///
     /// A longer request fails with `OUT_OF_RANGE`, and its handler does not run. A request that is more than 64
     /// times as long as the limit ends its stream, and all calls on it. A plain gRPC call fails with `RESOURCE_EXHAUSTED` instead.

@@ -107,7 +107,7 @@ impl File {
         self.change(Change::Replace(bytes.to_vec()))
     }
 
-    /// Makes the changes so far durable. In a simulation, this takes 1 to 15 ms, and does not cover changes during that time.
+    /// Makes the changes so far durable. In a simulation, this takes 1 to 15 ms unless the disk stalls, and does not cover changes during that time.
     ///
     /// # Cancel safety
     ///

@@ -57,7 +57,7 @@ pub struct Nemesis {
     end: Duration,
 }
 
-/// Returns the host that most faults should hit now.
+/// Returns the host that many faults should hit now.
 type Aim = Rc<dyn Fn() -> Option<Host>>;
 
 /// A kind of fault, with the hosts that it may hit.
@@ -167,7 +167,7 @@ impl Nemesis {
         self
     }
 
-    /// Directs most faults at the host that `aim` returns when the fault begins, such as the current leader.
+    /// Directs many of the faults at the host that `aim` returns when the fault begins, such as the current leader.
     pub fn aim(mut self, aim: impl Fn() -> Option<Host> + 'static) -> Self {
         self.aim = Some(Rc::new(aim));
         self

@@ -169,7 +169,7 @@ impl ClientTls {
     ///
     /// # Errors
     ///
-    /// If the new ones cannot be used. The old ones then stay in use.
+    /// If the new ones cannot be loaded. The old ones then stay in use.
     pub fn replace_identity_pem(
         &self,
         certificates: impl AsRef<[u8]>,

@@ -144,7 +144,7 @@ impl ServerTls {
     ///
     /// # Errors
     ///
-    /// If the new ones cannot be used. The old ones then stay in use.
+    /// If the new ones cannot be loaded. The old ones then stay in use.
     pub fn replace_pem(&self, certificates: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<(), TlsError> {
         self.setup()?.change(|material| material.identity = Identity::bytes(certificates, key))
     }
