@@ -232,12 +232,10 @@ impl Dialler {
             // Both reasons may hold, and one dial serves them.
             self.channel.set_refused_metadata(None);
             self.channel.take_redial_request();
-            if !self
-                .last_refusal
-                .as_ref()
-                .is_some_and(|refusal| refusal.follows_recent_renewal(Instant::now()))
-            {
-                self.redial_state.reset_backoff();
+            match &self.last_refusal {
+                None => self.redial_state.reset_backoff(),
+                Some(refusal) if refusal.follows_recent_renewal() => {}
+                Some(_) => self.redial_state.forget_earlier_failures(),
             }
             self.channel.resume_accepting();
             self.publish_main_connection(MainConnection::Dialling);

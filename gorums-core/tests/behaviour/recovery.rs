@@ -193,15 +193,16 @@ async fn a_renewal_starts_a_long_back_off_anew() {
     let mut cluster = Cluster::in_memory(3, server).await;
     let (tokens, backoff) =
         (watch::Sender::new(token(1)), Backoff { initial: 100 * MS, max: 3_600 * SECOND });
-    let nodes =
-        cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).backoff(backoff)).unwrap();
+    let nodes = cluster
+        .configure(|builder| builder.metadata_from(tokens.subscribe()).backoff(backoff).jitter_seed(1))
+        .unwrap();
     echo(&nodes, 0).await.unwrap_err();
     sleep(300 * SECOND).await;
     tokens.send_replace(token(2));
     // The nodes learn of the token a little later than the client.
     sleep(50 * MS).await;
     is_known.store(true, SeqCst);
-    sleep(300 * MS).await;
+    sleep(2 * SECOND).await;
     echo(&nodes, 0).await.unwrap();
 }
 

@@ -40,8 +40,8 @@ impl RefusedMetadata {
 
     /// Whether the node has just refused a renewal. The next renewal then keeps the back-off, so that
     /// a program which renews all the time causes no more dials than [`RENEWAL_INTERVAL`] allows.
-    pub(crate) fn follows_recent_renewal(&self, now: Instant) -> bool {
-        self.next_renewal_at.is_some_and(|at| now < at + RENEWAL_INTERVAL)
+    pub(crate) fn follows_recent_renewal(&self) -> bool {
+        self.next_renewal_at.is_some_and(|at| Instant::now() < at + RENEWAL_INTERVAL)
     }
 
     fn differs_from(&self, other: &MetadataMap) -> bool {
