@@ -89,10 +89,11 @@ impl Storage for SavedView {
     }
 }
 
-/// Refuses some requests, so that the nodes differ, and delays others, so that the members change meanwhile.
+/// Refuses some requests, so that the nodes differ, and delays others, so that the members change meanwhile. The refusals
+/// end with the other faults: a client then has to succeed soon, and must not depend on luck for that.
 async fn begin() -> Result<(), Status> {
     match sim::random(0..20) {
-        0..3 => return Err(Status::resource_exhausted("busy")),
+        0..3 if sim::elapsed() <= super::BUSY => return Err(Status::resource_exhausted("busy")),
         3..6 => sleep(millis(9..=25)).await,
         _ => {}
     }
