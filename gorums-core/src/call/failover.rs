@@ -32,17 +32,23 @@ pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
 /// may take. Through a shorter outage, such as a restart, the request keeps its place in that node's queue, and thus its order.
 ///
 /// An idempotent call does not need this, because it goes on to the next node after its share of the time.
-pub(super) fn postpone_first_node_if_long_down(flight: &Flight, stages: &mut Stages) {
+///
+/// Returns whether the first node has given up its place to another. It keeps it if no other is up, and has none if it was skipped.
+pub(super) fn postpone_first_node_if_long_down(flight: &Flight, stages: &mut Stages) -> bool {
     let first = flight.targets.get(0).channel();
     let (Some(down_since), Some(deadline)) = (first.endpoint().down_since(), flight.deadline()) else {
-        return;
+        return false;
     };
-    if flight.started - down_since > deadline - flight.started {
-        first.record_demand();
-        for index in (1..flight.node_count()).rev().filter(|index| is_usable(flight.targets.get(*index))) {
-            stages.selection.ask_next(index);
-        }
+    if flight.started - down_since <= deadline - flight.started {
+        return false;
     }
+    first.record_demand();
+    let is_asked_first = |stages: &Stages| stages.selection.first_and_later_stages().0 == [0];
+    let was_asked_first = is_asked_first(stages);
+    for index in (1..flight.node_count()).rev().filter(|index| is_usable(flight.targets.get(*index))) {
+        stages.selection.ask_next(index);
+    }
+    was_asked_first && !is_asked_first(stages)
 }
 
 impl Reader {

@@ -119,7 +119,7 @@ impl Setup {
             let scheduler = Scheduler::new(None, Some(retry), jitter_seed);
             let mut call = self.start(Kind::Unary, Mode::Each, requests);
             let prepared = self.prepare_requests(has_local_node, requests);
-            let attempts = Attempts::start(scheduler, prepared, &mut call.flight);
+            let attempts = Attempts::start(scheduler, prepared, &mut call.flight, false);
             call.set_schedule(Schedule::Attempts(attempts));
             return Some(call);
         };
@@ -135,14 +135,15 @@ impl Setup {
                 .targets
                 .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), times))
         };
-        if stage.is_failover() && self.options.wait_for_ready == Some(true) && !self.method.idempotent {
-            postpone_first_node_if_long_down(flight, &mut stages);
-        }
+        let has_postponed_first_node = stage.is_failover()
+            && self.options.wait_for_ready == Some(true)
+            && !self.method.idempotent
+            && postpone_first_node_if_long_down(flight, &mut stages);
         let later = stages.selection.first_and_later_stages().1.iter().copied().map(Target::at);
         let staging = if stage.is_failover() { Staging::Failover } else { Staging::Quorum };
         self.register(flight, Mode::Each, &|entry| entry.hold_for_later_stage(staging, later.clone()));
         let scheduler = Scheduler::new(Some(stages), self.options.retry.as_deref(), jitter_seed);
-        let attempts = Attempts::start(scheduler, prepared, flight);
+        let attempts = Attempts::start(scheduler, prepared, flight, has_postponed_first_node);
         call.set_schedule(Schedule::Attempts(attempts));
         Some(call)
     }

@@ -34,15 +34,10 @@ impl Attempts {
         mut scheduler: Scheduler,
         mut requests: PreparedRequests,
         flight: &mut Flight,
+        has_postponed_first_node: bool,
     ) -> Self {
         // Further rounds come back to a node that is down, so a failover with them waits in no queue.
         requests.template.wait_for_ready &= !(scheduler.is_failover() && scheduler.has_rounds());
-        let has_postponed_first_node = scheduler.is_failover()
-            && requests.has_request_for(Target::at(0))
-            && scheduler
-                .stages
-                .as_ref()
-                .is_some_and(|stages| stages.selection.first_and_later_stages().0 != [0]);
         let waits_from_first_node =
             has_postponed_first_node && mem::take(&mut requests.template.wait_for_ready);
         let now = flight.started;
