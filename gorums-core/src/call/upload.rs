@@ -103,7 +103,7 @@ impl<Resp> Future for Upload<Resp> {
 /// A terminal such as [`majority`](Self::majority) starts the handlers. The requests flow while you await it, at the pace
 /// of the slowest node that does not [lag](crate::NodeState::Lagging). They are never retried or sent again.
 /// After the quorum has replied, slower nodes still get the chunks that were read, within the
-/// [queue limit](crate::ConfigurationBuilder::queue_limit).
+/// [queue limit](crate::ConfigurationBuilder::queue_limit), or within the bytes of a single upload if those are more.
 #[must_use = "an upload starts at a terminal such as `majority()`, and sends its chunks only while it is awaited"]
 pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
     /// The call that opens the upload, and gets its replies.
