@@ -290,6 +290,9 @@ async fn wait_for_ready_waits_for_that_node_if_no_other_answers() {
             assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error:#}");
             assert_eq!((start.elapsed(), error.is_ambiguous()), (5 * SECOND, false), "{error:#}");
             assert_eq!(nodes.requests(), 3 - down.len());
+            let refusals =
+                error.earlier_errors().iter().filter(|error| code(error) == Some(Code::FailedPrecondition));
+            assert_eq!(refusals.count(), 3 - down.len(), "{error:#}");
 
             let call = spawn(call().timeout(20 * SECOND).send());
             sleep(10 * SECOND).await;
@@ -367,6 +370,20 @@ async fn wait_for_ready_sends_again_only_what_is_safe_after_a_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wait_for_ready_outlasts_any_number_of_restarts() {
+    let mut nodes = all_do(2, Does::Hang).await;
+    let call = spawn(failover(&nodes, &SAFE).wait_for_ready(true).timeout(3_600 * SECOND).send());
+    for id in [1, 2].repeat(3) {
+        sleep(SECOND).await;
+        kill(&mut nodes, &[id]).await;
+        nodes.cluster.start(id).await;
+    }
+    nodes.set(2, Does::Reply(MS));
+    kill(&mut nodes, &[1]).await;
+    assert_eq!(call.await.unwrap().unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn if_all_nodes_are_down_the_request_keeps_its_place_in_the_first_queue() {
     for ids in [&[1][..], &[1, 2, 3]] {
         let mut nodes = all_do(ids.len() as u32, Does::Reply(MS)).await;
@@ -401,6 +418,7 @@ async fn rounds_outlast_a_restart_of_all_nodes() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1, 2, 3]).await;
     let call = spawn(failover(&nodes, &READ).retry(rounds()).send());
+    let waiting = spawn(failover(&nodes, &READ).wait_for_ready(true).retry(rounds()).send());
     let staged = spawn(nodes.call().timeout(5 * SECOND).staged(Stage::adaptive()).retry(rounds()).majority());
     let each = nodes.configuration.each(|node| node.rpc(&READ, String::new()));
     let each = spawn(each.staged(Stage::adaptive()).retry(rounds()).majority());
@@ -409,6 +427,7 @@ async fn rounds_outlast_a_restart_of_all_nodes() {
         nodes.cluster.start(id).await;
     }
     call.await.unwrap().unwrap();
+    waiting.await.unwrap().unwrap();
     staged.await.unwrap().unwrap();
     each.await.unwrap().unwrap();
 }
