@@ -22,7 +22,7 @@ use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
-use crate::link::channel::{Channel, NEVER, RefusedMetadata};
+use crate::link::channel::{Channel, NEVER, RENEWAL_INTERVAL, RefusedMetadata};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
 use crate::link::router::serving::Callbacks;
@@ -232,11 +232,7 @@ impl Dialler {
             // Both reasons may hold, and one dial serves them.
             self.channel.set_refused_metadata(None);
             self.channel.take_redial_request();
-            match &self.last_refusal {
-                None => self.redial_state.reset_backoff(),
-                Some(refusal) if refusal.follows_recent_renewal() => {}
-                Some(_) => self.redial_state.forget_earlier_failures(),
-            }
+            self.redial_state.reset_backoff();
             self.channel.resume_accepting();
             self.publish_main_connection(MainConnection::Dialling);
         }
@@ -255,6 +251,10 @@ impl Dialler {
         let mut redial = self.redial_state.record_failure(now, jitter);
         let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
         self.last_refusal = sent.map(|sent| RefusedMetadata::new(sent, self.last_refusal.as_ref(), now));
+        if self.last_refusal.as_ref().is_some_and(RefusedMetadata::follows_refused_renewal) {
+            // Each renewal resets the back-off, so that alone would not slow down a program that renews all the time.
+            redial = Redial { delay: redial.delay.max(RENEWAL_INTERVAL), fail_fast: true };
+        }
         let mut refused_metadata = self.last_refusal.clone();
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,

@@ -1,7 +1,7 @@
 //! G12: what gorums has learned during a fault does not outlive it. The simulation `recovery` draws many more faults.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use gorums_core::membership::{Members, View};
@@ -179,9 +179,9 @@ async fn renewals_that_are_refused_cause_a_dial_a_second() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_renewal_starts_a_long_back_off_anew() {
-    let is_known = Arc::<std::sync::atomic::AtomicBool>::default();
+/// Nodes that have refused the first token for minutes, and accept any token once the flag is set.
+async fn refusing_for_long() -> (Cluster, Configuration, watch::Sender<MetadataMap>, Arc<AtomicBool>) {
+    let is_known = Arc::<AtomicBool>::default();
     let checked = is_known.clone();
     let server = move |_| {
         let checked = checked.clone();
@@ -198,12 +198,35 @@ async fn a_renewal_starts_a_long_back_off_anew() {
         .unwrap();
     echo(&nodes, 0).await.unwrap_err();
     sleep(300 * SECOND).await;
+    (cluster, nodes, tokens, is_known)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_starts_a_long_back_off_anew() {
+    // The number of renewals, and how long the last one may take to have its effect.
+    for (renewals, delay) in [(1, 300 * MS), (2, SECOND), (20, SECOND)] {
+        let (_cluster, nodes, tokens, is_known) = refusing_for_long().await;
+        for number in 0..renewals {
+            sleep(1_500 * MS).await;
+            tokens.send_replace(token(2 + number));
+        }
+        // The nodes learn of the token a little later than the client.
+        sleep(50 * MS).await;
+        is_known.store(true, SeqCst);
+        sleep(delay).await;
+        echo(&nodes, 0).await.unwrap_or_else(|error| panic!("{renewals}: {error}"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_call_after_a_renewal_outlasts_one_failed_dial() {
+    let (_cluster, nodes, tokens, is_known) = refusing_for_long().await;
     tokens.send_replace(token(2));
-    // The nodes learn of the token a little later than the client.
-    sleep(50 * MS).await;
-    is_known.store(true, SeqCst);
-    sleep(2 * SECOND).await;
-    echo(&nodes, 0).await.unwrap();
+    let learn = async {
+        sleep(MS).await;
+        is_known.store(true, SeqCst);
+    };
+    tokio::join!(echo(&nodes, 0), learn).0.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ use super::Channel;
 
 /// How long after a refused renewal the next one is tried. Without it, a program that logs in at each refusal would dial as often as
 /// it calls. Calls that need a node which is down cause dials at about this rate, too.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The metadata with which a node has refused a stream.
 #[derive(Clone)]
@@ -20,17 +20,19 @@ pub(crate) struct RefusedMetadata {
     metadata: Arc<MetadataMap>,
     /// The earliest time at which other metadata is a reason to dial. `None` until the node has refused a renewal.
     next_renewal_at: Option<Instant>,
+    follows_refused_renewal: bool,
 }
 
 impl RefusedMetadata {
     /// Records a refusal. `previous` is that of the dial before, if the node has refused that one too.
     pub(crate) fn new(metadata: MetadataMap, previous: Option<&Self>, now: Instant) -> Self {
-        let next_renewal_at = match previous {
-            None => None,
-            Some(previous) if previous.differs_from(&metadata) => Some(now + RENEWAL_INTERVAL),
-            Some(previous) => previous.next_renewal_at,
-        };
-        Self { metadata: Arc::new(metadata), next_renewal_at }
+        let is_renewal = previous.is_some_and(|previous| previous.differs_from(&metadata));
+        let allowed_at = previous.and_then(|previous| previous.next_renewal_at);
+        Self {
+            metadata: Arc::new(metadata),
+            next_renewal_at: if is_renewal { Some(now + RENEWAL_INTERVAL) } else { allowed_at },
+            follows_refused_renewal: is_renewal && allowed_at.is_some_and(|at| now < at + RENEWAL_INTERVAL),
+        }
     }
 
     /// Whether the `latest` metadata is different, and may be tried `now`.
@@ -38,10 +40,9 @@ impl RefusedMetadata {
         self.next_renewal_at.is_none_or(|at| now >= at) && self.differs_from(&latest.borrow())
     }
 
-    /// Whether the node has just refused a renewal. The next renewal then keeps the back-off, so that
-    /// a program which renews all the time causes no more dials than [`RENEWAL_INTERVAL`] allows.
-    pub(crate) fn follows_recent_renewal(&self) -> bool {
-        self.next_renewal_at.is_some_and(|at| Instant::now() < at + RENEWAL_INTERVAL)
+    /// Whether this metadata was new, and came within two [intervals](RENEWAL_INTERVAL) of another renewal that the node has refused.
+    pub(crate) fn follows_refused_renewal(&self) -> bool {
+        self.follows_refused_renewal
     }
 
     fn differs_from(&self, other: &MetadataMap) -> bool {

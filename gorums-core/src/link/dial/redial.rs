@@ -73,11 +73,6 @@ impl RedialState {
         self.down_since = None;
     }
 
-    /// Shortens the back-off to that of the last failure alone. A node that has refused a stream may well refuse the next one.
-    pub(crate) fn forget_earlier_failures(&mut self) {
-        self.consecutive_failures = self.consecutive_failures.min(1);
-    }
-
     /// Records that a stream has retired without an error. Returns the pause before the next dial, which is zero unless
     /// streams retire in quick succession.
     pub(crate) fn record_retirement(&mut self, now: Instant, jitter: f64) -> Duration {
