@@ -1,6 +1,7 @@
 //! The nodes as text, for pipes and scripts.
 
 use std::io::{IsTerminal, Write, stdout};
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -21,9 +22,12 @@ pub(crate) async fn once(configuration: &Configuration) -> std::io::Result<ExitC
 pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> std::io::Result<ExitCode> {
     let _ = configuration.wait_connected().await;
     let (start, mut ticks) = (Instant::now(), interval(every));
+    // One listener for all tables, so that it also hears a Ctrl-C while a table is printed.
+    let mut interrupted = pin!(ctrl_c());
     loop {
         tokio::select! {
-            _ = ctrl_c() => return Ok(ExitCode::SUCCESS),
+            biased;
+            _ = &mut interrupted => return Ok(ExitCode::SUCCESS),
             _ = ticks.tick() => {}
         }
         let up = configuration.iter().filter(|node| node.state() == NodeState::Connected).count();

@@ -104,8 +104,10 @@ pub(crate) fn line(runtime: &Runtime, client: &Client, local: &mut Local, text: 
     };
     let ended = runtime.block_on(async {
         tokio::select! {
-            ended = run => ended,
+            // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
+            biased;
             _ = tokio::signal::ctrl_c() => Ok(Next::Interrupted),
+            ended = run => ended,
         }
     });
     ended.unwrap_or_else(|failure| {

@@ -74,8 +74,10 @@ impl Session {
             };
             let changes_store = matches!(&command, Command::Store(command) if command.changes_store());
             let result = tokio::select! {
-                result = self.runner.run(command) => result,
+                // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
+                biased;
                 () = interrupted() => Err(CallFailure::Interrupted),
+                result = self.runner.run(command) => result,
             };
             match result {
                 Ok(Next::Continue) if changes_store => self.note_change(source),
