@@ -26,11 +26,15 @@ pub fn requested() -> io::Result<impl Future<Output = ()>> {
         })
     }
     #[cfg(not(unix))]
-    Ok(async {
-        if tokio::signal::ctrl_c().await.is_err() {
-            pending::<()>().await;
-        }
-    })
+    Ok(interrupted())
+}
+
+/// Resolves on Ctrl-C. It listens from its first poll until it is dropped, and misses any signal outside that time. So poll it
+/// before the work that it ends, and keep the same future for all steps of that work.
+pub async fn interrupted() {
+    if tokio::signal::ctrl_c().await.is_err() {
+        pending::<()>().await;
+    }
 }
 
 /// Resolves when stdin closes, which also happens when the process at the other end crashes.

@@ -118,4 +118,15 @@ impl Terminal {
         self.press("> put g 'without '\"brackets\"\n> get g\n");
         self.wait_for("without brackets");
     }
+
+    /// Checks that a Ctrl-C between two commands of a paste drops the rest of it. `endless` are commands that only Ctrl-C ends.
+    pub fn check_ctrl_c_between_commands(&mut self, endless: &str) {
+        // No command runs while these are refused. A signal that comes later ends the endless commands, with the same result.
+        let mistakes = "no-such-command\n".repeat(1000);
+        self.paste(&format!("put a 'before '\"mistakes\"\nget a\n{mistakes}{endless}\nexit\n"));
+        self.wait_for("before mistakes");
+        self.wait_for("error");
+        self.interrupt();
+        self.wait_for_prompt();
+    }
 }

@@ -1,12 +1,13 @@
 //! Nodes on this machine, each a process, and a prompt.
 
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use common::options::node_list;
 use common::output::result;
 use common::processes::{self, Process, free_addresses};
-use common::{Directory, TlsOptions};
+use common::{Directory, TlsOptions, terminate};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
@@ -47,7 +48,8 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
     } else {
         let mut code = ExitCode::SUCCESS;
         for line in &options.execute {
-            if prompt::line(runtime, &client, &mut local, line) == prompt::Next::Failed {
+            let interrupted = pin!(terminate::interrupted());
+            if prompt::line(runtime, &client, &mut local, line, interrupted) == prompt::Next::Failed {
                 code = ExitCode::FAILURE;
             }
         }

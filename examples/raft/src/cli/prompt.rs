@@ -1,5 +1,7 @@
 //! The prompt.
 
+use std::pin::{Pin, pin};
+
 use clap::{Parser, Subcommand};
 use raft::Client;
 use rustyline::error::ReadlineError;
@@ -12,6 +14,7 @@ use crate::cli::local::Local;
 use crate::cli::{commands, words};
 use common::input::{pasted_lines, without_prompt};
 use common::output::notice;
+use common::terminate;
 
 /// A line of the prompt.
 #[derive(Debug, Parser)]
@@ -56,10 +59,11 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
             }
             Err(error) => return Err(error.into()),
         };
+        let mut interrupted = pin!(terminate::interrupted());
         for text in pasted_lines(&text, words::is_complete) {
             // Only fails for a history in a database.
             let _ = editor.add_history_entry(text);
-            match line(runtime, client, local, text) {
+            match line(runtime, client, local, text, interrupted.as_mut()) {
                 Next::Done | Next::Failed => {}
                 Next::Interrupted => {
                     // As in a shell, the lines that were pasted or typed ahead are dropped. The editor has some of them.
@@ -73,8 +77,14 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
     }
 }
 
-/// Runs one line. Ctrl-C ends what it does.
-pub(crate) fn line(runtime: &Runtime, client: &Client, local: &mut Local, text: &str) -> Next {
+/// Runs one line, unless `interrupted` resolves first.
+pub(crate) fn line(
+    runtime: &Runtime,
+    client: &Client,
+    local: &mut Local,
+    text: &str,
+    interrupted: Pin<&mut impl Future<Output = ()>>,
+) -> Next {
     let words = match words::split(without_prompt(text)) {
         Ok(words) => words,
         Err(reason) => {
@@ -106,7 +116,7 @@ pub(crate) fn line(runtime: &Runtime, client: &Client, local: &mut Local, text: 
         tokio::select! {
             // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
             biased;
-            _ = tokio::signal::ctrl_c() => Ok(Next::Interrupted),
+            () = interrupted => Ok(Next::Interrupted),
             ended = run => ended,
         }
     });

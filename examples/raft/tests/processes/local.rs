@@ -112,6 +112,11 @@ fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
 }
 
 #[test]
+fn ctrl_c_between_two_commands_ends_their_paste() {
+    prompt(&directory("raft-ctrl-c-between"), "data").check_ctrl_c_between_commands("watch");
+}
+
+#[test]
 fn no_node_outlives_the_prompt() {
     // A terminal that is closed sends SIGHUP.
     for end in ["exit\n", "-TERM", "-HUP", "-KILL"] {

@@ -40,6 +40,12 @@ fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
 }
 
 #[test]
+fn ctrl_c_between_two_commands_ends_their_paste() {
+    let (mut terminal, _data) = prompt();
+    terminal.check_ctrl_c_between_commands("pause 1; pause 2; qc cread a");
+}
+
+#[test]
 fn the_log_holds_no_line_back_and_appears_above_the_prompt() {
     let (mut terminal, data) = prompt();
     terminal.press("log on\nput a 'with '\"log\"\nget a\nget half");

@@ -2,8 +2,10 @@
 
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 
 use common::input::pasted_lines;
+use common::terminate;
 use gorums::NodeId;
 use gorums::membership::Members;
 use rustyline::completion::{Completer, Pair};
@@ -67,10 +69,11 @@ fn read(
             }
             Err(error) => return Err(Failure::Prompt(error)),
         };
+        let mut interrupted = pin!(terminate::interrupted());
         for line in pasted_lines(&text, |line| Line::cut(line).open.is_none()) {
             // This fails only for a history in a database.
             let _ = editor.add_history_entry(line);
-            match runtime.block_on(session.line(line, Source::Prompt, interrupted)) {
+            match runtime.block_on(session.line(line, Source::Prompt, interrupted.as_mut())) {
                 Next::Continue => {}
                 Next::Interrupted => {
                     // As in a shell, the lines that were pasted or typed ahead are dropped. The editor has some of them.
@@ -82,13 +85,6 @@ fn read(
                 Next::Exit => return Ok(()),
             }
         }
-    }
-}
-
-/// Resolves at Ctrl-C.
-async fn interrupted() {
-    if tokio::signal::ctrl_c().await.is_err() {
-        std::future::pending::<()>().await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::io::{self, BufRead};
+use std::pin::pin;
 
 use common::input::without_prompt;
 use tokio::runtime::Runtime;
@@ -60,5 +61,5 @@ fn run_line(runtime: &Runtime, session: &mut Session, line: &str, source: Source
         return Next::Continue;
     }
     // Ctrl-C ends the process.
-    runtime.block_on(session.line(line, source, pending))
+    runtime.block_on(session.line(line, source, pin!(pending())))
 }

@@ -1,6 +1,7 @@
 //! Runs lines of commands from the prompt, `-e` or stdin.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use gorums::NodeId;
@@ -42,11 +43,11 @@ impl Session {
 
     /// Runs the commands of a line. If one fails, the next one still runs. When `interrupted` resolves, the rest of the
     /// line is skipped.
-    pub(crate) async fn line<I: Future<Output = ()>>(
+    pub(crate) async fn line(
         &mut self,
         line: &str,
         source: Source,
-        interrupted: impl Fn() -> I,
+        mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Next {
         let cut = Line::cut(line);
         if let Some(open) = cut.open {
@@ -76,7 +77,7 @@ impl Session {
             let result = tokio::select! {
                 // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
                 biased;
-                () = interrupted() => Err(CallFailure::Interrupted),
+                () = &mut interrupted => Err(CallFailure::Interrupted),
                 result = self.runner.run(command) => result,
             };
             match result {
