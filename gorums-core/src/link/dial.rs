@@ -7,7 +7,7 @@ mod open;
 pub(crate) mod redial;
 mod stream;
 
-use std::future::{pending, poll_fn};
+use std::future::{pending, poll_fn, ready};
 use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tokio_util::task::TaskTracker;
 use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
-use crate::error::NodeErrorKind;
+use crate::error::{NodeErrorKind, Source};
 use crate::link::channel::{Channel, NEVER, RENEWAL_INTERVAL, RefusedMetadata};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
@@ -74,6 +74,10 @@ struct Dialler {
     has_dialled_on_demand: bool,
     /// Present if the node has refused this channel's last dial.
     last_refusal: Option<RefusedMetadata>,
+    /// Whether requests have kept waiting after the last refusal, because the metadata was renewed during that dial.
+    was_refusal_outdated: bool,
+    /// When the latest renewal may be tried.
+    skip_dials_until: Option<Instant>,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     jitter_rng: Option<fastrand::Rng>,
     /// The tasks that run retired streams and old connections until their remaining calls have ended.
@@ -91,6 +95,8 @@ impl Dialler {
             redial_state: RedialState::new(options.backoff.unwrap_or_default()),
             has_dialled_on_demand: false,
             last_refusal: None,
+            was_refusal_outdated: false,
+            skip_dials_until: None,
             jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
@@ -122,9 +128,14 @@ impl Dialler {
         }
         loop {
             self.redial_state.record_dial_start(Instant::now());
+            let skipped = self.skip_early_dial();
             let opened = tokio::select! {
                 biased;
                 () = channel.drained() => return,
+                Some(pause) = ready(skipped) => {
+                    self.wait_before_redial(pause, 0.0).await;
+                    continue;
+                }
                 // Box the large future of `open`, so that its memory is freed once the stream is open.
                 opened = boxed(self.opener.open()) => opened,
             };
@@ -133,7 +144,7 @@ impl Dialler {
                 Ok(stream) => boxed(self.serve(stream)).await,
                 Err(error) => Err(error),
             };
-            let jitter = self.jitter_rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
+            let jitter = self.draw_jitter();
             let pause = match ended {
                 Ok(()) => self.redial_state.record_retirement(Instant::now(), jitter),
                 Err(error) => self.handle_failure(error, jitter),
@@ -235,7 +246,25 @@ impl Dialler {
             self.redial_state.reset_backoff();
             self.channel.resume_accepting();
             self.publish_main_connection(MainConnection::Dialling);
+            self.skip_dials_until = self.last_refusal.as_ref().and_then(RefusedMetadata::next_renewal_at);
         }
+    }
+
+    /// If the next dial would try a renewal too soon, acts as if the node had refused it, and returns the pause before the next attempt.
+    ///
+    /// Requests thus wait through the first back-off, as after any renewal. If they failed at once, a program that logs in at each
+    /// refusal would replace every token before a node could accept it. If they waited for the real dial, so would failovers.
+    fn skip_early_dial(&mut self) -> Option<Duration> {
+        let now = Instant::now();
+        let due = self.skip_dials_until.filter(|due| now < *due)?;
+        let (mut refused, source) = (self.last_refusal.clone()?, self.channel.disconnect_cause()?);
+        refused.ignore_renewal(&self.channel.pool().options().headers);
+        let jitter = self.draw_jitter();
+        let redial = self.redial_state.record_failure(now, jitter);
+        self.mark_down(source, redial.fail_fast, Some(refused));
+        self.has_dialled_on_demand = false;
+        // The first pause may end after `due`. That gives nodes the time to learn of a new token.
+        Some(if redial.fail_fast { due - now } else { redial.delay.min(RENEWAL_INTERVAL) })
     }
 
     /// Marks the channel as down after a failed dial or a broken stream. Returns the pause before the next attempt.
@@ -266,20 +295,31 @@ impl Dialler {
                 (redial.fail_fast, refused_metadata) = (*fail_fast, of_main.clone());
             }
         }
-        // If the metadata was renewed during the dial, requests wait for the next one.
+        // If the metadata was renewed during the dial, requests wait for the next one. That happens only once in a row, because the
+        // metadata may keep changing.
         let latest = &channel.pool().options().headers;
-        redial.fail_fast &=
-            !refused_metadata.as_ref().is_some_and(|refused| refused.is_renewal_due(latest, now));
-        channel.set_refused_metadata(refused_metadata.clone());
+        let outdated = refused_metadata.as_mut().filter(|refused| refused.is_renewed(latest));
+        self.was_refusal_outdated = outdated.is_some() && !self.was_refusal_outdated;
+        if self.was_refusal_outdated {
+            redial.fail_fast = false;
+        } else if let Some(refused) = outdated {
+            refused.ignore_renewal(latest);
+        }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
-        let source = error.into_source();
-        channel.mark_disconnected(source.clone(), redial.fail_fast);
-        self.publish_main_connection(MainConnection::Down {
-            source,
-            fail_fast: redial.fail_fast,
-            refused_metadata,
-        });
+        self.mark_down(error.into_source(), redial.fail_fast, refused_metadata);
         redial.delay
+    }
+
+    /// Tells callers and the node's other channels that this one has no connection.
+    fn mark_down(&self, source: Source, fail_fast: bool, refused_metadata: Option<RefusedMetadata>) {
+        self.channel.set_refused_metadata(refused_metadata.clone());
+        self.channel.mark_disconnected(source.clone(), fail_fast);
+        self.publish_main_connection(MainConnection::Down { source, fail_fast, refused_metadata });
+    }
+
+    /// A random number from 0 to 1.
+    fn draw_jitter(&mut self) -> f64 {
+        self.jitter_rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64)
     }
 }

@@ -230,17 +230,92 @@ async fn the_call_after_a_renewal_outlasts_one_failed_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_do_not_wait_for_a_renewal_that_is_not_due() {
-    let (mut cluster, _) = demanding_a_token().await;
-    let tokens = watch::Sender::new(token(1));
-    let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
-    echo(&nodes, 0).await.unwrap_err();
-    let start = Instant::now();
-    for number in 3..10 {
-        tokens.send_replace(token(number));
-        echo(&nodes, 0).await.unwrap_err();
+async fn a_renewal_that_is_not_due_delays_calls_by_one_back_off() {
+    const RENEWALS: u32 = 50;
+    for order_key in [0, 1] {
+        let (mut cluster, _) = demanding_a_token().await;
+        let tokens = watch::Sender::new(token(1));
+        let nodes =
+            cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
+        echo(&nodes, order_key).await.unwrap_err();
+        let (start, initial) = (Instant::now(), Backoff::default().initial);
+        for number in 0..RENEWALS {
+            tokens.send_replace(token(3 + u64::from(number)));
+            let renewed = Instant::now();
+            echo(&nodes, order_key).await.unwrap_err();
+            assert!(renewed.elapsed() <= initial + 2 * MS, "{order_key}: {:?}", renewed.elapsed());
+        }
+        // So a program that logs in at each refusal does not spin.
+        assert!(start.elapsed() > RENEWALS * initial / 10, "{order_key}: {:?}", start.elapsed());
     }
-    assert!(start.elapsed() < 100 * MS, "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_tokens_in_turn_cause_few_dials() {
+    let (mut cluster, checks) = demanding_a_token().await;
+    let tokens = watch::Sender::new(token(1));
+    let nodes =
+        cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
+    echo(&nodes, 0).await.unwrap_err();
+    for number in [3, 4].into_iter().cycle().take(1_000) {
+        tokens.send_replace(token(number));
+        sleep(10 * MS).await;
+    }
+    let dials_per_second = checks.load(SeqCst) / 3 / 10;
+    assert!(dials_per_second <= 2, "{dials_per_second}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_that_never_stop_hide_no_refusal() {
+    for order_key in [0, 1] {
+        let (mut cluster, _) = demanding_a_token().await;
+        (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
+        let tokens = watch::Sender::new(token(1));
+        let nodes =
+            cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
+        tokio::spawn(async move {
+            for number in 3.. {
+                sleep(10 * MS).await;
+                tokens.send_replace(token(number));
+            }
+        });
+        for _ in 0..10 {
+            let start = Instant::now();
+            let error = echo(&nodes, order_key).await.unwrap_err();
+            assert!(error.nodes().iter().any(|error| error.stream_status().is_some()), "{error}");
+            assert!(start.elapsed() < 500 * MS, "{order_key}: {:?}", start.elapsed());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_logs_in_at_each_refusal_gets_in() {
+    const OUTAGE: Duration = Duration::from_secs(3);
+    // Either the nodes learn of each token late, or each login revokes the token that is on its way to them.
+    for (revokes, order_key) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let (start, tokens) = (Instant::now(), watch::Sender::new(token(0)));
+        let latest = tokens.subscribe();
+        let server = move |_| {
+            let latest = latest.clone();
+            Server::builder().add_service(Test::new(1)).on_connect(move |client| {
+                let sent = client.metadata().get("token").unwrap();
+                let issued = sent.to_str().unwrap().parse::<u32>().unwrap() * MS;
+                let is_latest = Some(sent) == latest.borrow().get("token");
+                let is_known = if revokes { is_latest } else { start.elapsed() >= issued + 70 * MS };
+                let is_valid = is_known && issued > OUTAGE;
+                async move { is_valid.then_some(()).ok_or_else(|| Status::unauthenticated("unknown token")) }
+            })
+        };
+        let mut cluster = Cluster::in_memory(3, server).await;
+        (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
+        let nodes =
+            cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
+        while echo(&nodes, order_key).await.is_err() {
+            assert!(start.elapsed() < OUTAGE + 30 * SECOND, "{revokes}, {order_key}: locked out");
+            sleep(10 * MS).await;
+            tokens.send_replace(token(start.elapsed().as_millis() as u64));
+        }
+    }
 }
 
 /// Runs a call as synchronous code would: on a runtime that ends with the call.

@@ -31,6 +31,8 @@ const SAME_LATENCY: &str = "G12 the same latency";
 /// How soon G12 promises a recovery: in time, and for latencies also in calls.
 const SOON: Duration = Duration::from_secs(30);
 const SOON_IN_CALLS: usize = 10;
+/// G12 allows a second for a token that follows a refused one. The rest is for two dials of the most distant node.
+const RENEWAL_AFTER_REFUSAL: Duration = Duration::from_millis(1_700);
 /// The calls of each kind whose median latency is compared.
 const MEASURED_CALLS: usize = 5;
 /// The client's timeout is shorter than that of a flood, so an overload refuses all of its calls.
@@ -80,7 +82,9 @@ fn a_configuration_with_a_past_does_as_well_as_a_new_one() {
     let report = Simulation::new().seeds(4).latency(MS..=MS).time_limit(3_600 * SECOND).run(script);
     let mut states: Vec<_> = Call::KINDS.iter().map(|kind| format!("{kind:?}")).collect();
     states.extend(Ailment::ALL.map(|ailment| format!("{ailment:?}")));
-    states.extend(["a token was renewed", "a flood", "a node lagged"].map(String::from));
+    states.extend(
+        ["a token was renewed", "a renewal was refused", "a flood", "a node lagged"].map(String::from),
+    );
     Reach { from_seeds: 300, states: &states, at_least: 1, rules: &[SAME_RESULTS, SAME_LATENCY] }
         .check(&report);
 }
@@ -193,8 +197,17 @@ async fn run_client(
     }
     // A cause that the program itself removes gets no time to wear off.
     if token.borrow().get(node::TOKEN) != cluster.token().get(node::TOKEN) {
+        let wrong_tokens = one_of(&[0, 0, 1, 10]);
+        for number in 0..wrong_tokens {
+            sim::reached("a renewal was refused");
+            token.send_modify(|metadata| _ = metadata.insert(node::TOKEN, (u64::MAX - number).into()));
+            _ = one_of(&plan.calls).make(&old).await;
+        }
         sim::reached("a token was renewed");
         token.send_replace(cluster.token());
+        if wrong_tokens > 0 {
+            sleep(RENEWAL_AFTER_REFUSAL).await;
+        }
     }
     let fresh = plan.configure(host, &token).connect_lazy()?;
     let mut verdict = Verdict::default();

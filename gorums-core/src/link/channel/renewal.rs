@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
 use super::Channel;
@@ -18,7 +18,7 @@ pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct RefusedMetadata {
     metadata: Arc<MetadataMap>,
-    /// The earliest time at which other metadata is a reason to dial. `None` until the node has refused a renewal.
+    /// The earliest time at which other metadata is tried. `None` until the node has refused a renewal.
     next_renewal_at: Option<Instant>,
     follows_refused_renewal: bool,
 }
@@ -35,9 +35,18 @@ impl RefusedMetadata {
         }
     }
 
-    /// Whether the `latest` metadata is different, and may be tried `now`.
-    pub(crate) fn is_renewal_due(&self, latest: &watch::Receiver<MetadataMap>, now: Instant) -> bool {
-        self.next_renewal_at.is_none_or(|at| now >= at) && self.differs_from(&latest.borrow())
+    /// Whether the `latest` metadata is different.
+    pub(crate) fn is_renewed(&self, latest: &watch::Receiver<MetadataMap>) -> bool {
+        self.differs_from(&latest.borrow())
+    }
+
+    pub(crate) fn next_renewal_at(&self) -> Option<Instant> {
+        self.next_renewal_at
+    }
+
+    /// Treats the `latest` metadata as refused too, so that only its next change counts as a renewal.
+    pub(crate) fn ignore_renewal(&mut self, latest: &watch::Receiver<MetadataMap>) {
+        self.metadata = Arc::new(latest.borrow().clone());
     }
 
     /// Whether this metadata was new, and came within two [intervals](RENEWAL_INTERVAL) of another renewal that the node has refused.
@@ -56,13 +65,10 @@ impl Channel {
         *self.liveness.refused_metadata.lock() = refused;
     }
 
-    /// Resolves when the metadata differs from what the node has refused, and may be tried.
+    /// Resolves when the metadata differs from what the node has refused.
     pub(crate) async fn metadata_renewed(&self) {
         let refused = self.liveness.refused_metadata.lock().clone();
         if let Some(refused) = refused {
-            if let Some(at) = refused.next_renewal_at.filter(|at| Instant::now() < *at) {
-                sleep_until(at).await;
-            }
             let mut latest = self.pool().options().headers.clone();
             loop {
                 if refused.differs_from(&latest.borrow_and_update()) {
@@ -76,12 +82,11 @@ impl Channel {
         pending::<()>().await;
     }
 
-    /// Lets requests wait for another dial if a renewal is due. The dialler notices that too, but a call may be faster.
+    /// Lets requests wait for another dial if the metadata is renewed. The dialler notices that too, but a call may be faster.
     #[cold]
-    pub(super) fn redial_if_metadata_is_renewed(&self, now: Instant) {
+    pub(super) fn redial_if_metadata_is_renewed(&self) {
         let latest = &self.pool().options().headers;
-        let refused =
-            self.liveness.refused_metadata.lock().take_if(|refused| refused.is_renewal_due(latest, now));
+        let refused = self.liveness.refused_metadata.lock().take_if(|refused| refused.is_renewed(latest));
         if refused.is_some() {
             self.request_redial();
         }

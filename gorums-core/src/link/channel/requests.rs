@@ -27,7 +27,7 @@ impl Channel {
     #[inline(always)]
     pub(crate) fn offer(self: &Arc<Self>, request: &mut Outgoing, now: Instant) -> Result<(), Fault> {
         if !self.is_up() {
-            self.redial_if_metadata_is_renewed(now);
+            self.redial_if_metadata_is_renewed();
         }
         let pushed = self.queue.lock().push(request, now);
         match pushed {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
 
 use crate::link::channel::Channel;
@@ -148,7 +148,7 @@ impl Opener {
                 }
                 // The main channel is about to dial again.
                 MainConnection::Down { refused_metadata: Some(refused), .. }
-                    if refused.is_renewal_due(&self.channel.pool().options().headers, Instant::now()) => {}
+                    if refused.is_renewed(&self.channel.pool().options().headers) => {}
                 MainConnection::Down { source, .. } => {
                     return Err(TransportError::Unconnected(source.clone()));
                 }
