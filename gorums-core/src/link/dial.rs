@@ -280,10 +280,6 @@ impl Dialler {
         let mut redial = self.redial_state.record_failure(now, jitter);
         let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
         self.last_refusal = sent.map(|sent| RefusedMetadata::new(sent, self.last_refusal.as_ref(), now));
-        if self.last_refusal.as_ref().is_some_and(RefusedMetadata::follows_refused_renewal) {
-            // Each renewal resets the back-off, so that alone would not slow down a program that renews all the time.
-            redial = Redial { delay: redial.delay.max(RENEWAL_INTERVAL), fail_fast: true };
-        }
         let mut refused_metadata = self.last_refusal.clone();
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
@@ -303,7 +299,9 @@ impl Dialler {
         if self.was_refusal_outdated {
             redial.fail_fast = false;
         } else if let Some(refused) = outdated {
+            // Nothing else will ask for this renewal, so it must not wait out a long back-off.
             refused.ignore_renewal(latest);
+            redial.delay = redial.delay.min(RENEWAL_INTERVAL);
         }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");

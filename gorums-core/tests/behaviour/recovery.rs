@@ -203,8 +203,7 @@ async fn refusing_for_long() -> (Cluster, Configuration, watch::Sender<MetadataM
 
 #[tokio::test(start_paused = true)]
 async fn a_renewal_starts_a_long_back_off_anew() {
-    // The number of renewals, and how long the last one may take to have its effect.
-    for (renewals, delay) in [(1, 300 * MS), (2, SECOND), (20, SECOND)] {
+    for renewals in [1, 2, 20] {
         let (_cluster, nodes, tokens, is_known) = refusing_for_long().await;
         for number in 0..renewals {
             sleep(1_500 * MS).await;
@@ -213,7 +212,7 @@ async fn a_renewal_starts_a_long_back_off_anew() {
         // The nodes learn of the token a little later than the client.
         sleep(50 * MS).await;
         is_known.store(true, SeqCst);
-        sleep(delay).await;
+        sleep(300 * MS).await;
         echo(&nodes, 0).await.unwrap_or_else(|error| panic!("{renewals}: {error}"));
     }
 }
@@ -292,7 +291,11 @@ async fn renewals_that_never_stop_hide_no_refusal() {
 async fn a_client_that_logs_in_at_each_refusal_gets_in() {
     const OUTAGE: Duration = Duration::from_secs(3);
     // Either the nodes learn of each token late, or each login revokes the token that is on its way to them.
-    for (revokes, order_key) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+    // The cases have whether it revokes, how long a login takes, and the order key.
+    for case in
+        [(false, 10 * MS, 0), (false, 10 * MS, 1), (false, SECOND, 0), (true, 10 * MS, 0), (true, 10 * MS, 1)]
+    {
+        let (revokes, login, order_key) = case;
         let (start, tokens) = (Instant::now(), watch::Sender::new(token(0)));
         let latest = tokens.subscribe();
         let server = move |_| {
@@ -301,7 +304,8 @@ async fn a_client_that_logs_in_at_each_refusal_gets_in() {
                 let sent = client.metadata().get("token").unwrap();
                 let issued = sent.to_str().unwrap().parse::<u32>().unwrap() * MS;
                 let is_latest = Some(sent) == latest.borrow().get("token");
-                let is_known = if revokes { is_latest } else { start.elapsed() >= issued + 70 * MS };
+                let is_known =
+                    if revokes { is_latest } else { start.elapsed() >= issued + login / 4 + 70 * MS };
                 let is_valid = is_known && issued > OUTAGE;
                 async move { is_valid.then_some(()).ok_or_else(|| Status::unauthenticated("unknown token")) }
             })
@@ -311,10 +315,31 @@ async fn a_client_that_logs_in_at_each_refusal_gets_in() {
         let nodes =
             cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
         while echo(&nodes, order_key).await.is_err() {
-            assert!(start.elapsed() < OUTAGE + 30 * SECOND, "{revokes}, {order_key}: locked out");
-            sleep(10 * MS).await;
+            assert!(start.elapsed() < OUTAGE + 30 * SECOND, "{case:?}: locked out");
+            sleep(login).await;
             tokens.send_replace(token(start.elapsed().as_millis() as u64));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_that_ends_a_burst_of_renewals_waits_out_no_back_off() {
+    // Some of these bursts renew the token during two dials in a row.
+    for renewals in 2..30 {
+        let (mut cluster, _) = demanding_a_token().await;
+        (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
+        let (tokens, backoff) =
+            (watch::Sender::new(token(1)), Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND });
+        let nodes = cluster
+            .configure(|builder| builder.metadata_from(tokens.subscribe()).backoff(backoff).jitter_seed(1))
+            .unwrap();
+        echo(&nodes, 0).await.unwrap_err();
+        for number in (2..=renewals).rev() {
+            sleep(20 * MS).await;
+            tokens.send_replace(token(number));
+        }
+        sleep(1_500 * MS).await;
+        assert!(nodes.iter().all(|node| node.state() == NodeState::Connected), "{renewals}");
     }
 }
 

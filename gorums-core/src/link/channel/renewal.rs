@@ -20,7 +20,6 @@ pub(crate) struct RefusedMetadata {
     metadata: Arc<MetadataMap>,
     /// The earliest time at which other metadata is tried. `None` until the node has refused a renewal.
     next_renewal_at: Option<Instant>,
-    follows_refused_renewal: bool,
 }
 
 impl RefusedMetadata {
@@ -31,7 +30,6 @@ impl RefusedMetadata {
         Self {
             metadata: Arc::new(metadata),
             next_renewal_at: if is_renewal { Some(now + RENEWAL_INTERVAL) } else { allowed_at },
-            follows_refused_renewal: is_renewal && allowed_at.is_some_and(|at| now < at + RENEWAL_INTERVAL),
         }
     }
 
@@ -47,11 +45,6 @@ impl RefusedMetadata {
     /// Treats the `latest` metadata as refused too, so that only its next change counts as a renewal.
     pub(crate) fn ignore_renewal(&mut self, latest: &watch::Receiver<MetadataMap>) {
         self.metadata = Arc::new(latest.borrow().clone());
-    }
-
-    /// Whether this metadata was new, and came within two [intervals](RENEWAL_INTERVAL) of another renewal that the node has refused.
-    pub(crate) fn follows_refused_renewal(&self) -> bool {
-        self.follows_refused_renewal
     }
 
     fn differs_from(&self, other: &MetadataMap) -> bool {
