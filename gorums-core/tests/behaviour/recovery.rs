@@ -324,8 +324,8 @@ async fn a_client_that_logs_in_at_each_refusal_gets_in() {
 
 #[tokio::test(start_paused = true)]
 async fn a_token_that_ends_a_burst_of_renewals_waits_out_no_back_off() {
-    // Some of these bursts renew the token during two dials in a row.
-    for renewals in 2..30 {
+    // With some of these pauses, the token is renewed during two dials in a row.
+    for pauses in (1..=4).flat_map(|short| (0..10).map(move |long| [30 * short, 950 + 30 * long])) {
         let (mut cluster, _) = demanding_a_token().await;
         (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
         let (tokens, backoff) =
@@ -334,12 +334,13 @@ async fn a_token_that_ends_a_burst_of_renewals_waits_out_no_back_off() {
             .configure(|builder| builder.metadata_from(tokens.subscribe()).backoff(backoff).jitter_seed(1))
             .unwrap();
         echo(&nodes, 0).await.unwrap_err();
-        for number in (2..=renewals).rev() {
-            sleep(20 * MS).await;
+        tokens.send_replace(token(4));
+        for (pause, number) in pauses.into_iter().zip([3, 2]) {
+            sleep(pause * MS).await;
             tokens.send_replace(token(number));
         }
         sleep(1_500 * MS).await;
-        assert!(nodes.iter().all(|node| node.state() == NodeState::Connected), "{renewals}");
+        assert!(nodes.iter().all(|node| node.state() == NodeState::Connected), "{pauses:?}");
     }
 }
 
