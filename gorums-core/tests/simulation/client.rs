@@ -191,10 +191,12 @@ impl Client {
         self.probe("G7 nodes are reached again", ping().all()).await;
     }
 
-    /// Whether each node gets through the requests of each order key. A probe that a limit refuses is repeated.
+    /// Whether each node gets through the requests of each order key. A probe that a limit or admission control refuses is repeated.
     async fn all_nodes_answer(&self) -> bool {
         let own = self.scene.plan.calls.iter().filter(|call| call.client == self.index);
         let until = sim::elapsed() + PATIENCE;
+        let is_refused =
+            |error: &NodeError| is_exhausted(error) || matches!(error.kind(), NodeErrorKind::Overloaded);
         for key in own.map(|call| call.options.order_key).collect::<BTreeSet<_>>() {
             for node in &self.nodes {
                 let stream = loop {
@@ -203,7 +205,7 @@ impl Client {
                     self.record_probe(STUCK, started, result.clone().err().as_slice());
                     match result {
                         Ok(stream) => break parse_stream_name(&stream),
-                        Err(error) if is_exhausted(&error) && sim::elapsed() < until => sleep(SECOND).await,
+                        Err(error) if is_refused(&error) && sim::elapsed() < until => sleep(SECOND).await,
                         Err(error) => {
                             self.violation(STUCK, &format!("with order key {key}, {error:#}"));
                             return false;

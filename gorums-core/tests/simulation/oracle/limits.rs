@@ -7,7 +7,7 @@ use std::time::Duration;
 use gorums::testing::catalog::ConfigurationSetting;
 use gorums::{Code, NodeError, NodeErrorKind, Status};
 
-use super::{Case, UNEXPLAINED};
+use super::{Case, STUCK, UNEXPLAINED};
 use crate::SECOND;
 use crate::plan::call::Nested;
 use crate::plan::{ENVELOPE, Feature, NODE_KEYS, Plan, REQUEST_MEMORY, Route};
@@ -118,11 +118,21 @@ impl<'a> Load<'a> {
         exceeds(held.chain([self.plan.stream_memory()]), limit / 2)
     }
 
+    /// Whether admission control can have refused a probe for stuck requests. It shares its order key with the client's calls, and
+    /// only behind a burst of those can a node expect a wait as long as the probe's timeout.
+    fn explains_overload(&self, probe: &Probe, error: &NodeError) -> bool {
+        matches!(error.kind(), NodeErrorKind::Overloaded)
+            && probe.rule == STUCK
+            && self.plan.swarm.has(Feature::Bursts)
+            && !self.plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
+    }
+
     /// A probe fails only by a limit that it can have met.
     pub fn judge_probe(&self, probe: &Probe, verdict: &mut Verdict) {
         let is_explained = |error: &NodeError| {
             self.explains_refusal(Some(probe.client), error, &probe.time)
                 || self.explains_disconnect(error.node().get(), &probe.time)
+                || self.explains_overload(probe, error)
         };
         if !probe.errors.is_empty() && !probe.errors.iter().any(is_explained) {
             verdict.add(
