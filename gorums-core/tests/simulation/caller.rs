@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use gorums::quorum::{self, QuorumRule};
-use gorums::testing::catalog::{CallOption, ConfigurationSetting};
+use gorums::testing::catalog::CallOption;
 use gorums::testing::sim;
 use gorums::{
     CallOptions, Configuration, MailboxOverflow, MetadataMap, Node, NodeError, NodeId, NodeReply, NodeTarget,
@@ -232,10 +232,9 @@ impl Calling {
         let call = self.call();
         let times = |node, answers: &[NodeId]| answers.iter().filter(|other| **other == node).count();
         // Without admission control there is no retry budget, so only the deadline can cut the rounds of such a call short.
-        let has_all_rounds =
-            self.scene.plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
-                && !call.is_idempotent
-                && call.timeout().is_none_or(|timeout| sim::elapsed() + oracle::SLACK < started + timeout);
+        let has_all_rounds = !self.scene.plan.has_admission_control()
+            && !call.is_idempotent
+            && call.timeout().is_none_or(|timeout| sim::elapsed() + oracle::SLACK < started + timeout);
         if let Err(error) = &result
             && has_all_rounds
             && oracle::is_refusal(error)

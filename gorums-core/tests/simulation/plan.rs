@@ -6,7 +6,7 @@ pub mod rule;
 
 use std::time::Duration;
 
-use gorums::testing::catalog::{CallKind, CallOption, ServerSetting};
+use gorums::testing::catalog::{CallKind, CallOption, ConfigurationSetting, ServerSetting};
 
 use self::call::Call;
 use self::limits::Limits;
@@ -250,6 +250,11 @@ impl Plan {
     fn nested_requests(&self) -> usize {
         let nodes = self.routes.len();
         self.calls.iter().filter(|call| call.handler.nested.is_some()).count() * nodes * (1 + nodes)
+    }
+
+    /// Whether the clients have admission control. It is on by default, and a plan that draws the setting turns it off.
+    pub fn has_admission_control(&self) -> bool {
+        !self.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
     }
 
     /// How many plain gRPC calls a tonic client makes.

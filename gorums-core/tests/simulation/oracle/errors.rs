@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use gorums::testing::catalog::{CallKind, ConfigurationSetting};
+use gorums::testing::catalog::CallKind;
 use gorums::{Code, MailboxOverflow, NodeError, NodeErrorKind};
 
 use super::ends::{SLACK, has_attempts, is_left_behind};
@@ -149,7 +149,7 @@ impl Causes<'_> {
                     .timeout()
                     .is_some_and(|timeout| other.started.time + timeout <= *self.time.end())
         };
-        !plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
+        plan.has_admission_control()
             && !call.options.is_essential
             && self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use gorums::testing::catalog::ConfigurationSetting;
 use gorums::{Code, NodeError, NodeErrorKind, Status};
 
 use super::{Case, STUCK, UNEXPLAINED};
@@ -124,7 +123,7 @@ impl<'a> Load<'a> {
         matches!(error.kind(), NodeErrorKind::Overloaded)
             && probe.rule == STUCK
             && self.plan.swarm.has(Feature::Bursts)
-            && !self.plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
+            && self.plan.has_admission_control()
     }
 
     /// A probe fails only by a limit that it can have met.
@@ -150,9 +149,7 @@ impl<'a> Load<'a> {
         let is_explained = |error: &NodeError| match (error.kind(), error.status().map(Status::code)) {
             (NodeErrorKind::DeadlineExceeded | NodeErrorKind::Cancelled, _)
             | (_, Some(Code::DeadlineExceeded | Code::Cancelled)) => true,
-            (NodeErrorKind::Overloaded, _) => {
-                !self.plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
-            }
+            (NodeErrorKind::Overloaded, _) => self.plan.has_admission_control(),
             // A relay passes on the code of its failed quorum, or the second of these if its nodes disagree.
             (_, Some(Code::ResourceExhausted | Code::Unavailable)) if is_relay_refused => true,
             _ => self.explains_refusal(None, error, time),
