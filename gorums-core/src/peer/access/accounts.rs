@@ -19,6 +19,9 @@ use crate::util::ordered::OrderedMap;
 /// Otherwise the request is refused, which fails no call in flight.
 const MIN_MEMORY_RATIO_FOR_EVICTION: usize = 8;
 
+/// The table keeps room for this many accounts. Each gRPC call is a stream, and would otherwise allocate a table.
+const MIN_CAPACITY: usize = 4;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamId {
     pub(super) peer: PeerId,
@@ -132,30 +135,23 @@ impl Accounts {
     }
 
     pub(super) fn stop_counting_connection(&mut self, id: StreamId) {
-        if let Some(account) = self.peers.get_mut(&id.peer)
-            && let Some(connection) =
-                account.streams.get_mut(&id.number).and_then(|stream| stream.connection.take())
-            && let Entry::Occupied(streams) =
-                account.connections.entry(connection).and_modify(|count| *count -= 1)
-            && *streams.get() == 0
-        {
-            streams.remove();
+        if let Some(account) = self.peers.get_mut(&id.peer) {
+            let connection = account.streams.get_mut(&id.number).and_then(|stream| stream.connection.take());
+            account.uncount(connection);
         }
     }
 
     /// Returns whether the account is kept although it has no streams any more.
     pub(super) fn close_stream(&mut self, id: StreamId, now: Instant) -> bool {
-        self.stop_counting_connection(id);
-        let stream = self.change(id.peer, |account| account.streams.remove(&id.number));
-        debug_assert!(
-            stream.is_none_or(|stream| stream.memory_bytes == 0),
-            "a charge has outlived its permit"
-        );
-        if self.peers[&id.peer].is_unused(now) {
+        let (is_departed, is_unused) = self.change(id.peer, |account| {
+            account.remove_stream(id.number);
+            (account.is_departed(), account.is_unused(now))
+        });
+        if is_unused {
             self.peers.remove(&id.peer);
-            self.peers.shrink_to(2 * self.peers.len());
+            self.peers.shrink_to(MIN_CAPACITY.max(2 * self.peers.len()));
         }
-        self.peers.get(&id.peer).is_some_and(|account| account.is_departed())
+        is_departed && !is_unused
     }
 
     /// Revokes all streams of a peer. Their memory counts as free at once, so that no other peer is evicted for it.
@@ -322,6 +318,24 @@ impl Account {
         self.streams.insert(number, Stream { revocation: revocation.clone(), connection, memory_bytes: 0 });
         if let Some(connection) = connection {
             *self.connections.entry(connection).or_default() += 1;
+        }
+    }
+
+    fn remove_stream(&mut self, number: u64) {
+        if let Some(stream) = self.streams.remove(&number) {
+            debug_assert!(stream.memory_bytes == 0, "a charge has outlived its permit");
+            self.uncount(stream.connection);
+        }
+    }
+
+    /// Counts one stream less on a connection, and forgets a connection that has none left.
+    fn uncount(&mut self, connection: Option<ConnectionId>) {
+        if let Some(connection) = connection
+            && let Entry::Occupied(streams) =
+                self.connections.entry(connection).and_modify(|count| *count -= 1)
+            && *streams.get() == 0
+        {
+            streams.remove();
         }
     }
 
