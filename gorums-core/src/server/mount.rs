@@ -95,6 +95,25 @@ impl MountedServer {
     pub fn plain_service<S: Service>(&self) -> PlainService<S> {
         PlainService(self.clone(), PhantomData)
     }
+
+    /// Answers a request of the host. It is not generic, so it is compiled in this crate, where the functions that it calls can
+    /// be inlined.
+    #[inline(never)]
+    fn answer(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        let (server, (mut head, body)) = (self.clone(), request.into_parts());
+        Box::pin(async move {
+            let mut origin = origin(std::mem::take(&mut head.extensions));
+            if let Some(plain) = &server.plain
+                && head.uri.path() != wire::NODE_STREAM
+                && head.method == Method::POST
+                && opening::is_grpc(&head)
+            {
+                return Ok(plain.answer_mounted(server.server.upgrade(), &mut head, body, &mut origin).await);
+            }
+            let opened = Box::pin(open(server.server.upgrade(), head, body, origin)).await;
+            Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
+        })
+    }
 }
 
 impl NamedService for MountedServer {
@@ -115,20 +134,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let (server, request) = (self.clone(), request.map(Body::new));
-        Box::pin(async move {
-            let (mut head, body) = request.into_parts();
-            let mut origin = origin(std::mem::take(&mut head.extensions));
-            if let Some(plain) = &server.plain
-                && head.uri.path() != wire::NODE_STREAM
-                && head.method == Method::POST
-                && opening::is_grpc(&head)
-            {
-                return Ok(plain.answer_mounted(server.server.upgrade(), head, body, &mut origin).await);
-            }
-            let opened = Box::pin(open(server.server.upgrade(), head, body, origin)).await;
-            Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
-        })
+        self.answer(request.map(Body::new))
     }
 }
 

@@ -95,7 +95,7 @@ async fn serve(
                 service(http::Request::from_parts(head, body)).await
             }
             Route::Plain(services) => {
-                let call = PlainCall { head, body, origin: &origin, client, arrived };
+                let call = PlainCall { head: &mut head, body, origin: &origin, client, arrived };
                 services.answer(server, call).await.unwrap_or_else(plain::refusal)
             }
         }

@@ -13,6 +13,7 @@ mod places;
 mod requests;
 mod response;
 
+use std::mem;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -62,8 +63,8 @@ pub(crate) struct PlainGrpc {
 
 /// A plain call whose client was admitted.
 pub(super) struct PlainCall<'a> {
-    /// Its extensions are those that the layers of a host have added.
-    pub(super) head: Parts,
+    /// Its extensions are those that the layers of a host have added. It is borrowed, so that no future has a copy of it.
+    pub(super) head: &'a mut Parts,
     pub(super) body: Body,
     pub(super) origin: &'a Origin,
     pub(super) client: Admitted,
@@ -112,7 +113,7 @@ impl PlainGrpc {
             return Err(never_started("the deadline passed before the handler could start".to_owned()));
         }
 
-        let metadata = MetadataMap::from_headers(head.headers);
+        let metadata = MetadataMap::from_headers(mem::take(&mut head.headers));
         let facts = Facts {
             id: call_id(),
             turn: 0,
@@ -133,7 +134,7 @@ impl PlainGrpc {
             permit: Some(permit),
             grpc: Some(context.clone()),
             #[cfg(feature = "_mount")]
-            extensions: head.extensions,
+            extensions: mem::take(&mut head.extensions),
         };
         let channel =
             self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));

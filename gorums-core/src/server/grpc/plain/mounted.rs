@@ -1,5 +1,6 @@
 //! Plain calls that the host of a mounted server hands over.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use http::Response;
@@ -18,13 +19,13 @@ impl PlainGrpc {
     pub(in crate::server) async fn answer_mounted(
         &self,
         server: Option<Arc<Serving>>,
-        mut head: Parts,
+        head: &mut Parts,
         body: Body,
         origin: &mut Origin,
     ) -> Response<Body> {
         let arrived = Instant::now();
         let deadline = deadline(&head.headers, arrived).ok().flatten();
-        let answering = std::pin::pin!(async {
+        let answering = pin!(async {
             let server =
                 server.filter(|server| !server.pool.closing().is_cancelled()).ok_or_else(shuts_down)?;
             remove_claim(&mut head.headers);
@@ -32,10 +33,12 @@ impl PlainGrpc {
             head.extensions = std::mem::take(&mut origin.extensions);
             let origin = &*origin;
             let permit = client.permit.clone();
+            // Pinned here, so that `select!` has no copy of this large future.
+            let answering = pin!(self.answer(&server, PlainCall { head, body, origin, client, arrived }));
             tokio::select! {
                 biased;
                 reason = permit.revoked() => Err(shut_out(&reason)),
-                answered = self.answer(&server, PlainCall { head, body, origin, client, arrived }) => answered,
+                answered = answering => answered,
             }
         });
         until(deadline, answering).await.unwrap_or_else(|| Err(deadline_passed())).unwrap_or_else(refusal)
