@@ -56,7 +56,7 @@ const INLINE_NAME_BYTES: usize = 64;
 /// The state that the plain calls of a server share.
 #[derive(Default)]
 pub(crate) struct PlainGrpc {
-    places: Arc<Places>,
+    places: Places,
     /// A session finds the options of its server through a channel. Nothing is ever sent on this one.
     channel: OnceLock<Arc<Channel>>,
 }

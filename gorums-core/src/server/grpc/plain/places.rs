@@ -2,44 +2,68 @@
 //!
 //! The limit of streams is not enough, because a handler may run on after its client has cancelled the stream.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::peer::access::ConnectionId;
 use crate::util::sync::Mutex;
 
-/// The free places of each connection that has calls. Those that a host does not tell apart count as one.
+/// The free places of each connection. Those that a host does not tell apart count as one.
+///
+/// An entry outlives its calls, so that the next call need not make it again. When the table is full, the unused entries are
+/// removed, and it gets room for twice the rest.
 #[derive(Default)]
-pub(super) struct Places(Mutex<BTreeMap<Option<ConnectionId>, Arc<Semaphore>>>);
+pub(super) struct Places(Mutex<HashMap<Option<ConnectionId>, Arc<Semaphore>>>);
 
 /// The right to run one handler, until this is dropped.
 pub(super) struct Place {
-    places: Arc<Places>,
-    connection: Option<ConnectionId>,
-    permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Places {
     /// Waits until the connection has fewer than `limit` handlers. Cancel safe.
-    pub(super) async fn take(self: &Arc<Self>, connection: Option<ConnectionId>, limit: usize) -> Place {
-        let all_free = || Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
-        let free = self.0.lock().entry(connection).or_insert_with(all_free).clone();
-        let mut place = Place { places: self.clone(), connection, permit: None };
+    pub(super) async fn take(&self, connection: Option<ConnectionId>, limit: usize) -> Place {
         // The semaphore is never closed.
-        place.permit = free.acquire_owned().await.ok();
-        place
+        Place { _permit: self.of_connection(connection, limit).acquire_owned().await.ok() }
+    }
+
+    fn of_connection(&self, connection: Option<ConnectionId>, limit: usize) -> Arc<Semaphore> {
+        let mut table = self.0.lock();
+        if let Some(free) = table.get(&connection) {
+            return free.clone();
+        }
+        if table.len() == table.capacity() {
+            // Each call that has a place, or waits for one, holds a reference to the semaphore.
+            table.retain(|_, free| Arc::strong_count(free) > 1);
+            let in_use = table.len();
+            table.shrink_to(2 * in_use);
+            table.reserve(in_use);
+        }
+        let all_free = Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
+        table.insert(connection, all_free.clone());
+        all_free
     }
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.permit = None;
-        let mut connections = self.places.0.lock();
-        // Each call that has a place, or waits for one, holds a reference to the semaphore.
-        if connections.get(&self.connection).is_some_and(|free| Arc::strong_count(free) == 1) {
-            connections.remove(&self.connection);
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn connections_that_have_gone_are_forgotten_but_not_one_whose_handler_runs() {
+        let places = Places::default();
+        let try_take = |connection| places.take(Some(ConnectionId::Own(connection)), 1).now_or_never();
+        let running = try_take(0).unwrap();
+        for connection in 1..10_000 {
+            assert!(try_take(connection).is_some());
+            assert!(try_take(0).is_none(), "its only place is taken");
         }
+        assert!(places.0.lock().capacity() < 10);
+        drop(running);
+        assert!(try_take(0).is_some());
     }
 }
