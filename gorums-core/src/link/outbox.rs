@@ -68,6 +68,13 @@ impl Outbox {
         Self { epoch, ..Self::default() }
     }
 
+    /// An outbox that reserves this many bytes for its first messages.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn expecting(bytes: usize) -> Self {
+        let state = OutboxState { messages: Buffer::expecting(bytes), ..OutboxState::default() };
+        Self { state: Mutex::new(state), ..Self::default() }
+    }
+
     pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }

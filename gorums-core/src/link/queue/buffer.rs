@@ -14,6 +14,12 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
+    /// A buffer that reserves this many bytes for its first batch.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn expecting(bytes: usize) -> Self {
+        Self { bytes: BytesMut::new(), last_batch_len: bytes }
+    }
+
     /// Returns the buffer for appending a message. An empty buffer first reserves the size of the previous batch.
     #[inline]
     pub(crate) fn reserve_for_append(&mut self) -> &mut BytesMut {

@@ -28,6 +28,9 @@ use crate::wire::{self, ACCEPT_ENCODING, ENCODING};
 /// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.
 pub(super) const MAX_HEADERS: usize = 7 << 10;
 
+/// The first size of an outbox. Without it, the buffer would grow several times even for a reply of a few bytes.
+const SHORT_REPLY_BYTES: usize = 128;
+
 /// The methods of messages that keep events in order with the replies in the outbox. They never reach the wire.
 pub(super) mod mark {
     /// The headers can be sent.
@@ -119,7 +122,7 @@ impl GrpcContext {
         let encoding = wire::compression(request);
         let (headers, trailers) = (Some(HeaderMap::new()), Some(HeaderMap::new()));
         Self {
-            outbox: Arc::default(),
+            outbox: Arc::new(Outbox::expecting(SHORT_REPLY_BYTES)),
             permit,
             can_compress,
             names_encoding: encoding.is_some(),
