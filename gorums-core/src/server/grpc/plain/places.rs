@@ -10,6 +10,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::peer::access::ConnectionId;
 use crate::util::sync::Mutex;
 
+/// A smaller table grows instead of losing entries, so that this many connections can take turns. It has about 25 KB.
+const MIN_LEN_TO_PRUNE: usize = 200;
+
 /// The free places of each connection. Those that a host does not tell apart count as one.
 ///
 /// An entry outlives its calls, so that the next call need not make it again. When the table is full, the unused entries are
@@ -34,7 +37,7 @@ impl Places {
         if let Some(free) = table.get(&connection) {
             return free.clone();
         }
-        if table.len() == table.capacity() {
+        if table.len() >= table.capacity().max(MIN_LEN_TO_PRUNE) {
             // Each call that has a place, or waits for one, holds a reference to the semaphore.
             table.retain(|_, free| Arc::strong_count(free) > 1);
             let in_use = table.len();
@@ -62,7 +65,7 @@ mod tests {
             assert!(try_take(connection).is_some());
             assert!(try_take(0).is_none(), "its only place is taken");
         }
-        assert!(places.0.lock().capacity() < 10);
+        assert!(places.0.lock().capacity() < 2 * MIN_LEN_TO_PRUNE);
         drop(running);
         assert!(try_take(0).is_some());
     }
