@@ -8,9 +8,9 @@ use std::task::{Context, Poll, ready};
 use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::task::yield_now;
 
-/// `FuturesUnordered` polls a future that has woken itself again, and returns only after the second time. More wake-ups would
-/// also cover sets inside sets, but slow down each call beside a future that uses up the budget.
-const MAX_WAKE_UPS: u8 = 2;
+/// `FuturesUnordered` returns to its caller only after two of its futures have woken themselves, so each level of nesting doubles
+/// the number of wake-ups that a yield needs. This many get through five levels. `each` is one of them.
+const MAX_WAKE_UPS: u8 = 32;
 
 /// Spends one unit of Tokio's cooperative budget before a future returns, unless that future has had to wait anyway.
 ///
@@ -18,41 +18,47 @@ const MAX_WAKE_UPS: u8 = 2;
 /// after the task has returned, which never happens inside a `block_on`. So the first step wakes the future at once, up to
 /// [`MAX_WAKE_UPS`] times. If the budget is then renewed, the task does return, and Tokio's yield follows.
 ///
-/// After that, the future gets on even if another one in its task always uses up the budget.
+/// Otherwise, the future continues without a budget, so that it makes progress inside a `block_on`, or next to a future that always
+/// uses up the budget. A stream then yields one item per wasted wake-up before it tries again.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) enum Cooperation {
     #[default]
     Unspent,
     /// The first step has woken the waker at this address, this often. With another one, the future may have moved into a `block_on`.
     Woken(usize, u8),
-    Done,
+    /// The future need not yield. Neither need this many further items of a stream.
+    Done(u8),
 }
 
 impl Cooperation {
     /// Records that the future has returned `Pending`, so that other tasks have had their turn. A yield that has begun goes on.
     pub(crate) fn record_wait(&mut self) {
         if *self == Self::Unspent {
-            *self = Self::Done;
+            *self = Self::Done(0);
         }
     }
 
     #[inline]
     pub(crate) fn poll_spend(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if *self == Self::Done || *self == Self::Unspent && try_spend(cx) {
-            *self = Self::Done;
-            return Poll::Ready(());
+        match self {
+            Self::Done(_) => {}
+            Self::Unspent if try_spend(cx) => *self = Self::Done(0),
+            Self::Unspent | Self::Woken(..) => return self.poll_yield(cx),
         }
-        self.poll_yield(cx)
+        Poll::Ready(())
     }
 
     #[cold]
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let waker = cx.waker().data().addr();
-        let wake_ups = match mem::replace(self, Self::Done) {
+        let wake_ups = match mem::replace(self, Self::Done(0)) {
             Self::Unspent => 0,
             Self::Woken(woken, _) if woken == waker && try_spend(cx) => return pin!(yield_now()).poll(cx),
             Self::Woken(woken, wake_ups) if woken == waker && wake_ups < MAX_WAKE_UPS => wake_ups,
-            Self::Woken(..) | Self::Done => return Poll::Ready(()),
+            Self::Woken(_, wasted) | Self::Done(wasted) => {
+                *self = Self::Done(wasted);
+                return Poll::Ready(());
+            }
         };
         *self = Self::Woken(waker, wake_ups + 1);
         cx.waker().wake_by_ref();
@@ -63,7 +69,10 @@ impl Cooperation {
     #[inline]
     pub(crate) fn poll_spend_for_item(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.poll_spend(cx));
-        *self = Self::Unspent;
+        *self = match *self {
+            Self::Done(free_items @ 1..) => Self::Done(free_items - 1),
+            _ => Self::Unspent,
+        };
         Poll::Ready(())
     }
 }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::{LocalBoxFuture, pending};
+use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gorums_core::testing::Network;
-use gorums_core::{Configuration, Server};
+use gorums_core::{Configuration, Node, Server};
 
 use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, spawn, text};
 
@@ -49,6 +51,45 @@ async fn every_kind_of_call_that_fails_at_once_gives_way() {
         assert!(kinds.iter().all(|(_, gives_way)| *gives_way), "{state}: {kinds:?}");
         configuration.close().await;
     }
+}
+
+/// Runs `job` inside `depth` nested sets, each of which also has `idle` futures that never finish.
+fn nested(job: LocalBoxFuture<'_, ()>, depth: usize, idle: usize) -> LocalBoxFuture<'_, ()> {
+    (0..depth).fold(job, |job, _| {
+        let mut set: FuturesUnordered<_> = (0..idle).map(|_| pending().boxed_local()).collect();
+        set.push(job);
+        async move { _ = set.next().await }.boxed_local()
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_jobs_that_restart_in_nested_sets_give_way() {
+    let nodes = &down(&Network::new()).await;
+    let rpc = |node: &Node| node.rpc(&ECHO, text("x"));
+    let job = |kind| match kind {
+        "rpc" => rpc(&nodes.nodes()[0]).map(drop).boxed_local(),
+        "majority" => nodes.quorum_call(&ECHO, text("x")).majority().map(drop).boxed_local(),
+        "multicast" => nodes.multicast(&NOTE, text("x")).all().map(drop).boxed_local(),
+        "stream" => nodes.streaming_call(&COUNT, text("x")).send().count().map(drop).boxed_local(),
+        _ => nodes.each(move |node| rpc(&node)).all().map(drop).boxed_local(),
+    };
+    let mut starving = Vec::new();
+    for kind in ["rpc", "majority", "multicast", "stream", "each"] {
+        for (depth, idle) in [(0, 0), (1, 0), (1, 4), (2, 0), (2, 4), (3, 4)] {
+            for count in 1..=16 {
+                let start = || nested(job(kind), depth, idle);
+                let mut jobs: FuturesUnordered<_> = (0..count).map(|_| start()).collect();
+                let (other, mut restarts) = (spawn(async {}), 0);
+                while !other.is_finished() && restarts < 300 {
+                    jobs.next().await;
+                    jobs.push(start());
+                    restarts += 1;
+                }
+                starving.extend((!other.is_finished()).then_some((kind, depth, idle, count)));
+            }
+        }
+    }
+    assert!(starving.is_empty(), "(kind, depth, idle futures, jobs): {starving:?}");
 }
 
 #[tokio::test]
