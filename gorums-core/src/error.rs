@@ -16,6 +16,7 @@ mod node;
 mod quorum;
 mod reason;
 mod service;
+mod stream;
 mod system;
 
 use std::error::Error;
@@ -27,11 +28,12 @@ pub(crate) use self::ambiguity::{
 };
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
-pub(crate) use self::node::{Fault, Source, StreamStatus};
+pub(crate) use self::node::{Fault, Source};
 pub use self::node::{NodeError, NodeErrorKind};
 pub use self::quorum::{QuorumError, QuorumErrorKind};
 pub use self::reason::Reason;
 pub use self::service::{HandlerResult, ServiceError};
+pub(crate) use self::stream::StreamStatus;
 pub use self::system::SystemError;
 use crate::util::one_line::OneLine;
 

@@ -211,8 +211,10 @@ impl ConfigurationBuilder {
 
     /// Takes the [metadata](Self::metadata) from a channel, for a token that has to be renewed. Each new stream sends the latest
     /// value. Streams that are open go on, and their handlers still see the value with which they were opened. A node
-    /// that has refused a stream is dialled again as soon as there is a different value, and calls wait for that. If it refuses that
-    /// value too, the next one is tried within a second, and calls fail until then.
+    /// that has rejected a stream is dialled again as soon as there is a different value, and calls wait for that dial.
+    ///
+    /// A token bucket limits these dials to a burst of 16, and then to one per second. While the bucket is empty, calls fail with
+    /// the node's last [status](crate::NodeError::stream_status), and their error says that the latest token has not been tried yet.
     ///
     /// A node in this process has no stream, so its handlers always see the latest value.
     pub fn metadata_from(mut self, metadata: watch::Receiver<MetadataMap>) -> Self {

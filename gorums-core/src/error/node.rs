@@ -7,7 +7,8 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 use crate::codec::MessageError;
-use crate::error::{ErrorClass, ambiguity, print};
+use crate::error::stream::OUTDATED;
+use crate::error::{ErrorClass, StreamStatus, ambiguity, print};
 use crate::id::NodeId;
 use crate::util::one_line::OneLine;
 
@@ -120,15 +121,6 @@ impl fmt::Display for NodeErrorKind {
             Self::Filtered => "its reply was filtered out by the caller",
         })
     }
-}
-
-/// The status with which a server has refused or ended a whole stream.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("the server {} the node stream: {:?}: {}", if *.is_refusal { "refused" } else { "ended" }, .status.code(), OneLine(.status.message()))]
-pub(crate) struct StreamStatus {
-    pub(crate) status: Status,
-    /// It is certain that no request on the stream was handled.
-    pub(crate) is_refusal: bool,
 }
 
 /// A fault that is not assigned to a node yet.
@@ -400,6 +392,9 @@ impl fmt::Display for NodeError {
         let cause = self.source().filter(|_| matches!(fault.kind, NodeErrorKind::Encode) && !f.alternate());
         let method = cause.and_then(|cause| cause.downcast_ref::<MessageError>()?.method());
         method.map_or(Ok(()), |method| write!(f, ": {method}"))?;
+        if !f.alternate() && self.find_source().is_some_and(StreamStatus::is_outdated) {
+            write!(f, " ({OUTDATED})")?;
+        }
         if !note.is_empty() {
             write!(f, " ({note})")?;
         }

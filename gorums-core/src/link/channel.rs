@@ -27,7 +27,7 @@ pub(crate) use self::closing::{KeepOpenGuard, NEVER};
 use self::drops::DropLog;
 use self::load::ReportedLoad;
 pub(crate) use self::load::quorum_queue_delay;
-pub(crate) use self::renewal::{RENEWAL_INTERVAL, RefusedMetadata};
+pub(crate) use self::renewal::{RENEWAL_INTERVAL, RefusedMetadata, RenewalBucket};
 use crate::id::NodeId;
 use crate::link::endpoint::roster::{Roster, TargetChannel};
 use crate::link::endpoint::state::Connectivity;

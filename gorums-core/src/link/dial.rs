@@ -21,8 +21,8 @@ use tokio_util::task::TaskTracker;
 use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
-use crate::error::{NodeErrorKind, Source};
-use crate::link::channel::{Channel, NEVER, RENEWAL_INTERVAL, RefusedMetadata};
+use crate::error::{NodeErrorKind, Source, StreamStatus};
+use crate::link::channel::{Channel, NEVER, RENEWAL_INTERVAL, RefusedMetadata, RenewalBucket};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
 use crate::link::router::serving::Callbacks;
@@ -76,8 +76,9 @@ struct Dialler {
     last_refusal: Option<RefusedMetadata>,
     /// Whether requests have kept waiting after the last refusal, because the metadata was renewed during that dial.
     was_refusal_outdated: bool,
-    /// When the latest renewal may be tried.
-    skip_dials_until: Option<Instant>,
+    /// Whether a renewal has ended the back-off, so that the next dial has to come out of `renewal_bucket`.
+    is_renewal_pending: bool,
+    renewal_bucket: RenewalBucket,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     jitter_rng: Option<fastrand::Rng>,
     /// The tasks that run retired streams and old connections until their remaining calls have ended.
@@ -96,7 +97,8 @@ impl Dialler {
             has_dialled_on_demand: false,
             last_refusal: None,
             was_refusal_outdated: false,
-            skip_dials_until: None,
+            is_renewal_pending: false,
+            renewal_bucket: RenewalBucket::default(),
             jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
@@ -232,7 +234,10 @@ impl Dialler {
         let main_connection = &mut self.opener.main_connection;
         let is_back = tokio::select! {
             biased;
-            () = self.channel.metadata_renewed() => true,
+            () = self.channel.metadata_renewed() => {
+                self.is_renewal_pending = true;
+                true
+            }
             () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
             () = demanded, if self.channel.pool().options().backoff.is_none() => false,
             () = sleep(pause) => false,
@@ -246,25 +251,31 @@ impl Dialler {
             self.redial_state.reset_backoff();
             self.channel.resume_accepting();
             self.publish_main_connection(MainConnection::Dialling);
-            self.skip_dials_until = self.last_refusal.as_ref().and_then(RefusedMetadata::next_renewal_at);
         }
     }
 
-    /// If the next dial would try a renewal too soon, acts as if the node had refused it, and returns the pause before the next attempt.
+    /// If the next dial is for a renewal and the bucket is empty, repeats the last refusal instead, and returns the pause before the
+    /// next attempt.
     ///
     /// Requests thus wait through the first back-off, as after any renewal. If they failed at once, a program that logs in at each
     /// refusal would replace every token before a node could accept it. If they waited for the real dial, so would failovers.
     fn skip_early_dial(&mut self) -> Option<Duration> {
-        let now = Instant::now();
-        let due = self.skip_dials_until.filter(|due| now < *due)?;
+        if !mem::take(&mut self.is_renewal_pending) {
+            return None;
+        }
         let (mut refused, source) = (self.last_refusal.clone()?, self.channel.disconnect_cause()?);
-        refused.ignore_renewal(&self.channel.pool().options().headers);
+        let now = Instant::now();
+        let until_refill = self.renewal_bucket.try_take(now).err()?;
+        self.is_renewal_pending = true;
+        let latest = &self.channel.pool().options().headers;
+        let source = StreamStatus::mark_outdated(source, refused.is_renewed(latest));
+        refused.ignore_renewal(latest);
         let jitter = self.draw_jitter();
         let redial = self.redial_state.record_failure(now, jitter);
         self.mark_down(source, redial.fail_fast, Some(refused));
         self.has_dialled_on_demand = false;
-        // The first pause may end after `due`. That gives nodes the time to learn of a new token.
-        Some(if redial.fail_fast { due - now } else { redial.delay.min(RENEWAL_INTERVAL) })
+        // The first pause may outlast the refill. That gives nodes time to learn of a new token.
+        Some(if redial.fail_fast { until_refill } else { redial.delay.min(RENEWAL_INTERVAL) })
     }
 
     /// Marks the channel as down after a failed dial or a broken stream. Returns the pause before the next attempt.
@@ -279,7 +290,7 @@ impl Dialler {
         channel.counters().record_failure(lost);
         let mut redial = self.redial_state.record_failure(now, jitter);
         let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
-        self.last_refusal = sent.map(|sent| RefusedMetadata::new(sent, self.last_refusal.as_ref(), now));
+        self.last_refusal = sent.map(RefusedMetadata::new);
         let mut refused_metadata = self.last_refusal.clone();
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
@@ -295,7 +306,8 @@ impl Dialler {
         // metadata may keep changing.
         let latest = &channel.pool().options().headers;
         let outdated = refused_metadata.as_mut().filter(|refused| refused.is_renewed(latest));
-        self.was_refusal_outdated = outdated.is_some() && !self.was_refusal_outdated;
+        let is_outdated = outdated.is_some();
+        self.was_refusal_outdated = is_outdated && !self.was_refusal_outdated;
         if self.was_refusal_outdated {
             redial.fail_fast = false;
         } else if let Some(refused) = outdated {
@@ -305,7 +317,9 @@ impl Dialler {
         }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
-        self.mark_down(error.into_source(), redial.fail_fast, refused_metadata);
+        let source = error.into_source();
+        let source = if is_outdated { StreamStatus::mark_outdated(source, true) } else { source };
+        self.mark_down(source, redial.fail_fast, refused_metadata);
         redial.delay
     }
 

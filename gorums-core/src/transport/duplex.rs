@@ -215,7 +215,7 @@ impl Duplex {
             let status = Status::out_of_range(
                 "the metadata of the configuration is larger than the server's `max_metadata_size`",
             );
-            return Poll::Ready(Err(TransportError::Status(StreamStatus { status, is_refusal: true })));
+            return Poll::Ready(Err(TransportError::Status(StreamStatus::new(status, true))));
         }
         if head.status != http::StatusCode::OK {
             return Poll::Ready(Err(TransportError::NotGorums(head.status)));
@@ -237,7 +237,7 @@ impl Duplex {
             && let Poll::Ready(Ok(Some(trailers))) = body.poll_trailers(cx)
             && let Some(status) = read_error(&trailers)
         {
-            return TransportError::Status(StreamStatus { status, is_refusal: false });
+            return TransportError::Status(StreamStatus::new(status, false));
         }
         TransportError::Ended
     }
@@ -337,5 +337,5 @@ impl Duplex {
 /// requests were handled.
 fn ended_by(status: Status, headers: &HeaderMap) -> TransportError {
     let is_refusal = headers.contains_key(wire::FEATURES) || status.code() == Code::Unimplemented;
-    TransportError::Status(StreamStatus { status, is_refusal })
+    TransportError::Status(StreamStatus::new(status, is_refusal))
 }

@@ -18,6 +18,8 @@ use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Test, Text, Trans
 const NEAR: Duration = Duration::from_millis(2);
 const FAR: Duration = Duration::from_millis(80);
 const GIGABIT: u64 = 1_000_000_000;
+/// How many renewals in a row are dialled immediately.
+const BURST: u64 = 16;
 
 /// Two near nodes, and a far one.
 async fn near_and_far() -> (Cluster, Vec<Test>, Configuration) {
@@ -150,13 +152,15 @@ async fn a_renewed_token_ends_the_back_off_and_a_wrong_one_costs_one_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_that_are_refused_cause_a_dial_a_second() {
+async fn renewals_that_are_refused_cause_a_burst_and_then_a_dial_a_second() {
     const SECONDS: u64 = 30;
     let rare = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
     // Whether each token differs from the last, the back-off, and how often each node may be dialled.
-    for (is_new, backoff, most) in
-        [(true, None, SECONDS * 5 / 4), (true, Some(rare), SECONDS + 1), (false, Some(rare), 1)]
-    {
+    for (is_new, backoff, most) in [
+        (true, None, BURST + SECONDS * 5 / 4),
+        (true, Some(rare), BURST + SECONDS + 1),
+        (false, Some(rare), 1),
+    ] {
         for order_key in [0, 1] {
             let (mut cluster, checks) = demanding_a_token().await;
             let tokens = watch::Sender::new(token(1));
@@ -175,6 +179,80 @@ async fn renewals_that_are_refused_cause_a_dial_a_second() {
             tokens.send_replace(token(2));
             sleep(SECOND).await;
             echo(&nodes, order_key).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_token_of_a_burst_is_tried_and_the_bucket_refills() {
+    for (wrong_tokens, order_key) in [(2, 0), (2, 1), (BURST - 1, 0), (BURST - 1, 1)] {
+        let (mut cluster, _) = demanding_a_token().await;
+        let tokens = watch::Sender::new(token(1));
+        let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
+        for round in 0..2 {
+            tokens.send_replace(token(1));
+            for id in 1..=3 {
+                cluster.restart(id).await;
+            }
+            // The dials of the back-off in this time take nothing from the bucket.
+            sleep(20 * SECOND).await;
+            for number in 0..wrong_tokens {
+                tokens.send_replace(token(3 + number));
+                let error = echo(&nodes, order_key).await.unwrap_err();
+                assert!(!error.to_string().contains("not been tried"), "{error}");
+            }
+            tokens.send_replace(token(2));
+            let result = echo(&nodes, order_key).await;
+            result.unwrap_or_else(|error| panic!("{wrong_tokens}, {order_key}, {round}: {error}"));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_says_if_the_latest_token_was_not_tried() {
+    for order_key in [0, 1] {
+        let (mut cluster, checks) = demanding_a_token().await;
+        let tokens = watch::Sender::new(token(1));
+        let nodes =
+            cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
+        let call = || nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(order_key);
+        call().await.unwrap_err();
+        let mut untried = 0;
+        for number in 0..4 * BURST {
+            let before = checks.load(SeqCst);
+            tokens.send_replace(token(3 + number));
+            let error = call().await.unwrap_err();
+            assert_eq!(error.stream_status().map(Status::message), Some("old token"));
+            let is_untried = checks.load(SeqCst) == before;
+            for text in [format!("{error}"), format!("{error:#}")] {
+                assert_eq!(text.matches("has not been tried yet").count(), usize::from(is_untried), "{text}");
+            }
+            untried += u64::from(is_untried);
+        }
+        assert!(untried > BURST, "{order_key}: {untried}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_login_loop_gets_in_soon_if_nodes_learn_of_tokens_late() {
+    for seed in 0..10 {
+        let (start, tokens) = (Instant::now(), watch::Sender::new(token(u32::MAX.into())));
+        let server = move |_| {
+            Server::builder().add_service(Test::new(1)).on_connect(move |client| {
+                let issued =
+                    client.metadata().get("token").unwrap().to_str().unwrap().parse::<u32>().unwrap();
+                let is_known = start.elapsed() >= issued * MS + 90 * MS;
+                async move { is_known.then_some(()).ok_or_else(|| Status::unauthenticated("unknown token")) }
+            })
+        };
+        let mut cluster = Cluster::in_memory(3, server).await;
+        (1..=3).for_each(|id| cluster.faults(id).set_link(2 * MS, GIGABIT));
+        let nodes =
+            cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(seed)).unwrap();
+        while nodes.quorum_call(&ECHO, text("x")).majority().await.is_err() {
+            assert!(start.elapsed() < 2 * SECOND, "seed {seed}");
+            sleep(10 * MS).await;
+            tokens.send_replace(token(start.elapsed().as_millis() as u64));
         }
     }
 }

@@ -31,7 +31,9 @@ const SAME_LATENCY: &str = "G12 the same latency";
 /// How soon G12 promises a recovery: in time, and for latencies also in calls.
 const SOON: Duration = Duration::from_secs(30);
 const SOON_IN_CALLS: usize = 10;
-/// G12 allows a second for a token that follows a refused one. The rest is for two dials of the most distant node.
+/// G12 promises that this many tokens in a row are tried immediately.
+const RENEWAL_BURST: u64 = 16;
+/// G12 allows a second for a token after that burst. The rest is for two dials of the most distant node.
 const RENEWAL_AFTER_REFUSAL: Duration = Duration::from_millis(1_700);
 /// The calls of each kind whose median latency is compared.
 const MEASURED_CALLS: usize = 5;
@@ -197,7 +199,7 @@ async fn run_client(
     }
     // A cause that the program itself removes gets no time to wear off.
     if token.borrow().get(node::TOKEN) != cluster.token().get(node::TOKEN) {
-        let wrong_tokens = one_of(&[0, 0, 1, 10]);
+        let wrong_tokens = one_of(&[0, 0, 1, 10, 3 * RENEWAL_BURST]);
         for number in 0..wrong_tokens {
             sim::reached("a renewal was refused");
             token.send_modify(|metadata| _ = metadata.insert(node::TOKEN, (u64::MAX - number).into()));
@@ -205,7 +207,7 @@ async fn run_client(
         }
         sim::reached("a token was renewed");
         token.send_replace(cluster.token());
-        if wrong_tokens > 0 {
+        if wrong_tokens >= RENEWAL_BURST {
             sleep(RENEWAL_AFTER_REFUSAL).await;
         }
     }

@@ -10,36 +10,47 @@ use tonic::metadata::MetadataMap;
 
 use super::Channel;
 
-/// How long after a refused renewal the next one is tried. Without it, a program that logs in at each refusal would dial as often as
-/// it calls. Calls that need a node which is down cause dials at about this rate, too.
+/// How many renewals in a row are dialled immediately. It is enough for a list of credentials, or for several tasks that log in
+/// concurrently.
+const RENEWAL_BURST: u32 = 16;
+/// After the burst, one renewal is dialled per interval. Otherwise, an application that logs in after each rejection would dial as
+/// often as it calls. Calls that need a node which is down cause dials at about this rate, too.
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A token bucket for the dials that renewals cause. Dials of the ordinary back-off do not use it.
+#[derive(Default)]
+pub(crate) struct RenewalBucket {
+    /// When the bucket will be full again; `None` if it has never been used.
+    full_at: Option<Instant>,
+}
+
+impl RenewalBucket {
+    /// Takes one dial from the bucket. If it is empty, returns the time until it holds one again.
+    pub(crate) fn try_take(&mut self, now: Instant) -> Result<(), Duration> {
+        let full_at = self.full_at.map_or(now, |full_at| full_at.max(now)) + RENEWAL_INTERVAL;
+        let wait = (full_at - now).saturating_sub(RENEWAL_INTERVAL * RENEWAL_BURST);
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        self.full_at = Some(full_at);
+        Ok(())
+    }
+}
 
 /// The metadata with which a node has refused a stream.
 #[derive(Clone)]
 pub(crate) struct RefusedMetadata {
     metadata: Arc<MetadataMap>,
-    /// The earliest time at which other metadata is tried. `None` until the node has refused a renewal.
-    next_renewal_at: Option<Instant>,
 }
 
 impl RefusedMetadata {
-    /// Records a refusal. `previous` is that of the dial before, if the node has refused that one too.
-    pub(crate) fn new(metadata: MetadataMap, previous: Option<&Self>, now: Instant) -> Self {
-        let is_renewal = previous.is_some_and(|previous| previous.differs_from(&metadata));
-        let allowed_at = previous.and_then(|previous| previous.next_renewal_at);
-        Self {
-            metadata: Arc::new(metadata),
-            next_renewal_at: if is_renewal { Some(now + RENEWAL_INTERVAL) } else { allowed_at },
-        }
+    pub(crate) fn new(metadata: MetadataMap) -> Self {
+        Self { metadata: Arc::new(metadata) }
     }
 
     /// Whether the `latest` metadata is different.
     pub(crate) fn is_renewed(&self, latest: &watch::Receiver<MetadataMap>) -> bool {
         self.differs_from(&latest.borrow())
-    }
-
-    pub(crate) fn next_renewal_at(&self) -> Option<Instant> {
-        self.next_renewal_at
     }
 
     /// Treats the `latest` metadata as refused too, so that only its next change counts as a renewal.

@@ -1,0 +1,56 @@
+//! The status with which a server has refused or ended a whole stream.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
+
+use tonic::Status;
+
+use crate::util::one_line::OneLine;
+
+/// Added to the text of a status that is not about the caller's current metadata.
+pub(super) const OUTDATED: &str =
+    "the node rejected an earlier token; the latest token has not been tried yet";
+
+#[derive(Clone, Debug)]
+pub(crate) struct StreamStatus {
+    pub(crate) status: Status,
+    /// It is certain that no request on the stream was handled.
+    pub(crate) is_refusal: bool,
+    /// The caller has renewed its metadata since it opened the stream.
+    is_outdated: bool,
+}
+
+impl StreamStatus {
+    pub(crate) fn new(status: Status, is_refusal: bool) -> Self {
+        Self { status, is_refusal, is_outdated: false }
+    }
+
+    pub(super) fn is_outdated(&self) -> bool {
+        self.is_outdated
+    }
+
+    /// If `source` is the status of a stream, records whether the caller has renewed its metadata since.
+    pub(crate) fn mark_outdated(
+        source: Arc<dyn Error + Send + Sync>,
+        is_outdated: bool,
+    ) -> Arc<dyn Error + Send + Sync> {
+        match source.downcast_ref::<Self>() {
+            Some(ended) => Arc::new(Self { is_outdated, ..ended.clone() }),
+            None => source,
+        }
+    }
+}
+
+impl fmt::Display for StreamStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (verb, status) = (if self.is_refusal { "refused" } else { "ended" }, &self.status);
+        write!(f, "the server {verb} the node stream: {:?}: {}", status.code(), OneLine(status.message()))?;
+        if self.is_outdated {
+            write!(f, " ({OUTDATED})")?;
+        }
+        Ok(())
+    }
+}
+
+impl Error for StreamStatus {}
