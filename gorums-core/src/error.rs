@@ -28,7 +28,7 @@ pub(crate) use self::ambiguity::{
 };
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
-pub(crate) use self::node::{Fault, Source};
+pub(crate) use self::node::{Fault, Source, TimeLimit};
 pub use self::node::{NodeError, NodeErrorKind};
 pub use self::quorum::{QuorumError, QuorumErrorKind};
 pub use self::reason::Reason;

@@ -57,7 +57,7 @@ pub enum NodeErrorKind {
     Unavailable,
     /// The connection broke after the request was sent. It is unknown whether the request took effect.
     ConnectionLost,
-    /// The deadline passed before a reply arrived.
+    /// The deadline, or the [`attempt_timeout`](crate::Retry::attempt_timeout), passed before a reply arrived.
     DeadlineExceeded,
     /// The call ended before this node replied: it was cancelled, or the other nodes decided it. The text of
     /// the error says whether the node was asked at all.
@@ -134,17 +134,58 @@ pub(crate) struct Fault {
     pub(crate) handled: bool,
     /// An earlier sending of the request, or attempt of the call, may have taken effect at the node.
     pub(crate) earlier: bool,
+    /// Which limit has caused a fault of the kind `DeadlineExceeded`.
+    pub(crate) time_limit: TimeLimit,
+}
+
+/// The time limit behind [`NodeErrorKind::DeadlineExceeded`]. It only affects the text of the error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimeLimit {
+    /// The deadline of the call.
+    Call,
+    /// The `attempt_timeout`, at this node.
+    Attempt,
+    /// The `attempt_timeout` at other nodes, which put the quorum out of reach before this node had answered.
+    OtherAttempts,
 }
 
 impl Fault {
     /// A fault of a request that was never sent.
     pub(crate) fn unsent(kind: NodeErrorKind, source: Option<Source>) -> Self {
-        Self { kind, source, sent: false, handled: false, earlier: false }
+        Self { kind, source, sent: false, handled: false, earlier: false, time_limit: TimeLimit::Call }
     }
 
     /// A fault of a request that may have reached the node.
     pub(crate) fn sent(kind: NodeErrorKind, source: Option<Source>) -> Self {
-        Self { kind, source, sent: true, handled: false, earlier: false }
+        Self { sent: true, ..Self::unsent(kind, source) }
+    }
+
+    /// The fault of an attempt that has reached its `attempt_timeout`.
+    pub(crate) fn attempt_timed_out(sent: bool) -> Self {
+        Self { sent, time_limit: TimeLimit::Attempt, ..Self::unsent(NodeErrorKind::DeadlineExceeded, None) }
+    }
+
+    /// The limit that has passed, if the fault is a timeout.
+    pub(crate) fn exceeded_limit(&self) -> Option<TimeLimit> {
+        matches!(self.kind, NodeErrorKind::DeadlineExceeded).then_some(self.time_limit)
+    }
+
+    /// Whether the call has ended without waiting for the node.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        matches!(self.kind, NodeErrorKind::Cancelled)
+            || self.exceeded_limit() == Some(TimeLimit::OtherAttempts)
+    }
+
+    /// What happened, without the node or the source.
+    pub(crate) fn description(&self) -> &dyn fmt::Display {
+        match (self.is_abandoned(), self.sent) {
+            (true, false) => &"not asked, as the call had ended already",
+            (true, true) => &NodeErrorKind::Cancelled,
+            _ if self.exceeded_limit() == Some(TimeLimit::Attempt) => {
+                &"no reply within the `attempt_timeout`"
+            }
+            _ => &self.kind,
+        }
     }
 
     /// Whether the node has refused the request because its deadline had passed, or because it lacks the method.
@@ -383,10 +424,7 @@ impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Details { node, address, fault, earlier_errors, note, .. } = &*self.0;
         let earlier = if fault.earlier { ", where an earlier attempt may have taken effect" } else { "" };
-        let what: &dyn fmt::Display = match &fault.kind {
-            NodeErrorKind::Cancelled if !fault.sent => &"not asked, as the call had ended already",
-            kind => kind,
-        };
+        let what = fault.description();
         print(f, format_args!("node {node} ({address}){earlier}: {what}"), self.source())?;
         // `{:#}` has printed the method with the cause.
         let cause = self.source().filter(|_| matches!(fault.kind, NodeErrorKind::Encode) && !f.alternate());

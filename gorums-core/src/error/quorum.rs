@@ -5,7 +5,7 @@ use std::fmt;
 
 use tonic::{Code, Status};
 
-use crate::error::{ErrorClass, NodeError, NodeErrorKind, Reason, ambiguity};
+use crate::error::{ErrorClass, NodeError, NodeErrorKind, Reason, TimeLimit, ambiguity};
 use crate::util::ordered::sort_by_key;
 
 /// Why a quorum was not reached.
@@ -217,7 +217,13 @@ impl fmt::Display for QuorumError {
         if self.is_overloaded() {
             return write!(f, "{method}: {}", NodeErrorKind::Overloaded);
         }
+        let has_exceeded = |limit| nodes.iter().any(|error| error.fault().exceeded_limit() == Some(limit));
         let what = match kind {
+            QuorumErrorKind::DeadlineExceeded
+                if has_exceeded(TimeLimit::Attempt) && !has_exceeded(TimeLimit::Call) =>
+            {
+                "attempts timed out before the quorum was reached"
+            }
             QuorumErrorKind::Incomplete => "quorum out of reach",
             QuorumErrorKind::DeadlineExceeded => "deadline passed before the quorum was reached",
             QuorumErrorKind::Cancelled => "cancelled before the quorum was reached",

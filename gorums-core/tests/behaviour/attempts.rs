@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use gorums_core::testing::{Cluster, Traffic};
-use gorums_core::{CallOptions, Configuration, NodeError, NodeErrorKind, Retry, Server, Status};
+use gorums_core::{
+    CallOptions, Configuration, NodeError, NodeErrorKind, QuorumErrorKind, Retry, Server, Status,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::common::*;
@@ -103,4 +105,35 @@ async fn a_request_that_is_too_long_is_no_answer_of_the_node() {
     let error = cluster.configuration().nodes()[0].rpc(&ECHO, text(&"x".repeat(5 << 20))).await.unwrap_err();
     assert!(error.kind().to_string().starts_with("refused at the caller: a request of"), "{error}");
     assert_eq!((error.status().unwrap().code(), error.is_ambiguous()), (tonic::Code::OutOfRange, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_names_the_limit_that_has_passed() {
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    let (nodes, retry) = (cluster.configuration(), Retry::until_deadline().attempt_timeout(SECOND));
+    let call = |request| nodes.quorum_call(&ECHO, text(request)).retry(retry);
+    let each = nodes
+        .each(|_| std::future::pending::<Result<(), Status>>())
+        .retry(Retry::up_to(1).attempt_timeout(SECOND));
+    let error = call("hang").all().await.unwrap_err();
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::DeadlineExceeded)));
+    // The third node is in a later attempt, and still has time, when the others run out of it.
+    cluster.kill(3).await;
+    sleep(SECOND).await;
+    let restart = async {
+        sleep(SECOND / 10).await;
+        cluster.start(3).await;
+    };
+    let with_bystander = tokio::join!(call("hang").majority(), restart).0.unwrap_err();
+    for text in [
+        error.to_string(),
+        with_bystander.to_string(),
+        nodes.nodes()[0].rpc(&ECHO, text("hang")).retry(retry).await.unwrap_err().to_string(),
+        each.majority().await.unwrap_err().to_string(),
+    ] {
+        assert!(text.contains("`attempt_timeout`") && !text.contains("deadline"), "{text}");
+    }
+    let text = call("hang").timeout(SECOND / 2).first().await.unwrap_err().to_string();
+    assert!(text.contains("deadline passed") && !text.contains("attempt"), "{text}");
 }

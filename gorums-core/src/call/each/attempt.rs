@@ -39,7 +39,7 @@ impl<T: 'static> Attempt<T> {
         let mut future = as_essential(recorder.as_ref(), || handling::detach_from_handler(function));
         if deadline.is_some() {
             let mut alarm = Alarm::default();
-            let timed_out = |()| Err(Fault::sent(NodeErrorKind::DeadlineExceeded, None));
+            let timed_out = |()| Err(Fault::attempt_timed_out(true));
             future = Box::pin(poll_fn(move |cx| match future.poll_unpin(cx) {
                 Poll::Pending => alarm.poll_at(deadline, cx).map(timed_out),
                 result @ Poll::Ready(_) => result,

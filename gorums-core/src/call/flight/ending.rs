@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{FinalRecords, Flight, Kind, Phase};
 use crate::call::detach::{PendingDetach, UnsentWork};
-use crate::error::{Fault, NodeError, NodeErrorKind};
+use crate::error::{Fault, NodeError, NodeErrorKind, TimeLimit};
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Progress, RawReply, Record, Records};
 use crate::link::endpoint::ledger::Straggler;
@@ -294,7 +294,9 @@ impl Flight {
             NodeErrorKind::Cancelled if !was_sent && down.is_some() => (NodeErrorKind::Unavailable, down),
             _ => (kind.clone(), None),
         };
-        Fault { sent: was_sent, ..Fault::unsent(kind, source) }
+        let time_limit =
+            if self.is_near_or_past_deadline() { TimeLimit::Call } else { TimeLimit::OtherAttempts };
+        Fault { sent: was_sent, time_limit, ..Fault::unsent(kind, source) }
     }
 }
 

@@ -93,8 +93,7 @@ impl Entry {
     pub(crate) fn time_out_attempt(&mut self, target: Target) -> EntryUpdate {
         let sent = matches!(self.progress(target), Progress::Sent(_));
         self.records[target.index()].has_cancelled_attempt |= sent;
-        let fault = Fault { sent, ..Fault::unsent(NodeErrorKind::DeadlineExceeded, None) };
-        EntryUpdate { was_applied: sent, ..self.fail(target, fault) }
+        EntryUpdate { was_applied: sent, ..self.fail(target, Fault::attempt_timed_out(sent)) }
     }
 
     /// Whether a failure may be the answer to an attempt that was cancelled. All attempts have the same id.
