@@ -8,6 +8,10 @@ use tonic::{Code, Status};
 use crate::error::{ErrorClass, NodeError, NodeErrorKind, Reason, TimeLimit, ambiguity};
 use crate::util::ordered::sort_by_key;
 
+/// An error names up to this many *bystanders*: nodes that have not failed, but that the call left out or did not wait for. That covers
+/// all nodes of a typical consensus group.
+const MAX_LISTED_BYSTANDERS: usize = 8;
+
 /// Why a quorum was not reached.
 ///
 /// ```
@@ -54,7 +58,8 @@ impl QuorumErrorKind {
 /// Why a quorum call failed: how many replies it needed, how many it got, and what happened on each node that
 /// did not contribute.
 ///
-/// `{error}` prints all of this on one line, and `{error:#}` on a separate line for each node. There is no
+/// `{error}` prints all of this on one line, and `{error:#}` on a separate line for each node. If the call left out, or did not wait
+/// for, more than eight nodes, the text only counts them; [`nodes`](Self::nodes) still has their errors. There is no
 /// [source](Error::source), because the nodes may have failed for different reasons.
 ///
 /// ```
@@ -238,8 +243,30 @@ impl fmt::Display for QuorumError {
             write!(f, "; {reason}")?;
         }
         let separator = if f.alternate() { "\n  " } else { "; " };
-        nodes.iter().try_for_each(|error| write!(f, "{separator}{error:#}"))
+        print_nodes(f, separator, nodes)
     }
+}
+
+/// Prints the error of each node. If there are many bystanders, only their number is printed, after the failures.
+fn print_nodes(f: &mut fmt::Formatter<'_>, separator: &str, nodes: &[NodeError]) -> fmt::Result {
+    let is_bystander =
+        |error: &NodeError| !error.fault().earlier && (error.fault().is_abandoned() || error.is_left_out());
+    let counts_bystanders = nodes.iter().filter(|error| is_bystander(error)).count() > MAX_LISTED_BYSTANDERS;
+    let mut counts: Vec<(String, usize)> = Vec::new();
+    for error in nodes {
+        if counts_bystanders && is_bystander(error) {
+            let what = error.fault().description().to_string();
+            match counts.iter_mut().find(|(known, _)| *known == what) {
+                Some((_, count)) => *count += 1,
+                None => counts.push((what, 1)),
+            }
+        } else {
+            write!(f, "{separator}{error:#}")?;
+        }
+    }
+    counts.iter().try_for_each(|(what, count)| {
+        write!(f, "{separator}{count} {}: {what}", if *count == 1 { "node" } else { "nodes" })
+    })
 }
 
 /// Prints the same as `{:#}`, for `unwrap`, and for errors that `main` returns.

@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::io;
 
-use crate::common::{ECHO, OnConfiguration, OnNode, Transport, faulty, text, within};
-use gorums_core::{ClientTls, ConfigError, Configuration, ReplySet, Server, System};
+use crate::common::{ECHO, OnConfiguration, OnNode, Text, Transport, faulty, text, within};
+use gorums_core::{ClientTls, ConfigError, Configuration, Node, ReplySet, Server, System};
 
 /// The texts of an error as `{:#}` and `{:?}` of `anyhow`. The first is also what `{:#}` of the error itself says.
 fn printed(error: impl Error + Send + Sync + 'static) -> [String; 2] {
@@ -98,4 +98,22 @@ async fn of_what_was_set_up() {
     let error = Configuration::builder().nodes(["10.0.0.1"]).connect_lazy().unwrap_err();
     let line = error.to_string();
     assert_eq!(printed(error), [line.clone(), line]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_many_nodes_that_were_not_asked() {
+    let (mut cluster, _) = faulty(Transport::Memory, 20).await;
+    cluster.kill(15).await;
+    let nodes = cluster.configuration();
+    nodes.quorum_call(&ECHO, text("x")).send().into_map().await;
+    let but_first = |request: &Text, node: &Node| (node.id() != 1).then(|| request.clone());
+    let error = nodes.quorum_call(&ECHO, text("x")).map_request(but_first).threshold(19).await.unwrap_err();
+    let lines = [
+        "test.Test.Echo: quorum out of reach: 0 of 20 nodes had succeeded, 19 needed",
+        "node 15 (node15:1): no connection, never sent (is the node up, and its address right?): nobody listens on node15:1",
+        "1 node: skipped: the call had no request for it",
+        "18 nodes: not asked, as the call had ended already",
+    ];
+    assert_eq!(error.to_string(), lines.join("; "));
+    assert_eq!(error.nodes().len(), 20);
 }
