@@ -80,6 +80,6 @@ has_traits! {
     System::local_cluster_with(1, |builder| builder) => Send + Sync;
     System::peer_changes(any()) => Send + Sync + Unpin;
     System::stop(any()) => Send;
-    System::wait_for_clients(any(), |_| true) => Sized;
-    System::wait_for_peers(any(), |_| true) => Sized;
+    System::wait_for_clients(any(), |_| true) => Send + Sync;
+    System::wait_for_peers(any(), |_| true) => Send + Sync;
 }

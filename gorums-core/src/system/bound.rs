@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use sync_wrapper::SyncWrapper;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -36,7 +37,7 @@ pub(crate) struct SystemParts {
     pub(crate) configuration: Current,
     pub(crate) server: ServerHandle,
     pub(crate) drain: Arc<Drain>,
-    pub(crate) on_stop: Vec<OnStop>,
+    pub(crate) on_stop: SyncWrapper<Vec<OnStop>>,
 }
 
 impl SystemParts {
@@ -52,7 +53,7 @@ impl SystemParts {
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
         self.configuration.get().close().await;
         let mut first = Ok(());
-        for on_stop in std::mem::take(&mut self.on_stop) {
+        for on_stop in std::mem::take(self.on_stop.get_mut()) {
             first = first.and(on_stop.await.map_err(SystemError::Stop));
         }
         first
@@ -91,7 +92,7 @@ impl Drop for SystemParts {
 #[must_use = "it has to be served"]
 pub struct BoundSystem {
     pub(crate) parts: SystemParts,
-    pub(crate) bound: BoundServer<BoxStream<'static, io::Result<Incoming>>>,
+    pub(crate) bound: SyncWrapper<BoundServer<BoxStream<'static, io::Result<Incoming>>>>,
     pub(crate) methods: Methods,
 }
 
@@ -136,7 +137,7 @@ impl BoundSystem {
     where
         E: Into<Box<dyn Error + Send + Sync>>,
     {
-        self.parts.on_stop.push(Box::pin(async { close.await.map_err(Into::into) }));
+        self.parts.on_stop.get_mut().push(Box::pin(async { close.await.map_err(Into::into) }));
         self
     }
 
@@ -147,6 +148,7 @@ impl BoundSystem {
     /// If it is called outside of a Tokio runtime.
     pub fn serve(self) -> System {
         let Self { parts, bound, methods } = self;
+        let bound = bound.into_inner();
         bound.offer(methods);
         let serving = crate::util::task::spawn(Box::pin(bound.run_until(pending())));
         for node in &parts.server.members() {

@@ -4,6 +4,7 @@ use std::io;
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
+use sync_wrapper::SyncWrapper;
 
 use crate::configuration::{Committee, Configuration, ConfigurationBuilder, NodeSpec};
 use crate::error::{ServerError, SystemError};
@@ -192,8 +193,8 @@ impl SystemBuilder {
     #[cfg(feature = "_mount")]
     pub fn mount(self) -> Result<(BoundSystem, crate::MountedServer), SystemError> {
         self.server.check_mount()?;
-        let bound = self.with_incoming(futures_util::stream::pending::<io::Result<Incoming>>())?;
-        let mounted = crate::MountedServer::new(&bound.bound, None);
+        let mut bound = self.with_incoming(futures_util::stream::pending::<io::Result<Incoming>>())?;
+        let mounted = crate::MountedServer::new(bound.bound.get_mut(), None);
         Ok((bound, mounted))
     }
 
@@ -268,9 +269,16 @@ impl SystemBuilder {
         shared.registry.manage(&configuration.newest);
         let bound = BoundServer::new(acceptor, incoming);
         let server = bound.handle();
-        let parts =
-            SystemParts { id, address, local_addr: None, configuration, server, drain, on_stop: Vec::new() };
-        Ok(BoundSystem { parts, bound, methods })
+        let parts = SystemParts {
+            id,
+            address,
+            local_addr: None,
+            configuration,
+            server,
+            drain,
+            on_stop: SyncWrapper::default(),
+        };
+        Ok(BoundSystem { parts, bound: SyncWrapper::new(bound), methods })
     }
 }
 
