@@ -167,6 +167,7 @@ impl Levels {
             }
             if is_out_of_reach {
                 ready!(reader.cooperation.poll_spend(cx));
+                ready!(reader.flight.poll_ready_to_fail(cx));
             }
             if is_last || is_out_of_reach {
                 break;

@@ -1,4 +1,4 @@
-//! Detaches the unsent work of a successful call, so that slower nodes still get it after the call has returned.
+//! Detaches the unsent work of a successful or uncancellable call, so that slower nodes still get it after the call has returned.
 //!
 //! If the [backlog](crate::backlog) of a node has no room for it, the call waits.
 
@@ -25,9 +25,9 @@ pub(super) struct RoomWait {
 }
 
 impl RoomWait {
-    /// Begins a wait that ends at `deadline`. Unless the call needs the nodes, it also leaves time to the handler that made it.
-    pub(super) fn new(deadline: Option<Instant>, needs_nodes: bool) -> Self {
-        let for_handler = handling::limit_for_optional_wait().filter(|_| !needs_nodes);
+    /// Begins a wait that ends at `deadline`. Unless it `ignores_handler`, it also leaves time to the handler that made the call.
+    pub(super) fn new(deadline: Option<Instant>, ignores_handler: bool) -> Self {
+        let for_handler = handling::limit_for_optional_wait().filter(|_| !ignores_handler);
         Self { since: Instant::now(), gives_up_at: earlier(deadline, for_handler), alarm: Alarm::default() }
     }
 
@@ -47,6 +47,8 @@ pub(super) fn left_behind(waited: Duration) -> Fault {
 pub(super) enum UnsentWork {
     /// A request in the queue of the node.
     Request(UnsentRequest),
+    /// The same for an uncancellable call.
+    Uncancellable(UnsentRequest),
     /// The remaining chunks of the upload with this id.
     Upload(MessageId),
 }
@@ -55,7 +57,7 @@ impl UnsentWork {
     /// Tries to let the work continue after its call returns. If it is dropped, the call has to [fail](Self::fail) it.
     fn detach(self, node: &Node, caller: &Waker) -> Detach {
         match self {
-            Self::Request(unsent) => node.channel().detach(unsent, caller),
+            Self::Request(unsent) | Self::Uncancellable(unsent) => node.channel().detach(unsent, caller),
             Self::Upload(id) => node.channel().uploads().detach(id, caller),
         }
     }
@@ -63,24 +65,37 @@ impl UnsentWork {
     /// Drops blocked work, unless it has just been sent.
     fn give_up(self, node: &Node) -> Detach {
         match self {
-            Self::Request(unsent) if !node.channel().withdraw(unsent.id, unsent.place) => Detach::Accepted,
-            Self::Request(_) | Self::Upload(_) => Detach::Dropped,
+            Self::Request(unsent) | Self::Uncancellable(unsent)
+                if !node.channel().withdraw(unsent.id, unsent.place) =>
+            {
+                Detach::Accepted
+            }
+            Self::Request(_) | Self::Uncancellable(_) | Self::Upload(_) => Detach::Dropped,
         }
     }
 
     /// Reports dropped work to a caller that reads its stragglers, or counts it as missed.
     fn fail(self, node: &Node, waited: Duration) {
         match self {
-            Self::Request(unsent) => node.channel().fail(unsent.id, left_behind(waited)),
+            Self::Request(unsent) | Self::Uncancellable(unsent) => {
+                node.channel().fail(unsent.id, left_behind(waited))
+            }
             Self::Upload(id) => {
                 node.channel().fail(id, Fault { sent: true, ..left_behind(waited) });
-                self.withdraw_or_cancel(node);
+                self.abandon(node);
             }
         }
     }
 
-    fn withdraw_or_cancel(self, node: &Node) {
+    /// Ends blocked work for which nobody waits any more.
+    fn abandon(self, node: &Node) {
         match self {
+            // The request may have been let in or sent since the call was last polled.
+            Self::Uncancellable(_) => {
+                if self.detach(node, Waker::noop()) == Detach::Blocked {
+                    self.give_up(node);
+                }
+            }
             Self::Request(unsent) => node.channel().withdraw_or_cancel(unsent.id, unsent.place),
             Self::Upload(id) => node.channel().withdraw_or_cancel(id, None),
         }
@@ -88,7 +103,7 @@ impl UnsentWork {
 }
 
 /// The unsent requests and uploads of one call that do not fit in their nodes' backlogs yet. Dropping this value
-/// withdraws or cancels them.
+/// [abandons](UnsentWork::abandon) them.
 pub(super) struct PendingDetach {
     blocked_work: SmallVec<[(Node, UnsentWork); 2]>,
     /// The nodes whose work was dropped while the call waited.
@@ -110,9 +125,13 @@ impl PendingDetach {
             Detach::Dropped => work.fail(node, Duration::ZERO),
             Detach::Blocked => {
                 tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
-                let needs_node = matches!(work, UnsentWork::Request(unsent) if unsent.call_needs_node);
+                let ignores_handler = match work {
+                    UnsentWork::Request(unsent) => unsent.call_needs_node,
+                    UnsentWork::Uncancellable(_) => true,
+                    UnsentWork::Upload(_) => false,
+                };
                 let begin = || {
-                    let wait = RoomWait::new(deadline, needs_node);
+                    let wait = RoomWait::new(deadline, ignores_handler);
                     Box::new(Self {
                         blocked_work: SmallVec::new(),
                         nodes_with_dropped_work: Vec::new(),
@@ -149,6 +168,6 @@ impl PendingDetach {
 
 impl Drop for PendingDetach {
     fn drop(&mut self) {
-        self.blocked_work.iter().for_each(|(node, work)| work.withdraw_or_cancel(node));
+        self.blocked_work.iter().for_each(|(node, work)| work.abandon(node));
     }
 }

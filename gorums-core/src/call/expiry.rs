@@ -31,19 +31,19 @@ struct CallingHandler {
 }
 
 impl Expiry {
-    /// Creates the expiry of a call that starts now. If the call awaits replies, it inherits the deadline and the cancellation of the
+    /// Creates the expiry of a call that starts now. With `ends_with_handler`, it inherits the deadline and the cancellation of the
     /// handler that makes it.
     #[inline]
-    pub(super) fn new(deadline: Option<Instant>, awaits_replies: bool) -> Self {
+    pub(super) fn new(deadline: Option<Instant>, ends_with_handler: bool) -> Self {
         let mut expiry = Self { deadline, ..Self::default() };
         if handling::is_in_handler() {
-            expiry.link_to_handler(awaits_replies);
+            expiry.link_to_handler(ends_with_handler);
         }
         expiry
     }
 
-    fn link_to_handler(&mut self, awaits_replies: bool) {
-        let Some(inherited) = handling::inherit_from_handler(awaits_replies) else { return };
+    fn link_to_handler(&mut self, ends_with_handler: bool) {
+        let Some(inherited) = handling::inherit_from_handler(ends_with_handler) else { return };
         let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
         self.deadline = earlier(self.deadline, inherited.deadline);
         let handler = CallingHandler { caller_gone, nested_call_guard: inherited.nested_call_guard };

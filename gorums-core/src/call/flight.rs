@@ -49,6 +49,8 @@ pub(crate) struct Flight {
     #[cfg(feature = "testing")]
     pub(super) registered_id: Option<MessageId>,
     pub(super) kind: Kind,
+    /// Whether the requests continue if the call fails or is dropped.
+    pub(super) is_uncancellable: bool,
     pub(super) targets: Targets,
     pub(crate) method: &'static str,
     pub(super) started: Instant,
@@ -153,6 +155,7 @@ impl Flight {
             #[cfg(feature = "testing")]
             registered_id: None,
             kind,
+            is_uncancellable: false,
             targets,
             method,
             started,
@@ -203,6 +206,11 @@ impl Flight {
     /// Whether admission control has refused the call.
     pub(super) fn was_refused_as_overloaded(&self) -> bool {
         matches!(&self.phase, Phase::Refused(refusal) if matches!(refusal.error_kind, NodeErrorKind::Overloaded))
+    }
+
+    /// Whether the call was sent to no node, because of overload or its options.
+    pub(super) fn was_rejected(&self) -> bool {
+        matches!(&self.phase, Phase::Refused(refusal) if matches!(refusal.error_kind, NodeErrorKind::Overloaded | NodeErrorKind::Status(_)))
     }
 
     /// How many nodes have succeeded, and how many have failed.
@@ -296,14 +304,15 @@ impl Flight {
         let (Some(id), Some(Some(progress))) = (self.id(), self.with_entry(progress_at_own_node)) else {
             return false;
         };
-        if matches!(progress, Progress::Sent(_)) {
-            own.cancel(id);
-        } else {
-            own.withdraw_or_cancel(id, None);
+        match progress {
+            _ if self.is_uncancellable => {}
+            Progress::Sent(_) => own.cancel(id),
+            _ => own.withdraw_or_cancel(id, None),
         }
         // The request cannot have started if this handler has held the turn from before the call until after the cancellation.
-        let may_have_run =
-            !self.expiry.is_call_of_current_handler() || handling::possible_self_deadlock().is_none();
+        let may_have_run = self.is_uncancellable
+            || !self.expiry.is_call_of_current_handler()
+            || handling::possible_self_deadlock().is_none();
         own.fail(id, Fault { sent: may_have_run, ..Fault::unsent(NodeErrorKind::Status(status), None) });
         true
     }

@@ -47,7 +47,7 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 /// # Cancel safety
 ///
 /// Dropping the future cancels the call on all nodes: unsent requests are withdrawn, and nodes that support
-/// cancellation are notified.
+/// cancellation are notified. To prevent that, make the call [`uncancellable`](crate::QuorumCall::uncancellable).
 #[must_use = "futures do nothing unless awaited"]
 pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
     call: Lazy<Description<Req, Resp>, Replies<Resp>>,

@@ -4,9 +4,10 @@ use std::sync::{Arc, Once};
 
 use futures_util::future::BoxFuture;
 use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
 
 use crate::call::flight::Flight;
-use crate::error::NodeError;
+use crate::error::{NodeError, never_sent};
 use crate::link::calls::options::{CallOptions, Retry, Timeout};
 use crate::link::node::members::Targets;
 use crate::link::pool::Pool;
@@ -57,6 +58,18 @@ pub(super) fn warn_if_retry_lacks_rounds(retry: &Retry, method: &str) {
         );
         warn_once(&WARNED, method, text);
     }
+}
+
+/// The error of an uncancellable call with stages. It is also logged, because such calls are often not awaited.
+#[cold]
+pub(super) fn reject_uncancellable_stages(method: &str, is_failover: bool) -> Status {
+    static WARNED: Once = Once::new();
+    let other = if is_failover { "failover" } else { "staged" };
+    let text = format!(
+        "`uncancellable` cannot be combined with `{other}`, which asks only some nodes, so nothing was sent: remove one of the two"
+    );
+    warn_once(&WARNED, method, format_args!("{text}"));
+    never_sent(Code::InvalidArgument, text)
 }
 
 fn warn_once(warned: &Once, method: &str, text: std::fmt::Arguments<'_>) {

@@ -44,6 +44,9 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// is called. When the quorum is reached, the call does not wait for the other nodes. They still get and handle
 /// the request, unless its deadline passes first.
 ///
+/// A call that fails is cancelled, so one that cannot reach its quorum may be sent to no node at all. If the other nodes have to get
+/// the request anyway, make the call [`uncancellable`](Self::uncancellable).
+///
 /// The terminals return a [`QuorumFuture`], which you can use wherever a future is expected:
 ///
 /// ```

@@ -55,7 +55,8 @@ type PollResult =
 ///
 /// You can drop the future of `next`, and call `next` again. Dropping the stream cancels the call on the nodes
 /// that have not answered: unsent requests are withdrawn, and nodes that support cancellation are notified.
-/// **After a write, [`detach`](Self::detach) it instead**, or slow nodes miss the write unnoticed.
+/// **After a write, [`detach`](Self::detach) it instead**, or slow nodes miss the write unnoticed. The replies of an
+/// [`uncancellable`](crate::QuorumCall::uncancellable) call can be dropped at any time.
 #[must_use = "dropping the replies cancels the call"]
 pub struct Replies<Resp> {
     pub(super) reader: Reader,

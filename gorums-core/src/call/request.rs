@@ -69,6 +69,7 @@ pub(crate) struct Template {
     pub(crate) idempotent: bool,
     pub(super) overflow: Overflow,
     pub(super) wait_for_ready: bool,
+    pub(super) is_uncancellable: bool,
 }
 
 impl Template {
@@ -98,6 +99,7 @@ impl Template {
             overflow: self.overflow,
             may_resend: self.idempotent,
             wait_for_ready: self.wait_for_ready,
+            is_uncancellable: self.is_uncancellable,
             ..Outgoing::new(id, body, awaits)
         })
     }

@@ -58,7 +58,7 @@ use crate::observe::CallOutcome;
 /// # Cancel safety
 ///
 /// Dropping the future cancels the call: an unsent request is withdrawn, and a node that supports cancellation
-/// is notified.
+/// is notified. To prevent that, make the call [`uncancellable`](Self::uncancellable).
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Rpc<Req: 'static, Resp: 'static> {
     call: Lazy<Description<Req, Resp>, RpcFuture<Resp>>,

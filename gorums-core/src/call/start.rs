@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::call::expiry::Expiry;
 use crate::call::failover::postpone_first_node_if_long_down;
 use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
-use crate::call::ignored_options::warn_of_staged_call;
+use crate::call::ignored_options::{reject_uncancellable_stages, warn_of_staged_call};
 use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::prepared::PreparedRequests;
 use crate::call::reader::Reader;
@@ -17,7 +17,7 @@ use crate::call::request::{CallRequests, Template, Timing, offer};
 use crate::call::schedule::{Attempts, Schedule};
 use crate::call::scheduler::Scheduler;
 use crate::call::stage::{NO_RULE, Rank, Stage, WouldDecide};
-use crate::error::Fault;
+use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Mode, Staging};
 use crate::link::calls::options::{CallOptions, Timeout};
@@ -41,6 +41,8 @@ pub(crate) struct Setup {
     /// The user's settings for a staged call, which asks only some nodes at first; `None` to ask all at once.
     pub(super) stage: Option<Box<Stage>>,
     pub(super) is_sent_eagerly: bool,
+    /// Whether the requests continue if the call fails or is dropped.
+    pub(super) is_uncancellable: bool,
 }
 
 /// How the replies of a call will be read.
@@ -60,7 +62,15 @@ impl Setup {
         if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
             options.order_key = None;
         }
-        Self { targets, method, options, telemetry: Outlined::NONE, stage: None, is_sent_eagerly: false }
+        Self {
+            targets,
+            method,
+            options,
+            telemetry: Outlined::NONE,
+            stage: None,
+            is_sent_eagerly: false,
+            is_uncancellable: false,
+        }
     }
 
     pub(crate) fn order_key(&self) -> u8 {
@@ -123,6 +133,12 @@ impl Setup {
             call.set_schedule(Schedule::Attempts(attempts));
             return Some(call);
         };
+        if self.is_uncancellable {
+            let status = reject_uncancellable_stages(self.method.name, stage.is_failover());
+            let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
+            call.flight.refuse(NodeErrorKind::Status(status), None);
+            return Some(call);
+        }
         warn_of_staged_call(&self.targets, &self.options, self.method.name, stage.is_failover());
         let prepared = self.prepare_requests(has_local_node, requests);
         let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
@@ -220,16 +236,19 @@ impl Setup {
         requests: &CallRequests<'_>,
         now: Instant,
     ) -> Reader {
-        let expiry = Expiry::new(self.deadline_from_options(now), kind != Kind::OneWay);
+        let ends_with_handler = kind != Kind::OneWay && !self.is_uncancellable;
+        let expiry = Expiry::new(self.deadline_from_options(now), ends_with_handler);
         let (targets, telemetry) = (mem::take(&mut self.targets), self.telemetry.take());
-        let flight = Flight::new(kind, targets, self.method.name, now, expiry, telemetry);
+        let mut flight = Flight::new(kind, targets, self.method.name, now, expiry, telemetry);
+        flight.is_uncancellable = self.is_uncancellable;
         Reader::new(flight, requests.are_replies_intercepted)
     }
 
     /// Gives the call its entry in the table of calls, without sending anything. `init_entry` can adjust the entry.
     #[inline(always)]
     pub(super) fn register(&self, flight: &mut Flight, mode: Mode, init_entry: &dyn Fn(&mut Entry)) {
-        flight.register_or_refuse(mode, self.options.essential == Some(true), init_entry);
+        let is_essential = self.options.essential == Some(true) || self.is_uncancellable;
+        flight.register_or_refuse(mode, is_essential, init_entry);
     }
 
     /// Encodes the requests for all nodes, for a call that sends some of them later. They take the call's metadata along.
@@ -250,7 +269,13 @@ impl Setup {
             overflow => overflow.unwrap_or_default(),
         };
         let wait_for_ready = options.wait_for_ready.unwrap_or_default();
-        Template { method: method.name, idempotent: method.idempotent, overflow, wait_for_ready }
+        Template {
+            method: method.name,
+            idempotent: method.idempotent,
+            overflow,
+            wait_for_ready,
+            is_uncancellable: self.is_uncancellable,
+        }
     }
 
     /// Offers the request to its recipients. Returns its places in their queues. Nodes without an override share one encoding.

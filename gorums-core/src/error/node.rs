@@ -40,7 +40,9 @@ pub enum NodeErrorKind {
     ///
     /// - the request is too long (`OUT_OF_RANGE`);
     /// - a [failover](crate::Rpc::failover) is to nodes of another configuration (`INVALID_ARGUMENT`);
-    /// - a handler calls its own node before it has [released](crate::ServerContext::release) its turn (`INTERNAL`).
+    /// - a staged call or a failover is [uncancellable](crate::QuorumCall::uncancellable) (`INVALID_ARGUMENT`);
+    /// - a handler calls its own node before it has [released](crate::ServerContext::release) its turn (`INTERNAL`). The request of an
+    ///   uncancellable call is still handled later.
     ///
     /// An interceptor of the call can also [create](NodeError::from_status) one.
     ///

@@ -133,11 +133,11 @@ pub(crate) struct InheritedContext {
 }
 
 /// Returns the deadline and cancellation that a call inherits from the current handler, if there is one. They apply
-/// only if neither the call nor the handler's request is one-way.
+/// only if the call `ends_with_handler`, and the handler's request is not one-way.
 #[inline]
-pub(crate) fn inherit_from_handler(awaits_replies: bool) -> Option<InheritedContext> {
+pub(crate) fn inherit_from_handler(ends_with_handler: bool) -> Option<InheritedContext> {
     with_current_request(|current| {
-        let ends_with_caller = awaits_replies && !current.is_one_way();
+        let ends_with_caller = ends_with_handler && !current.is_one_way();
         Some(InheritedContext {
             deadline: current.deadline().filter(|_| ends_with_caller),
             cancellation: ends_with_caller.then(|| current.cancellation()),

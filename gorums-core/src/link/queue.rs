@@ -242,6 +242,11 @@ impl Queue {
         self.backlog.work.bytes()
     }
 
+    /// How many more bytes of requests that no caller awaits fit within the limit.
+    pub(crate) fn room_in_backlog(&self) -> usize {
+        self.backlog.work.limit.saturating_sub(self.backlog.work.detached_bytes())
+    }
+
     /// Whether a request may have spent over 1% of its remaining time in the queue, so that the timeout encoded in its
     /// message has to be updated.
     pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {

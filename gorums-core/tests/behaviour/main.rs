@@ -68,6 +68,7 @@ mod streaming_calls;
 mod system;
 mod tls;
 mod too_long;
+mod uncancellable;
 mod unix;
 mod unsendable_replies;
 mod waiting_handlers;

@@ -70,7 +70,7 @@ impl Flight {
 
     /// Fails the call at every node, after a pause if one is given.
     #[cold]
-    fn refuse(&mut self, kind: NodeErrorKind, error_delay: Option<Duration>) {
+    pub(in crate::call) fn refuse(&mut self, kind: NodeErrorKind, error_delay: Option<Duration>) {
         // A timer needs a Tokio runtime, and `send()` may be called outside of one. In that case, skip the pause.
         let error_delay = error_delay.filter(|_| tokio::runtime::Handle::try_current().is_ok());
         self.unasked_targets.reserve(self.node_count());
@@ -82,7 +82,8 @@ impl Flight {
         }));
     }
 
-    /// Tells a refused call which of its nodes would have got the request. They have missed it if the call is detached.
+    /// Tells a refused call which of its nodes would have got the request. They have missed it if the call is detached or
+    /// uncancellable.
     #[cold]
     pub(in crate::call) fn set_recipients_of_refused(&mut self, is_recipient: &dyn Fn(Target) -> bool) {
         if let Phase::Refused(refusal) = &mut self.phase
@@ -93,6 +94,9 @@ impl Flight {
                     refusal.missed_on_success.push(index);
                 }
             }
+        }
+        if self.is_uncancellable {
+            self.count_recipients_of_refused_as_missed();
         }
     }
 

@@ -1,6 +1,6 @@
 //! How a call ends, and what that means for each of its requests.
 //!
-//! | the request is | after success | otherwise |
+//! | the request is | after success, or if the call is uncancellable | otherwise |
 //! |---|---|---|
 //! | replied or skipped | nothing | nothing |
 //! | failed, undelivered, refused, or held for a retry | counted as missed | nothing |
@@ -47,13 +47,34 @@ impl Flight {
         {
             self.expiry.ignore_upstream_cancellation();
             self.report_end_to_admission(answered, true);
-            for (target, _) in
-                progress_by_target(&records).filter(|(_, progress)| *progress == Progress::Queued)
-            {
-                self.detach_request(id, target, Awaits::Reply);
-            }
+            self.detach_queued_requests(id, &records);
         }
         self.poll_room_for_unsent_work(cx)
+    }
+
+    /// Ready when the call may report its failure. An uncancellable call first waits for room in its nodes' backlogs, as a
+    /// successful call does.
+    #[cold]
+    pub(in crate::call) fn poll_ready_to_fail(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.is_uncancellable {
+            return Poll::Ready(());
+        }
+        if let Some(id) = self.id().filter(|_| self.pending_detach.is_none()) {
+            self.detach_queued_requests(id, &self.records());
+        }
+        self.poll_room_for_unsent_work(cx)
+    }
+
+    /// A snapshot of the call's records; empty if it has no entry.
+    fn records(&self) -> Records {
+        self.with_entry(|entry| Records::from_slice(entry.records())).unwrap_or_default()
+    }
+
+    /// Detaches the queued requests of a call that keeps its entry.
+    fn detach_queued_requests(&mut self, id: MessageId, records: &[Record]) {
+        for target in queued_targets(records) {
+            self.detach_request(id, target, Awaits::Reply);
+        }
     }
 
     #[inline]
@@ -68,12 +89,16 @@ impl Flight {
                 progress_by_target(&records)
                     .for_each(|(target, progress)| self.count_if_missed(target, progress));
             }
-            Phase::Refused(refusal) => {
-                for index in std::mem::take(&mut refusal.missed_on_success) {
-                    self.count_if_missed(Target::at(index), Progress::Undelivered);
-                }
-            }
+            Phase::Refused(_) => self.count_recipients_of_refused_as_missed(),
             Phase::Succeeded(_) | Phase::Closed(_) | Phase::Finished => {}
+        }
+    }
+
+    #[cold]
+    pub(super) fn count_recipients_of_refused_as_missed(&mut self) {
+        let Phase::Refused(refusal) = &mut self.phase else { return };
+        for index in std::mem::take(&mut refusal.missed_on_success) {
+            self.count_if_missed(Target::at(index), Progress::Undelivered);
         }
     }
 
@@ -109,22 +134,23 @@ impl Flight {
     pub(in crate::call) fn close_and_take_unread(&mut self) -> (Vec<RawReply>, usize) {
         let mut unread = (Vec::new(), 0);
         let Some(id) = self.id() else { return unread };
-        // Withdraw before removing the entry, so that a request reported as unsent cannot be sent later.
-        let records = self.with_entry(|entry| Records::from_slice(entry.records())).unwrap_or_default();
-        for (target, _) in progress_by_target(&records).filter(|(_, progress)| *progress == Progress::Queued)
-        {
-            self.node(target).channel().withdraw(id, self.queue_place(target));
+        if !self.is_uncancellable {
+            // Withdraw before removing the entry, so that a request reported as unsent cannot be sent later.
+            for target in queued_targets(&self.records()) {
+                self.node(target).channel().withdraw(id, self.queue_place(target));
+            }
         }
         self.remove_entry(id, Some(&mut unread));
         unread
     }
 
     /// Removes the entry, and ends each request as the table at the top of this file says. If `unread` is given, it receives the
-    /// unread replies, and queued requests have already been withdrawn.
+    /// unread replies, and queued requests have already been withdrawn, unless the call is uncancellable.
     fn remove_entry(&mut self, id: MessageId, unread: Option<&mut (Vec<RawReply>, usize)>) {
-        let has_succeeded = matches!(self.phase, Phase::Succeeded(_));
+        let ends_as_success = matches!(self.phase, Phase::Succeeded(_)) || self.is_uncancellable;
         let (goes_on, is_closing) =
-            (has_succeeded && self.kind.reaches_stragglers_after_success(), unread.is_some());
+            (ends_as_success && self.kind.reaches_stragglers_after_success(), unread.is_some());
+        let has_withdrawn = is_closing && !self.is_uncancellable;
         let summarize = |entry: &mut Entry| {
             if let Some(unread) = unread {
                 *unread = (entry.take_replies(), entry.take_replaced_count());
@@ -141,7 +167,7 @@ impl Flight {
                 entry.record_unanswered_latencies(Instant::now());
             } else if goes_on {
                 // Done under the entry's lock, so that an arriving reply finds its record either in the entry or in the ledger.
-                self.move_stragglers_to_ledgers(id, entry.records(), is_closing);
+                self.move_stragglers_to_ledgers(id, entry.records(), has_withdrawn);
             }
             let records = Records::from_slice(entry.records());
             (entry.last_answer_at, Some((records, entry.is_staged(), entry.is_mailbox_overrun())))
@@ -156,14 +182,14 @@ impl Flight {
             }
             return self.report_end_to_admission(answered, true);
         };
-        let is_complete = has_succeeded || records.iter().all(|record| !record.progress.is_unfinished());
+        let is_complete = ends_as_success || records.iter().all(|record| !record.progress.is_unfinished());
         self.report_end_to_admission(answered, is_complete);
         let needs_every_node = goes_on && !is_staged;
         for (target, progress) in progress_by_target(&records) {
             let channel = self.node(target).channel();
             match progress {
                 // Withdraw again, because a broken stream may have requeued the request since `close_and_take_unread` withdrew it.
-                Progress::Queued if is_closing => _ = channel.withdraw(id, self.queue_place(target)),
+                Progress::Queued if has_withdrawn => _ = channel.withdraw(id, self.queue_place(target)),
                 Progress::Queued if needs_every_node => {
                     self.detach_request(id, target, Awaits::NoLonger);
                     self.detach_upload(id, target);
@@ -190,7 +216,7 @@ impl Flight {
             }
         }
         let counts_missed_on_success =
-            !has_succeeded && !is_staged && self.kind.reaches_stragglers_after_success();
+            !ends_as_success && !is_staged && self.kind.reaches_stragglers_after_success();
         if is_closing
             || counts_missed_on_success && records.iter().any(|record| record.progress != Progress::Replied)
         {
@@ -200,11 +226,11 @@ impl Flight {
 
     /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the call has
     /// ended.
-    fn move_stragglers_to_ledgers(&self, id: MessageId, records: &[Record], is_closing: bool) {
+    fn move_stragglers_to_ledgers(&self, id: MessageId, records: &[Record], has_withdrawn: bool) {
         for (node, record) in self.targets.iter().zip(records) {
             let sent_on = match record.progress {
                 Progress::Sent(epoch) => Some(epoch),
-                Progress::Queued if !is_closing => None,
+                Progress::Queued if !has_withdrawn => None,
                 _ => continue,
             };
             let (channel, is_one_way) = (node.channel(), self.kind == Kind::OneWay);
@@ -218,12 +244,12 @@ impl Flight {
         }
     }
 
-    /// Counts a request of a successful call as missed, unless the node has replied to it or was skipped.
+    /// Counts a request of a successful or uncancellable call as missed, unless the node has replied to it or was skipped.
     fn count_if_missed(&self, target: Target, progress: Progress) {
         if !matches!(progress, Progress::Replied | Progress::Skipped) {
             self.node(target)
                 .channel()
-                .record_missed(&format_args!("its call succeeded while it was {progress:?}"));
+                .record_missed(&format_args!("its call ended while it was {progress:?}"));
         }
     }
 
@@ -235,7 +261,8 @@ impl Flight {
             call_needs_node: false,
             started: self.started,
         };
-        self.detach(target, UnsentWork::Request(unsent));
+        let work = if self.is_uncancellable { UnsentWork::Uncancellable } else { UnsentWork::Request };
+        self.detach(target, work(unsent));
     }
 
     fn detach_upload(&mut self, id: MessageId, target: Target) {
@@ -266,7 +293,8 @@ impl Flight {
             let target = Target::at(index);
             let mut fault = match record.progress {
                 Progress::Held => last_fault(target).unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None)),
-                Progress::Queued => self.unanswered_fault(target, kind, false),
+                // The request of an uncancellable call stays queued, and may still arrive.
+                Progress::Queued => self.unanswered_fault(target, kind, self.is_uncancellable),
                 Progress::Sent(_) => self.unanswered_fault(target, kind, true),
                 Progress::Replied | Progress::Failed | Progress::Undelivered | Progress::Skipped => continue,
             };
@@ -311,4 +339,10 @@ impl Drop for Flight {
 
 fn progress_by_target(records: &[Record]) -> impl Iterator<Item = (Target, Progress)> {
     Target::all(records.len()).zip(records.iter().map(|record| record.progress))
+}
+
+fn queued_targets(records: &[Record]) -> impl Iterator<Item = Target> {
+    progress_by_target(records)
+        .filter(|(_, progress)| *progress == Progress::Queued)
+        .map(|(target, _)| target)
 }

@@ -28,10 +28,12 @@ impl Reader {
             decision.verdict = Some(self.flight.targets.with_ids(|nodes| rule.begin(nodes)));
         }
         ready!(decision.poll(rule, &mut Reading { reader: self, decoder }, cx));
-        // A custom rule may decide on errors alone. A call that was refused as overloaded has to fail even then.
-        let is_refused = !decision.errors.is_empty() && self.flight.was_refused_as_overloaded();
+        // A custom rule may decide on errors alone. A call that was rejected has to fail even then.
+        let is_refused = !decision.errors.is_empty() && self.flight.was_rejected();
         if decision.is_decided() && !is_refused {
             ready!(succeed(&mut self.flight, cx));
+        } else {
+            ready!(self.flight.poll_ready_to_fail(cx));
         }
         Poll::Ready(!is_refused)
     }

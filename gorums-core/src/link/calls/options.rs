@@ -268,6 +268,46 @@ macro_rules! single_reply_options {
             self.configure_call(|description| description.setup.options.essential = Some(is_essential))
         }
 
+        /// Keeps the requests going if the call fails or is dropped. Use it for a commit or an unlock, which has to reach every
+        /// reachable node.
+        ///
+        /// By default, a call that fails or is dropped withdraws its unsent requests and cancels the others. For example, `all()`
+        /// reaches no node at all once one node is known to be down.
+        ///
+        /// ```
+        /// # trait Store { fn commit(&self, _: u64) -> gorums::QuorumCall<u64, ()>; fn unlock(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+        /// # async fn run(nodes: impl Store, id: u64) -> Result<(), gorums::QuorumError> {
+        /// // Fails if a node is down, but the other nodes still commit.
+        /// nodes.commit(id).uncancellable().all().await?;
+        /// // Does not wait, so it also works in `Drop`.
+        /// drop(nodes.unlock(id).uncancellable().send());
+        /// # Ok(()) }
+        /// ```
+        ///
+        /// The call starts as usual: when it is first polled, or in `send()`. From then on:
+        ///
+        /// - Its requests keep their place in the order. Those of an idempotent method are resent after a reconnect.
+        /// - Only its own timeout ends them. The call inherits neither the deadline nor the cancellation of the handler that makes
+        ///   it, and it is always [essential](crate::CallOptions::essential). Closing the configuration waits for the requests, up
+        ///   to the [`drain_timeout`](crate::ConfigurationBuilder::drain_timeout).
+        /// - Retries still end with the call. An `attempt_timeout` applies only once a request has been sent, and does not cancel it.
+        /// - Requests that outlive the call count against the [`queue_limit`](crate::ConfigurationBuilder::queue_limit). If a node's
+        ///   backlog is full, an awaited call waits for room as a successful call does. A dropped call cannot wait, so that node
+        ///   misses the request.
+        /// - Each request that its node does not confirm counts as [missed](crate::NodeStats::missed). A node that is known to be
+        ///   down gets no request, unless you add [`wait_for_ready`](Self::wait_for_ready).
+        ///
+        /// # Errors
+        ///
+        /// The error of the call is ambiguous if any node has not answered, because its request may still arrive.
+        ///
+        /// A staged call and a failover are meant to leave nodes out. If one of them is uncancellable, it sends nothing, and fails
+        /// with the status `INVALID_ARGUMENT`.
+        #[doc(alias("fire-and-forget", "uncancelable", "shield", "commit", "unlock"))]
+        pub fn uncancellable(self) -> Self {
+            self.configure_call(|description| description.setup.is_uncancellable = true)
+        }
+
         /// Asks nodes again after transient errors, where that is safe. See [`Retry`](crate::Retry). A staged call or a failover
         /// needs a `Retry` with [rounds](crate::Retry::rounds).
         pub fn retry(self, retry: crate::link::calls::options::Retry) -> Self {

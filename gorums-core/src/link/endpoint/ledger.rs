@@ -1,4 +1,4 @@
-//! The stragglers of one node: requests whose calls have succeeded before the node answered.
+//! The stragglers of one node: requests whose calls have succeeded before the node answered, or were uncancellable.
 //!
 //! When such a call ends, the record of its request moves here from the call's [entry](crate::link::calls::entry). It leaves exactly once:
 //! the node confirms the request, or the request counts as missed.
@@ -30,7 +30,7 @@ pub(crate) struct Ledger {
     missed_count: u64,
 }
 
-/// A request that was still unanswered when its call succeeded.
+/// A request that was still unanswered when its call ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Straggler {
     pub(crate) channel: Ordinal,
@@ -66,6 +66,19 @@ impl Ledger {
             Some(straggler) => straggler.sent_on_stream = Some(epoch),
             None => {}
         }
+    }
+
+    /// Whether a straggler was sent on the stream `epoch`, and is still unanswered.
+    pub(crate) fn is_sent_on(&self, id: MessageId, epoch: Epoch) -> bool {
+        self.stragglers.get(&id).is_some_and(|straggler| straggler.sent_on_stream == Some(epoch))
+    }
+
+    /// Marks a straggler of the broken stream `epoch` as queued again. Returns false if it does not wait for a reply there.
+    pub(crate) fn mark_requeued(&mut self, id: MessageId, epoch: Epoch) -> bool {
+        let straggler = self.stragglers.get_mut(&id);
+        straggler
+            .and_then(|straggler| straggler.sent_on_stream.take_if(|sent_on| *sent_on == epoch))
+            .is_some()
     }
 
     /// Stops tracking a request without counting a miss, for example after a successful reply or once a one-way

@@ -50,7 +50,7 @@ pub(crate) enum Awaits {
     Handover,
     /// The caller waits for nothing: this is a one-way message without an entry in the table of calls.
     Nothing,
-    /// The caller no longer waits, because the call has succeeded without this node. The request is still sent.
+    /// The caller no longer waits, because the call has succeeded without this node or is uncancellable. The request is still sent.
     NoLonger,
 }
 
@@ -140,6 +140,8 @@ pub(crate) struct Outgoing {
     pub(crate) may_resend: bool,
     /// Whether the request stays queued while the node is down, instead of failing.
     pub(crate) wait_for_ready: bool,
+    /// Whether the request continues even if its call fails or is dropped.
+    pub(crate) is_uncancellable: bool,
     /// Whether the request was already sent once, on a stream that broke.
     pub(crate) sent_before: bool,
     pub(crate) holder: Holder,
@@ -159,6 +161,7 @@ impl Outgoing {
             overflow: Overflow::Wait,
             may_resend: false,
             wait_for_ready: false,
+            is_uncancellable: false,
             sent_before: false,
             holder: Holder::Call,
             place: None,

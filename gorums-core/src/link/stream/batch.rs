@@ -84,7 +84,7 @@ impl Batch {
             self.add_dequeued_requests(channel, copied.freeze());
         }
         wake_all(&admitted);
-        self.unanswered.resendable.prune_if_due(channel);
+        self.unanswered.resendable.prune_if_due(channel, self.epoch);
         if self.unanswered.calls.needs_pruning() {
             self.unanswered.calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
         }
@@ -114,7 +114,7 @@ impl Batch {
                 copied.advance(len);
                 continue;
             };
-            if is_awaited && resend::is_resendable(request) {
+            if resend::is_resendable(request, is_awaited) {
                 let (message, kept_bytes) = match &request.body {
                     Body::Shared(message) => (message.clone(), message.len()),
                     _ => (copied.slice(run_len..run_len + len), mem::take(&mut unkept_bytes)),
@@ -158,7 +158,7 @@ impl Batch {
                 self.push(joined.split().freeze());
                 self.push(rest);
             }
-            if awaited && resend::is_resendable(&request) {
+            if resend::is_resendable(&request, awaited) {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
                 request.copy_out_of_batch();
                 let len = request.len();
@@ -173,7 +173,7 @@ impl Batch {
         self.pieces.shrink_to_fit();
         self.dequeued_requests.shrink_to_fit();
         self.unanswered.calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
-        self.unanswered.resendable.trim(channel)
+        self.unanswered.resendable.trim(channel, self.epoch)
     }
 }
 

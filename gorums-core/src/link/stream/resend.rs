@@ -1,5 +1,8 @@
 //! Sends idempotent requests again after a reconnect, if they were not answered. They go in front of all waiting
 //! requests.
+//!
+//! A request is resent while its call waits for it. That of an uncancellable call is also resent after the call has ended, as far as
+//! the backlog of its queue has room.
 
 use std::collections::VecDeque;
 
@@ -8,7 +11,7 @@ use crate::link::calls::entry::Entry;
 use crate::link::calls::pending::SentCalls;
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
-use crate::link::queue::{Awaits, Outgoing};
+use crate::link::queue::{Awaits, Holder, Outgoing};
 use crate::transport::TransportError;
 
 /// The requests that may lack an answer when their stream ends.
@@ -19,8 +22,35 @@ pub(crate) struct Unanswered {
 }
 
 /// Whether a request may be sent again although it may have reached the node.
-pub(super) fn is_resendable(request: &Outgoing) -> bool {
-    request.may_resend && request.awaits == Awaits::Reply
+pub(super) fn is_resendable(request: &Outgoing, is_awaited: bool) -> bool {
+    request.may_resend && (is_awaited && request.awaits == Awaits::Reply || request.is_uncancellable)
+}
+
+/// The part of a queue's limit that is left for copies of uncancellable requests whose calls have ended. Unsent requests come first,
+/// because a copy is needed only if the stream breaks.
+#[derive(Default)]
+struct RoomForCopies {
+    /// `None` until the first copy asks for room.
+    bytes: Option<usize>,
+}
+
+impl RoomForCopies {
+    /// Whether to keep a request of the stream `epoch` whose call has ended. The last copy may exceed the room, so that any single
+    /// request fits.
+    #[inline]
+    fn try_keep(&mut self, channel: &Channel, epoch: Epoch, request: &Outgoing) -> bool {
+        request.is_uncancellable && self.try_keep_if_unanswered(channel, epoch, request)
+    }
+
+    #[cold]
+    fn try_keep_if_unanswered(&mut self, channel: &Channel, epoch: Epoch, request: &Outgoing) -> bool {
+        if !channel.endpoint().ledger().is_sent_on(request.id, epoch) {
+            return false;
+        }
+        let bytes = self.bytes.unwrap_or_else(|| channel.with_queue(|queue| queue.room_in_backlog()));
+        self.bytes = Some(bytes.saturating_sub(request.memory_size()));
+        bytes > 0
+    }
 }
 
 /// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail
@@ -34,10 +64,18 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     // A request may itself have made the node end the stream. After such an error, resend it only once, so that it
     // cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
-    let mut again = VecDeque::new();
-    while let Some(request) = sent.resendable.requests.pop_back() {
+    let (mut again, mut room) = (VecDeque::new(), RoomForCopies::default());
+    while let Some(mut request) = sent.resendable.requests.pop_back() {
+        if is_suspect(&request) {
+            continue;
+        }
         let requeue = |entry: &mut Entry| entry.mark_requeued(ordinal, epoch, may_have_run);
-        if !is_suspect(&request) && pool.pending().with_entry(request.id, requeue) == Some(true) {
+        let is_requeued = pool.pending().with_entry(request.id, requeue).unwrap_or_else(|| {
+            (request.holder, request.awaits) = (Holder::Queue, Awaits::NoLonger);
+            room.try_keep(channel, epoch, &request)
+                && channel.endpoint().ledger().mark_requeued(request.id, epoch)
+        });
+        if is_requeued {
             again.push_front(request);
         }
     }
@@ -48,7 +86,11 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
         Fault::unsent(NodeErrorKind::Unavailable, Some(source))
     };
     channel.fail_sent(&sent.calls, epoch, &fault);
-    let places: Vec<_> = again.iter().map(|request| (request.id, request.place)).collect();
+    let places: Vec<_> = again
+        .iter()
+        .filter(|request| !request.is_uncancellable)
+        .map(|request| (request.id, request.place))
+        .collect();
     channel.with_queue(|queue| queue.requeue(again.into_iter()));
     // Withdraw the requests whose calls have ended meanwhile. Those calls could not do so themselves, because the
     // requests were not in the queue.
@@ -84,17 +126,17 @@ impl ResendBuffer {
     }
 
     /// Removes the answered requests, if enough requests or bytes have been added since the last time.
-    pub(super) fn prune_if_due(&mut self, channel: &Channel) {
+    pub(super) fn prune_if_due(&mut self, channel: &Channel, epoch: Epoch) {
         if self.requests.len() > 2 * self.survivors_of_last_prune + PRUNE_SLACK_REQUESTS
             || self.bytes_since_prune > self.prune_above_bytes
         {
-            self.remove_answered(channel);
+            self.remove_answered(channel, epoch);
         }
     }
 
     /// Frees answered requests now. Returns whether any are left.
-    pub(super) fn trim(&mut self, channel: &Channel) -> bool {
-        self.remove_answered(channel);
+    pub(super) fn trim(&mut self, channel: &Channel, epoch: Epoch) -> bool {
+        self.remove_answered(channel, epoch);
         self.requests.shrink_to_fit();
         !self.requests.is_empty()
     }
@@ -103,9 +145,10 @@ impl ResendBuffer {
     /// A request that survives two prunings is copied, so that it does not
     /// keep its whole batch in memory.
     #[inline(never)]
-    fn remove_answered(&mut self, channel: &Channel) {
+    fn remove_answered(&mut self, channel: &Channel, epoch: Epoch) {
         let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);
         let (limit, mut straggler_bytes) = (channel.pool().options().queue_limit, 0);
+        let mut room = RoomForCopies::default();
         self.requests.retain_mut(|request| {
             let is_old = survivors_of_last_prune > 0;
             survivors_of_last_prune -= usize::from(is_old);
@@ -117,7 +160,11 @@ impl ResendBuffer {
                 }
                 is_kept
             };
-            let is_open = channel.pool().pending().with_entry(request.id, is_needed).unwrap_or(false);
+            let is_open = channel
+                .pool()
+                .pending()
+                .with_entry(request.id, is_needed)
+                .unwrap_or_else(|| room.try_keep(channel, epoch, request));
             if is_open && is_old {
                 request.copy_out_of_batch();
             }

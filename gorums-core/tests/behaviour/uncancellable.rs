@@ -1,0 +1,279 @@
+//! The requests of an uncancellable call continue, whatever happens to the call.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
+
+use futures_util::FutureExt;
+use gorums_core::testing::{Cluster, Direction, Traffic};
+use gorums_core::{
+    Code, Configuration, NodeError, NodeErrorKind, QuorumCall, QuorumError, ReplySet, Retry, Server,
+    ServerContext, Stage, Status,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::common::*;
+
+const KIB: usize = 1 << 10;
+
+async fn connected(size: usize) -> (Cluster, Vec<Test>, Configuration) {
+    let (mut cluster, services) = faulty(Transport::Memory, size).await;
+    let nodes = cluster.configuration();
+    nodes.wait_connected().await.unwrap();
+    (cluster, services, nodes)
+}
+
+fn numbers(service: &Test) -> Vec<u64> {
+    service.seen.numbers.lock().unwrap().clone()
+}
+
+fn missed(nodes: &Configuration) -> Vec<u64> {
+    nodes.iter().map(|node| node.stats().missed).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_way_to_fail_reaches_the_live_nodes() {
+    let (mut cluster, services, nodes) = connected(3).await;
+    cluster.kill(2).await;
+    cluster.kill(3).await;
+    sleep(SECOND).await;
+    let call = |value| nodes.quorum_call(&ECHO, number(value)).uncancellable();
+    let errors: [QuorumError; 7] = [
+        call(0).all().await.unwrap_err(),
+        call(1).majority().await.unwrap_err(),
+        call(2).threshold(4).await.unwrap_err(),
+        call(3).send().majority().await.unwrap_err(),
+        call(4).correctable(2).done().await.unwrap_err(),
+        call(5).retry(Retry::up_to(2).only(|_| false)).all().await.unwrap_err(),
+        call(6).majority().with_stragglers().await.unwrap_err(),
+    ];
+    call(7).quorum(|_: &mut ReplySet<_>| None::<()>).await.unwrap_err();
+    for error in errors {
+        assert!(error.is_ambiguous() && error.nodes()[0].is_ambiguous(), "{error}");
+        assert!(!error.nodes()[0].to_string().contains("not asked"), "{error}");
+    }
+    // The default does not change.
+    assert!(!nodes.quorum_call(&ECHO, number(8)).all().await.unwrap_err().is_ambiguous());
+    sleep(SECOND).await;
+    assert_eq!(numbers(&services[0]), Vec::from_iter(0..8));
+    assert_eq!((missed(&nodes), nodes.pending()), (vec![0, 8, 8], 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropping_the_call_cancels_nothing_and_keeps_the_order() {
+    let ((_cluster, remote, nodes), local) = (connected(1).await, Test::new(1));
+    let own = Configuration::builder().local_node(1, local.clone()).connect_lazy().unwrap();
+    for (nodes, service) in [(nodes, &remote[0]), (own, &local)] {
+        let request = |number| Text { number, ..text("sleep:100") };
+        let call = |number| nodes.quorum_call(&ECHO, request(number));
+        drop(call(0).uncancellable().send());
+        let ordinary = call(1).send();
+        drop(nodes.nodes()[0].rpc(&ECHO, request(2)).uncancellable().send());
+        assert!(call(3).uncancellable().all().now_or_never().is_none());
+        timeout(10 * MS, call(4).uncancellable().all()).await.unwrap_err();
+        // It has not started.
+        drop(call(9).uncancellable().all());
+        ordinary.all().await.unwrap();
+        call(5).all().await.unwrap();
+        assert_eq!(numbers(service), Vec::from_iter(0..6));
+        assert_eq!((service.seen.cancelled.load(SeqCst), missed(&nodes)), (0, vec![0]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_idempotent_requests_are_resent_after_a_reconnect() {
+    // The second pause lets the stream free its spare memory first.
+    for pause in [MS, 11 * SECOND] {
+        let (mut cluster, services) = faulty(Transport::Memory, 1).await;
+        let nodes = cluster.configure(|builder| builder.keepalive(60 * SECOND, 60 * SECOND)).unwrap();
+        nodes.wait_connected().await.unwrap();
+        cluster.faults(1).set(Direction::ToServer, Traffic::Hold);
+        for (method, value) in [(&SAFE, 0), (&ECHO, 1), (&SAFE, 2)] {
+            drop(nodes.quorum_call(method, number(value)).no_timeout().uncancellable().send());
+        }
+        let later = nodes.quorum_call(&SAFE, number(3)).no_timeout().send();
+        // The first copies are lost with a second connection, too.
+        for pause in [pause, SECOND] {
+            sleep(pause).await;
+            cluster.faults(1).reset();
+        }
+        cluster.faults(1).set_both(Traffic::Forward);
+        later.all().await.unwrap();
+        assert_eq!((numbers(&services[0]), missed(&nodes)), (vec![0, 2, 3], vec![1]), "{pause:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn its_own_timeout_ends_a_request() {
+    let (mut cluster, services, nodes) = connected(2).await;
+    cluster.kill(2).await;
+    sleep(SECOND).await;
+    let call = |request| nodes.quorum_call(&SAFE, request).wait_for_ready(true).uncancellable();
+    drop(call(text("hang")).timeout(SECOND).send());
+    drop(call(number(1)).timeout(60 * SECOND).send());
+    sleep(10 * SECOND).await;
+    cluster.start(2).await;
+    sleep(10 * SECOND).await;
+    assert_eq!((numbers(&services[0]), numbers(&services[1])), (vec![0, 1], vec![1]));
+    assert_eq!((services[0].seen.cancelled.load(SeqCst), missed(&nodes)), (1, vec![1, 1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_end_with_the_call_and_an_attempt_timeout_cancels_nothing() {
+    let (mut cluster, services, nodes) = connected(2).await;
+    cluster.kill(2).await;
+    sleep(SECOND).await;
+    drop(nodes.quorum_call(&ECHO, number(1)).retry(Retry::until_deadline()).uncancellable().send());
+    let retry = Retry::up_to(1).attempt_timeout(100 * MS);
+    let call = nodes.quorum_call(&ECHO, Text { number: 2, ..text("sleep:500") }).wait_for_ready(true);
+    let error = call.retry(retry).uncancellable().all().await.unwrap_err();
+    assert!(error.nodes().iter().all(NodeError::is_ambiguous), "{error}");
+    cluster.start(2).await;
+    sleep(4 * SECOND).await;
+    assert_eq!((numbers(&services[0]), numbers(&services[1])), (vec![1, 2], vec![2]));
+    assert!(services.iter().all(|service| service.seen.cancelled.load(SeqCst) == 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn closing_waits_for_it_up_to_the_drain_timeout() {
+    for (request, expected) in [("sleep:300", 300 * MS), ("hang", SECOND)] {
+        let (mut cluster, services) = faulty(Transport::Memory, 1).await;
+        let (nodes, start) = (cluster.configure(|builder| builder).unwrap(), Instant::now());
+        drop(nodes.quorum_call(&ECHO, text(request)).uncancellable().send());
+        nodes.close().await;
+        assert!((expected..expected + 100 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
+        assert_eq!((numbers(&services[0]).len(), missed(&nodes)), (1, vec![u64::from(request == "hang")]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_beyond_the_queue_limit_are_missed() {
+    const CALLS: u64 = 600;
+    const LIMIT: usize = 256 * KIB;
+    let (mut cluster, services) = faulty(Transport::Memory, 1).await;
+    let nodes = cluster.configure(|builder| builder.queue_limit(LIMIT).timeout(60 * SECOND)).unwrap();
+    nodes.wait_connected().await.unwrap();
+    cluster.faults(1).set(Direction::ToServer, Traffic::Hold);
+    for number in 0..CALLS {
+        drop(nodes.quorum_call(&SAFE, Text { number, text: "x".repeat(16 * KIB) }).uncancellable().send());
+        sleep(MS).await;
+        assert!(nodes.nodes()[0].stats().queue.queued_bytes as usize <= LIMIT);
+    }
+    cluster.faults(1).reset();
+    cluster.faults(1).set_both(Traffic::Forward);
+    sleep(SECOND).await;
+    let handled = numbers(&services[0]);
+    assert!(handled.is_sorted() && (1..=LIMIT / (16 * KIB) + 1).contains(&handled.len()), "{handled:?}");
+    assert_eq!(missed(&nodes), [CALLS - handled.len() as u64]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failing_call_waits_for_room_in_the_backlog() {
+    const CALLS: u64 = 100;
+    let (mut cluster, services) = faulty(Transport::Memory, 2).await;
+    let nodes = cluster.configure(|builder| builder.queue_limit(64 * KIB)).unwrap();
+    nodes.wait_connected().await.unwrap();
+    cluster.kill(2).await;
+    sleep(SECOND).await;
+    for number in 0..CALLS {
+        let call = nodes.quorum_call(&ECHO, Text { number, text: "x".repeat(16 * KIB) }).uncancellable();
+        if number < CALLS / 2 {
+            call.all().await.unwrap_err();
+        } else {
+            call.correctable(2).done().await.unwrap_err();
+        }
+    }
+    sleep(SECOND).await;
+    assert_eq!((numbers(&services[0]), missed(&nodes)), (Vec::from_iter(0..CALLS), vec![0, CALLS]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_staged_call_or_a_failover_is_rejected() {
+    let (_cluster, services, nodes) = connected(3).await;
+    let call = || nodes.quorum_call(&SAFE, text("x"));
+    let rpc = || nodes.nodes()[0].rpc(&SAFE, text("x"));
+    let first = |error: QuorumError| error.nodes()[0].clone();
+    let anything = |_: &mut ReplySet<Text>| Some(());
+    for (error, name) in [
+        (first(call().uncancellable().staged(Stage::adaptive()).majority().await.unwrap_err()), "staged"),
+        (first(call().staged(Stage::adaptive()).uncancellable().send().first().await.unwrap_err()), "staged"),
+        (
+            first(call().staged(Stage::adaptive()).uncancellable().quorum(anything).await.unwrap_err()),
+            "staged",
+        ),
+        (rpc().uncancellable().failover(&nodes).await.unwrap_err(), "failover"),
+        (rpc().failover(&nodes).uncancellable().await.unwrap_err(), "failover"),
+        (rpc().uncancellable().failover_with(&nodes, |_| None).await.unwrap_err(), "failover"),
+    ] {
+        assert_eq!(error.status().map(Status::code), Some(Code::InvalidArgument));
+        assert!(error.to_string().contains(name) && !error.is_ambiguous(), "{error}");
+    }
+    sleep(SECOND).await;
+    assert!(services.iter().all(|service| numbers(service).is_empty()));
+}
+
+#[gorums_macros::service(crate = "::gorums_core")]
+trait Front {
+    /// Makes an uncancellable call after its own caller has gone.
+    async fn call_late(&self, ctx: &ServerContext) -> Result<(), Status>;
+    /// Waits for an uncancellable call to its own node, without releasing its turn.
+    async fn call_self(&self, is_nested: bool) -> Result<(), Status>;
+}
+
+#[derive(Clone, Default)]
+struct Gateway {
+    nodes: Arc<Mutex<Option<Configuration>>>,
+    results: Arc<Mutex<Vec<bool>>>,
+}
+
+impl Gateway {
+    fn nodes(&self) -> Configuration {
+        self.nodes.lock().unwrap().clone().unwrap()
+    }
+}
+
+impl Front for Gateway {
+    async fn call_late(&self, ctx: &ServerContext) -> Result<(), Status> {
+        ctx.cancelled().await;
+        let call =
+            || -> QuorumCall<_, _> { self.nodes().quorum_call(&ECHO, text("sleep:100")).uncancellable() };
+        drop(call().send());
+        let is_ok = call().all().await.is_ok();
+        self.results.lock().unwrap().push(is_ok);
+        Ok(())
+    }
+
+    async fn call_self(&self, is_nested: bool) -> Result<(), Status> {
+        if !is_nested {
+            let error = self.nodes().nodes()[0].call_self(true).uncancellable().await.unwrap_err();
+            assert!(matches!(error.kind(), NodeErrorKind::Status(_)) && error.is_ambiguous(), "{error}");
+        }
+        self.results.lock().unwrap().push(is_nested);
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_inherits_neither_the_deadline_nor_the_cancellation_of_a_handler() {
+    let ((_cluster, services, nodes), gateway) = (connected(1).await, Gateway::default());
+    *gateway.nodes.lock().unwrap() = Some(nodes);
+    let served = gateway.clone();
+    let mut front =
+        Cluster::in_memory(1, move |_| Server::builder().add_service(FrontServer::new(served.clone()))).await;
+    let front = front.configuration();
+    front.nodes()[0].call_late().timeout(SECOND).await.unwrap_err();
+    timeout(SECOND, front.nodes()[0].call_late()).await.unwrap_err();
+    sleep(SECOND).await;
+    assert_eq!(*gateway.results.lock().unwrap(), [true, true]);
+    assert_eq!((numbers(&services[0]).len(), services[0].seen.cancelled.load(SeqCst)), (4, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_waits_for_its_own_turn_fails_but_its_request_runs() {
+    let gateway = Gateway::default();
+    let nodes =
+        Configuration::builder().local_node(1, FrontServer::new(gateway.clone())).connect_lazy().unwrap();
+    *gateway.nodes.lock().unwrap() = Some(nodes.clone());
+    nodes.nodes()[0].call_self(false).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(*gateway.results.lock().unwrap(), [false, true]);
+}
