@@ -22,4 +22,5 @@ pub use gorums_core::{
     Clients, Correctable, Decided, Decision, Each, EachFuture, FunctionRule, IntoDecision, MailboxOverflow,
     MetadataValue, NodeReply, Overflow, Quorum, QuorumFunction, QuorumFuture, QuorumUpload, ReplySet,
     RequestStream, RpcFuture, Stage, Stragglers, StreamingCall, Undecided, Unicast, Upload, UploadItem,
+    scatter,
 };

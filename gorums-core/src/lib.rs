@@ -45,7 +45,7 @@ pub use tonic::{Code, Status};
 pub use crate::call::{
     CallInterceptor, Clients, Correctable, Decided, Each, EachFuture, LeftBehind, Multicast, NodeRequest,
     QuorumCall, QuorumFuture, QuorumUpload, Replies, RequestStream, Rpc, RpcFuture, Stage, Stragglers,
-    StreamingCall, Undecided, Unicast, Upload, UploadItem,
+    StreamingCall, Undecided, Unicast, Upload, UploadItem, scatter,
 };
 pub use crate::codec::MessageError;
 #[cfg(feature = "postcard")]

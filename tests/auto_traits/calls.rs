@@ -45,6 +45,7 @@ has_traits! {
     any::<Configuration>().quorum_call(any()) => Send + Sync + Unpin;
     any::<Configuration>().stream(any()) => Send + Sync + Unpin;
     any::<Configuration>().upload(empty::<M>()) => Send + Sync + Unpin;
+    gorums::call::scatter::<M>(empty::<Vec<M>>()) => Send + Sync + Unpin;
 }
 
 // Calls of one node, and calls without replies.

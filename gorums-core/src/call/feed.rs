@@ -5,63 +5,28 @@
 //! has no [time to spare](slack).
 
 mod slack;
+pub(super) mod source;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::BytesMut;
-use futures_util::stream::{Stream, StreamExt};
 use smallvec::SmallVec;
-use sync_wrapper::SyncWrapper;
 use tokio::time::Instant;
 use tonic::Status;
 
 use self::slack::Slack;
+use self::source::{Chunks, Step};
 use crate::backlog::LeftBehind;
 use crate::backlog::budget::UPLOAD_PATIENCE;
 use crate::call::flight::Flight;
 use crate::call::stage::{Order, WouldDecide};
-use crate::codec::Format;
-use crate::codec::message::{AnyMessage, Typed};
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::RawReply;
 use crate::link::node::Node;
 use crate::link::uploads::{Chunk, READ_AHEAD, backlog_limit};
 use crate::util::alarm::Alarm;
-use crate::wire::{self, signal};
-
-/// The user's stream of requests.
-pub(super) struct Chunks {
-    poll_next: SyncWrapper<Box<PollChunk>>,
-    /// The number of requests, if the stream knows it.
-    count: Option<usize>,
-}
-
-/// Polls the stream, and encodes its next request for the call with this id.
-type PollChunk = dyn FnMut(MessageId, &mut Context<'_>) -> Poll<Option<Result<Chunk, Source>>> + Send;
-
-pub(super) fn encode_chunks<Req>(
-    codec: &'static Format<Req>,
-    requests: impl Stream<Item = Result<Req, Source>> + Send + 'static,
-) -> Chunks {
-    let mut requests = Box::pin(requests);
-    let (least, most) = requests.size_hint();
-    let poll_next: Box<PollChunk> = Box::new(move |id, cx| {
-        let encode = |message: Req| encode_chunk(id, &Typed { message, codec });
-        requests.poll_next_unpin(cx).map(|next| next.map(|request| request.and_then(encode)))
-    });
-    Chunks { poll_next: SyncWrapper::new(poll_next), count: most.filter(|most| *most == least) }
-}
-
-fn encode_chunk(id: MessageId, request: &dyn AnyMessage) -> Result<Chunk, Source> {
-    let payload = request.writable().map_err(|error| Arc::new(error) as Source)?;
-    let (outline, len) = (wire::Outline::reply(id.to_wire(), signal::DATA), payload.len());
-    let mut message = BytesMut::with_capacity(len + wire::overhead(signal::DATA));
-    wire::encode(&mut message, &outline, len, |buf| payload.write(buf));
-    Ok(Chunk { message: message.freeze(), credit_cost: signal::cost(len) })
-}
 
 pub(super) struct Feed {
     /// The source of the upload's chunks; `None` once it has ended or failed.
@@ -180,7 +145,7 @@ impl Feed {
         flight.targets.with_ids(|ids| rule(ids, &is_ready).unwrap_or_else(|| by_patience(ids)))
     }
 
-    /// Reads up to `room_bytes` bytes of chunks, and pushes them to every node.
+    /// Reads up to `room_bytes` bytes of chunks per node, and pushes them to the nodes.
     fn read_and_push_chunks(
         &mut self,
         id: MessageId,
@@ -189,7 +154,8 @@ impl Feed {
         cx: &mut Context<'_>,
     ) {
         let limit = nodes[0].channel().pool().options().transport.max_message_size;
-        let mut read = Vec::new();
+        // A source fills only one of the two.
+        let (mut shared, mut per_node) = (Vec::new(), Vec::<Vec<Chunk>>::new());
         while room_bytes > 0
             && let Some(chunks) = &mut self.chunk_source
             && let Poll::Ready(next) = chunks.poll_next.get_mut()(id, cx)
@@ -197,22 +163,29 @@ impl Feed {
             match next {
                 None => self.chunk_source = None,
                 Some(Err(error)) => return self.abort(id, nodes, error),
-                Some(Ok(chunk)) => {
-                    let len = chunk.message.len() - wire::PREFIX;
-                    if len > limit {
-                        return self.abort(id, nodes, Arc::new(wire::FrameError::TooLong { len, limit }));
+                Some(Ok(step)) => {
+                    let cost = match step.check(nodes.len(), limit) {
+                        Ok(cost) => cost,
+                        Err(error) => return self.abort(id, nodes, error),
+                    };
+                    room_bytes = room_bytes.saturating_sub(cost);
+                    self.largest_chunk_cost = self.largest_chunk_cost.max(cost);
+                    self.slack.record_chunk(cost);
+                    match step {
+                        Step::Shared(chunk) => shared.push(chunk),
+                        Step::PerNode(chunks) => {
+                            per_node.resize_with(nodes.len(), Vec::new);
+                            per_node.iter_mut().zip(chunks).for_each(|(read, chunk)| read.push(chunk));
+                        }
                     }
-                    room_bytes = room_bytes.saturating_sub(chunk.credit_cost);
-                    self.largest_chunk_cost = self.largest_chunk_cost.max(chunk.credit_cost);
-                    self.slack.record_chunk(chunk.credit_cost);
-                    read.push(chunk);
                 }
             }
         }
-        if !read.is_empty() || self.chunk_source.is_none() {
+        if !shared.is_empty() || !per_node.is_empty() || self.chunk_source.is_none() {
             let started = std::mem::replace(&mut self.last_read_at, Instant::now());
-            for node in nodes {
-                node.channel().uploads().push(id, &read, self.chunk_source.is_none(), started);
+            for (index, node) in nodes.iter().enumerate() {
+                let read = per_node.get(index).unwrap_or(&shared);
+                node.channel().uploads().push(id, read, self.chunk_source.is_none(), started);
             }
         }
     }

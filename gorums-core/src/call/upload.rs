@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::call::choice::{Decided, Undecided};
 use crate::call::description::Description;
-use crate::call::feed::{Chunks, Feed, encode_chunks};
+use crate::call::feed::Feed;
+use crate::call::feed::source::{Chunks, Step, encode_chunks};
 use crate::call::flight::Kind;
 use crate::call::future::{Lazy, QuorumFuture};
 use crate::call::reader::Reader;
@@ -34,6 +35,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// The requests of an upload: any [`Stream`] of `Req`, or of `Result<Req, E>`.
 ///
 /// An error breaks the upload: handlers get an error instead of the end, and the call fails with the status `CANCELLED`.
+///
+/// Every node gets every request. To give each node its own, use [`scatter`](crate::scatter).
 pub trait RequestStream<Req>: Stream<Item: UploadItem<Req>> + Send + 'static {}
 
 impl<Req, S: Stream<Item: UploadItem<Req>> + Send + 'static> RequestStream<Req> for S {}
@@ -42,6 +45,14 @@ impl<Req, S: Stream<Item: UploadItem<Req>> + Send + 'static> RequestStream<Req> 
 pub trait UploadItem<Req> {
     /// The request, or why the upload cannot go on.
     fn into_request(item: Self) -> Result<Req, Box<dyn Error + Send + Sync>>;
+
+    #[doc(hidden)]
+    fn into_step(item: Self) -> Result<Step<Req>, Box<dyn Error + Send + Sync>>
+    where
+        Self: Sized,
+    {
+        Self::into_request(item).map(Step::Shared)
+    }
 }
 
 impl<Req> UploadItem<Req> for Req {
@@ -120,7 +131,7 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         requests: impl RequestStream<Req>,
         quorum: Q,
     ) -> Self {
-        let requests = requests.map(|item| UploadItem::<Req>::into_request(item).map_err(Into::into));
+        let requests = requests.map(|item| UploadItem::<Req>::into_step(item).map_err(Into::into));
         let description = Description::new(targets, &method.opening, ());
         Self { description, chunks: Some(encode_chunks(&method.request, requests)), patience: None, quorum }
     }

@@ -37,7 +37,7 @@ const UPLOAD_OVERHEAD_BYTES: usize = 4 << 10;
 /// It is about the time of the largest chunk at 10 MB/s.
 const MAX_BUSY_GAP: Duration = Duration::from_millis(500);
 
-/// One encoded message of an upload, which all nodes of the call share.
+/// One encoded message of an upload. Nodes that get the same chunk share its bytes.
 #[derive(Clone)]
 pub(crate) struct Chunk {
     pub(crate) message: Bytes,

@@ -1,0 +1,56 @@
+//! Uploads in which each node gets its own chunks.
+
+use std::error::Error;
+
+use futures_util::StreamExt;
+
+use crate::call::feed::source::Step;
+use crate::call::upload::{RequestStream, UploadItem};
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+/// Gives each node of an upload its own chunks, such as the shards of an erasure-coded object.
+///
+/// Each item of `stripes` is a `Vec` with one chunk per node, in the order of the configuration's
+/// [`nodes`](crate::Configuration::nodes). It can also be a `Result` of such a `Vec`. Pass the returned stream to any upload
+/// method; its handlers see ordinary [`Requests`](crate::Requests).
+///
+/// ```
+/// # trait Disk { fn put(&self, _: impl gorums::RequestStream<Vec<u8>>) -> gorums::QuorumUpload<()> { panic!() } }
+/// # fn encode(stripe: Vec<u8>) -> Vec<Vec<u8>> { vec![stripe; 6] }
+/// # async fn run(nodes: impl Disk, stripes: Vec<Vec<u8>>) -> Result<(), gorums::QuorumError> {
+/// use futures_util::{StreamExt, stream};
+/// use gorums::call::scatter;
+///
+/// // `encode` turns a stripe into six shards.
+/// let shards = stream::iter(stripes).map(encode);
+/// nodes.put(scatter(shards)).threshold(5).await?;
+/// # Ok(()) }
+/// ```
+///
+/// Flow control, [patience](crate::QuorumUpload::patience) with slow nodes and [`missed`](crate::NodeStats::missed) work as in any
+/// [`QuorumUpload`](crate::QuorumUpload). Nodes do not share their buffered chunks, so the limits on memory apply to each node.
+/// Keep the chunks of a stripe about the same size: a node that gets much larger ones looks like a slow node.
+///
+/// # Errors
+///
+/// An `Err` item, or a `Vec` whose length is not the number of nodes, breaks the upload on every node.
+#[doc(alias("erasure coding", "shard", "stripe"))]
+pub fn scatter<Req: 'static>(stripes: impl RequestStream<Vec<Req>>) -> impl RequestStream<Req> {
+    stripes.map(|stripe| Stripe(UploadItem::<Vec<Req>>::into_request(stripe)))
+}
+
+/// An item of [`scatter`]. It includes the error, because a second `UploadItem` impl for `Result` would break type inference for
+/// sources such as `Ok(chunk.into())`.
+struct Stripe<Req>(Result<Vec<Req>, BoxError>);
+
+impl<Req> UploadItem<Req> for Stripe<Req> {
+    fn into_request(item: Self) -> Result<Req, BoxError> {
+        item.0?;
+        Err("an item of `scatter` is not a single request: pass its stream directly to an upload".into())
+    }
+
+    fn into_step(item: Self) -> Result<Step<Req>, BoxError> {
+        item.0.map(Step::PerNode)
+    }
+}
