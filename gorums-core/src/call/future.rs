@@ -105,6 +105,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     /// # Cancel safety
     ///
     /// Dropping this future cancels the call, as dropping the call itself does.
+    #[doc(alias = "hinted handoff")]
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Replies<Resp>), QuorumError> {
         let value = poll_fn(|cx| self.poll_output(cx, Flight::poll_succeed_with_stragglers)).await?;
         let Lazy::Started(mut replies) = self.call else { unreachable!("a call that has a result was sent") };
@@ -195,6 +196,7 @@ impl<Req, Resp: Versioned + Clone> QuorumFuture<Req, Resp, NewestReply<Resp>> {
     /// # Cancel safety
     ///
     /// Dropping the future cancels the read or the write that is in progress.
+    #[doc(alias = "read repair")]
     pub async fn write_back<T, E, W>(self, write: impl FnOnce(Resp) -> W) -> Result<Resp, E>
     where
         W: IntoFuture<Output = Result<T, E>>,

@@ -225,6 +225,7 @@ macro_rules! request_interceptors {
         ///
         /// The closure is called for each node when the call starts, with the request as earlier mappings
         /// have left it. The request of each node is encoded separately.
+        #[doc(alias("scatter", "per-node"))]
         pub fn map_request<F>(self, mut map: F) -> Self
         where
             F: FnMut(&Req, &Node) -> Option<Req> + Send + 'static,

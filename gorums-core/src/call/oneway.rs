@@ -219,6 +219,7 @@ macro_rules! oneway_options {
 /// # }
 /// ```
 #[must_use = "a call does nothing until it is awaited or `send()` is called"]
+#[doc(alias("fire-and-forget", "one-way"))]
 pub struct Unicast<Req: 'static> {
     description: Description<Req, ()>,
 }
@@ -323,6 +324,7 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 /// If you drop the future of a terminal, the message is withdrawn from the nodes to which it has not been sent
 /// yet.
 #[must_use = "a call does nothing until it is awaited or `send()` is called"]
+#[doc(alias("broadcast", "fire-and-forget", "one-way"))]
 pub struct Multicast<Req: 'static> {
     description: Description<Req, ()>,
     /// The quorum that applies if the user chooses no terminal, such as `majority()`.

@@ -57,6 +57,7 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// try_join_all((1..=3).map(|number| nodes.write(number).majority())).await?;
 /// # Ok(()) }
 /// ```
+#[doc(alias("broadcast", "fan-out", "scatter-gather"))]
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited, or `send()` is called"]
 pub struct QuorumCall<Req: 'static, Resp: 'static, Q = Undecided> {
     description: Description<Req, Resp>,
@@ -175,6 +176,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// These errors are not ambiguous, and their text says that the node was not asked.
     ///
     /// [`NodeErrorKind::Cancelled`]: crate::NodeErrorKind::Cancelled
+    #[doc(alias("hedged", "hedge", "speculative", "thrifty"))]
     pub fn staged(self, stage: Stage) -> Self {
         self.configure_call(|description| description.setup.stage = Some(Box::new(stage)))
     }

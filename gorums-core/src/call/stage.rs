@@ -57,6 +57,7 @@ use crate::util::ordered::sort_by_key;
 /// and still ends at its quorum. This happens once a node has been left out by four calls, and at most every 10 s.
 /// A stage [`in_order`](Self::in_order) makes no trials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias("hedged", "hedge"))]
 pub struct Stage {
     delay: Delay,
     size: Option<usize>,

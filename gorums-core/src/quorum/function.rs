@@ -183,6 +183,12 @@ impl<T> IntoDecision for Option<T> {
 ///     }
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a quorum function",
+    label = "expected a closure that takes `&mut ReplySet<{Resp}>`, and returns an `Option` or a `Decision`",
+    note = "to wait for a number of replies, call `.threshold(n)`, `.majority()` or `.all()` instead",
+    note = "for a rule such as `quorum::majority()`, call `.decide(rule)` instead"
+)]
 pub trait QuorumFunction<Resp> {
     /// The result of the call.
     type Output;
@@ -191,6 +197,7 @@ pub trait QuorumFunction<Resp> {
     fn decide(&mut self, replies: &mut ReplySet<Resp>) -> Decision<Self::Output>;
 }
 
+#[diagnostic::do_not_recommend]
 impl<Resp, D: IntoDecision, F: FnMut(&mut ReplySet<Resp>) -> D> QuorumFunction<Resp> for F {
     type Output = D::Output;
 

@@ -94,6 +94,13 @@ pub enum Verdict {
 /// # assert_eq!(rule.reply(a, Ok(())), Verdict::Undecided);
 /// # assert_eq!(rule.reply(b, Ok(())), Verdict::Decided);
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a quorum rule for replies of type `{Resp}`",
+    label = "expected a rule, such as `quorum::majority()`",
+    note = "to wait for a `Quorum` or another `QuorumSystem`, write `.decide(quorum::gather(system))`",
+    note = "to wait for a number of replies, call `.threshold(n)`, `.majority()` or `.all()` instead",
+    note = "for a closure, call `.quorum(function)` instead"
+)]
 pub trait QuorumRule<Resp> {
     /// The result of the call.
     type Output;

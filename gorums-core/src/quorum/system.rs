@@ -40,6 +40,7 @@ pub trait QuorumSystem {
     }
 
     /// The system that needs a quorum of each of two systems.
+    #[doc(alias("joint quorum", "joint consensus"))]
     fn and<B: QuorumSystem>(self, other: B) -> BothSystems<Self, B>
     where
         Self: Sized,
