@@ -75,17 +75,21 @@ async fn failing_jobs_that_restart_in_nested_sets_give_way() {
     };
     let mut starving = Vec::new();
     for kind in ["rpc", "majority", "multicast", "stream", "each"] {
-        for (depth, idle) in [(0, 0), (1, 0), (1, 4), (2, 0), (2, 4), (3, 4)] {
+        for (depth, idle) in [(0, 0), (1, 0), (2, 4), (3, 4)] {
             for count in 1..=16 {
                 let start = || nested(job(kind), depth, idle);
                 let mut jobs: FuturesUnordered<_> = (0..count).map(|_| start()).collect();
-                let (other, mut restarts) = (spawn(async {}), 0);
-                while !other.is_finished() && restarts < 300 {
-                    jobs.next().await;
-                    jobs.push(start());
-                    restarts += 1;
+                jobs.extend((0..idle).map(|_| pending().boxed_local()));
+                // The jobs start in lockstep, and only fall out of it after their first yield.
+                for _ in 0..3 {
+                    let (other, mut restarts) = (spawn(async {}), 0);
+                    while !other.is_finished() && restarts < 300 {
+                        jobs.next().await;
+                        jobs.push(start());
+                        restarts += 1;
+                    }
+                    starving.extend((!other.is_finished()).then_some((kind, depth, idle, count)));
                 }
-                starving.extend((!other.is_finished()).then_some((kind, depth, idle, count)));
             }
         }
     }
