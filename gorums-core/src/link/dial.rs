@@ -36,6 +36,9 @@ use crate::util::task::{self, Task, boxed};
 /// before a rolling restart stops the next one.
 const PAUSE_ON_DEMAND: Duration = Duration::from_millis(850);
 const JITTER_ON_DEMAND: Duration = Duration::from_millis(100);
+/// Requests fail once the metadata was renewed during this many refused dials in a row. Each renewal resets the back-off, so
+/// metadata that changes constantly would otherwise hide the refusal for a whole burst of dials.
+const MAX_OUTDATED_REFUSALS: u32 = 4;
 
 /// What the user has given to a configuration for the nodes that it dials.
 #[derive(Clone, Default)]
@@ -74,8 +77,8 @@ struct Dialler {
     has_dialled_on_demand: bool,
     /// Present if the node has refused this channel's last dial.
     last_refusal: Option<RefusedMetadata>,
-    /// Whether requests have kept waiting after the last refusal, because the metadata was renewed during that dial.
-    was_refusal_outdated: bool,
+    /// How many refusals in a row were outdated, because the metadata was renewed during their dials.
+    outdated_refusals: u32,
     /// Whether a renewal has ended the back-off, so that the next dial has to come out of `renewal_bucket`.
     is_renewal_pending: bool,
     renewal_bucket: RenewalBucket,
@@ -96,7 +99,7 @@ impl Dialler {
             redial_state: RedialState::new(options.backoff.unwrap_or_default()),
             has_dialled_on_demand: false,
             last_refusal: None,
-            was_refusal_outdated: false,
+            outdated_refusals: 0,
             is_renewal_pending: false,
             renewal_bucket: RenewalBucket::default(),
             jitter_rng: seed.map(fastrand::Rng::with_seed),
@@ -302,18 +305,20 @@ impl Dialler {
                 (redial.fail_fast, refused_metadata) = (*fail_fast, of_main.clone());
             }
         }
-        // If the metadata was renewed during the dial, requests wait for the next one. That happens only once in a row, because the
-        // metadata may keep changing.
+        // If the metadata was renewed during the dial, requests wait for the next one. That happens only every other time, because
+        // the metadata may keep changing.
         let latest = &channel.pool().options().headers;
         let outdated = refused_metadata.as_mut().filter(|refused| refused.is_renewed(latest));
         let is_outdated = outdated.is_some();
-        self.was_refusal_outdated = is_outdated && !self.was_refusal_outdated;
-        if self.was_refusal_outdated {
+        self.outdated_refusals =
+            if is_outdated { self.outdated_refusals % MAX_OUTDATED_REFUSALS + 1 } else { 0 };
+        if self.outdated_refusals % 2 == 1 {
             redial.fail_fast = false;
         } else if let Some(refused) = outdated {
             // Nothing else will ask for this renewal, so it must not wait out a long back-off.
             refused.ignore_renewal(latest);
             redial.delay = redial.delay.min(RENEWAL_INTERVAL);
+            redial.fail_fast |= self.outdated_refusals == MAX_OUTDATED_REFUSALS;
         }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
