@@ -91,11 +91,11 @@ impl UnsentWork {
     fn abandon(self, node: &Node) {
         match self {
             // The request may have been let in or sent since the call was last polled.
-            Self::Uncancellable(_) => {
-                if self.detach(node, Waker::noop()) == Detach::Blocked {
-                    self.give_up(node);
-                }
-            }
+            Self::Uncancellable(_) => match self.detach(node, Waker::noop()) {
+                Detach::Accepted => {}
+                Detach::Blocked => _ = self.give_up(node),
+                Detach::Dropped => self.fail(node, Duration::ZERO),
+            },
             Self::Request(unsent) => node.channel().withdraw_or_cancel(unsent.id, unsent.place),
             Self::Upload(id) => node.channel().withdraw_or_cancel(id, None),
         }

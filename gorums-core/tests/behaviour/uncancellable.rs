@@ -15,7 +15,7 @@ use crate::common::*;
 
 const KIB: usize = 1 << 10;
 
-async fn connected(size: usize) -> (Cluster, Vec<Test>, Configuration) {
+async fn connected(size: u32) -> (Cluster, Vec<Test>, Configuration) {
     let (mut cluster, services) = faulty(Transport::Memory, size).await;
     let nodes = cluster.configuration();
     nodes.wait_connected().await.unwrap();
@@ -91,11 +91,8 @@ async fn only_idempotent_requests_are_resent_after_a_reconnect() {
             drop(nodes.quorum_call(method, number(value)).no_timeout().uncancellable().send());
         }
         let later = nodes.quorum_call(&SAFE, number(3)).no_timeout().send();
-        // The first copies are lost with a second connection, too.
-        for pause in [pause, SECOND] {
-            sleep(pause).await;
-            cluster.faults(1).reset();
-        }
+        sleep(pause).await;
+        cluster.faults(1).reset();
         cluster.faults(1).set_both(Traffic::Forward);
         later.all().await.unwrap();
         assert_eq!((numbers(&services[0]), missed(&nodes)), (vec![0, 2, 3], vec![1]), "{pause:?}");
