@@ -1,6 +1,6 @@
-//! The auto traits of all public futures and streams.
+//! The auto traits of all public futures, streams and handles.
 //!
-//! The compiler derives them from what a future holds, so an edit of a function's body can take one away and break a user's program.
+//! The compiler derives them from what a value holds, so a new field or an edit of a function's body can take one away and break a user's program.
 //! Each line names those that an item has had in a release. If one is lost, that line does not compile: mend the library, not the line.
 //!
 //! `.ci/shipped` also runs this without any feature, because features change what futures hold.
@@ -17,6 +17,7 @@ macro_rules! has_traits {
 
 mod calls;
 mod complete;
+mod handles;
 mod nodes;
 #[cfg(feature = "testing")]
 mod testing;
