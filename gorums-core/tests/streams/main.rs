@@ -13,6 +13,7 @@ mod replies;
 #[allow(dead_code, reason = "shared with the matrix")]
 #[path = "../matrix/route.rs"]
 mod route;
+mod scatter;
 mod stalls;
 mod uploads;
 mod world;

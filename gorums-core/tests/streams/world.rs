@@ -60,6 +60,8 @@ pub struct Blobs {
     pub paused: watch::Sender<bool>,
     /// Uploads are answered after this many parts, unless it is 0.
     pub enough: Arc<AtomicU64>,
+    /// The total length of the data in the parts that uploads have delivered.
+    pub received_bytes: Arc<AtomicU64>,
     ends: Arc<Mutex<Vec<Code>>>,
 }
 
@@ -84,6 +86,7 @@ impl Blobs {
         while let Some(part) = parts.message().await? {
             assert_eq!(part.number, count);
             count += 1;
+            self.received_bytes.fetch_add(part.data.len() as u64, SeqCst);
             if count == self.enough.load(SeqCst) {
                 break;
             }
