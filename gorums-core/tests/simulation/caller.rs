@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use gorums::quorum::{self, QuorumRule};
 use gorums::testing::catalog::CallOption;
 use gorums::testing::sim;
@@ -144,13 +144,15 @@ impl Calling {
         let quorum_call = |work| {
             let described: gorums::QuorumCall<Work, Done> =
                 QuorumTarget::quorum_call(&self.nodes, self.quorum_method(), work);
-            described.options(options.clone())
+            let described = described.options(options.clone());
+            if call.is_uncancellable { described.uncancellable() } else { described }
         };
         match call.shape {
             Shape::Rpc { node, fails_over, hint_step } => {
                 let node = self.node(node);
                 let method = if call.is_idempotent { &log.set_one } else { &log.add_one };
                 let rpc = NodeTarget::rpc(node, method, work).options(options);
+                let rpc = if call.is_uncancellable { rpc.uncancellable() } else { rpc };
                 if let Some(step) = hint_step {
                     return Box::pin(self.follow_hints(rpc, step)).await;
                 }
@@ -259,8 +261,14 @@ impl Calling {
     }
 
     async fn upload(&self, source: Source, options: CallOptions, terminal: Terminal) {
-        let upload: gorums::QuorumUpload<Done> =
-            QuorumTarget::quorum_upload(&self.nodes, &self.methods().put, self.chunks(source));
+        let (method, chunks, ids) = (&self.methods().put, self.chunks(source), self.scene.plan.nodes());
+        let upload: gorums::QuorumUpload<Done> = if source.is_scattered {
+            let stripe =
+                move |work: Work| ids.clone().map(|node| Work { node, ..work.clone() }).collect::<Vec<_>>();
+            QuorumTarget::quorum_upload(&self.nodes, method, gorums::scatter(chunks.map_ok(stripe)))
+        } else {
+            QuorumTarget::quorum_upload(&self.nodes, method, chunks)
+        };
         let mut upload = upload.options(options);
         if let Some(patience) = source.patience {
             upload = upload.patience(patience);
@@ -349,7 +357,7 @@ impl Calling {
                 sleep(pause).await;
             }
             let size = if source.too_long_from.is_some_and(|from| part >= from) { too_long } else { size };
-            Ok(Work { call, part: part as u64, padding: padding(size) })
+            Ok(Work { call, part: part as u64, padding: padding(size), node: 0 })
         };
         let end = source.breaks.then(|| Err(std::io::Error::other("the file cannot be read")));
         let this = self.clone();
@@ -359,7 +367,7 @@ impl Calling {
 
     fn work(&self) -> Work {
         let call = if self.call().options.has_metadata { 0 } else { self.number as u64 };
-        Work { call, part: 0, padding: padding(self.call().size) }
+        Work { call, part: 0, padding: padding(self.call().size), node: 0 }
     }
 
     fn stage(&self) -> Stage {

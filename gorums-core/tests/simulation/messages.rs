@@ -19,6 +19,9 @@ pub struct Work {
     #[prost(bytes = "bytes", tag = "3")]
     #[serde(with = "byte_string")]
     pub padding: Bytes,
+    /// The node that a scattered chunk is for; otherwise 0.
+    #[prost(uint32, tag = "4")]
+    pub node: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]

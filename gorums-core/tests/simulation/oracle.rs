@@ -7,6 +7,7 @@ mod failover;
 mod limits;
 mod missed;
 mod order;
+mod uncancellable;
 
 use std::fmt::Display;
 
@@ -74,6 +75,7 @@ pub fn judge(plan: &Plan, record: &mut Record) {
         ends::judge(case, &record.runs, &mut verdict);
         effects::judge(case, &mut verdict);
         failover::judge(case, &mut verdict);
+        uncancellable::judge(case, &cases, &load, &mut verdict);
         errors::judge(case, &cases, &load, &mut verdict);
     }
     order::judge(plan, &record.runs, &mut verdict);

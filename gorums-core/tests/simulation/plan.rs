@@ -38,6 +38,10 @@ pub enum Feature {
     Stragglers,
     Interceptors,
     DroppedCalls,
+    /// Some rpcs and quorum calls are uncancellable.
+    Uncancellable,
+    /// Some quorum uploads give each node its own chunks.
+    Scatter,
     StalledCallers,
     SlowReaders,
     Release,
@@ -74,6 +78,8 @@ impl Feature {
         Self::Stragglers,
         Self::Interceptors,
         Self::DroppedCalls,
+        Self::Uncancellable,
+        Self::Scatter,
         Self::StalledCallers,
         Self::SlowReaders,
         Self::Release,

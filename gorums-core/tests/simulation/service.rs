@@ -292,6 +292,10 @@ impl Handling<'_> {
             if (chunk.call as usize, chunk.part as usize) != (self.number, part) {
                 self.violation("G1 order of chunks", &format!("chunk {} came as number {part}", chunk.part));
             }
+            sim::count("a node got its own chunk", source.is_scattered.into());
+            if chunk.node != if source.is_scattered { self.replica.node } else { 0 } {
+                self.violation(NOT_EQUAL, &format!("chunk {part} is that of node {}", chunk.node));
+            }
             self.check_padding(&chunk);
             self.update(|run| run.has_effect = true);
             self.pause().await?;

@@ -220,7 +220,7 @@ fn cancellation_travels(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict)
         Shape::Rpc { .. } | Shape::Upload { .. } | Shape::Stream { .. } => true,
         _ => case.call.rule() == Some(Rule::All),
     };
-    if !case.called.was_dropped || !needs_all {
+    if !case.called.was_dropped || !needs_all || case.call.is_uncancellable {
         return;
     }
     let due = dropped.time + CANCELLATION;

@@ -128,15 +128,8 @@ impl Causes<'_> {
         self.cases.iter().filter(|other| other.started.time <= *self.time.end())
     }
 
-    /// Whether the client has given the queue of this node and order key more than so many times its limit.
     fn can_fill_queue(&self, error: &NodeError, times: usize) -> bool {
-        let Case { call, plan, .. } = self.case;
-        let shares_queue = |other: &&Case<'_>| {
-            (other.call.client, other.call.options.order_key) == (call.client, call.options.order_key)
-                && other.call.may_reach(error.node().get())
-        };
-        let bytes = |other: &Case<'_>| other.call.request_bytes(&plan.swarm) + QUEUE_OVERHEAD;
-        exceeds(self.earlier().filter(shares_queue).map(bytes), times * plan.swarm.limits.queue)
+        can_fill_queue(self.case, self.earlier(), error.node().get(), times)
     }
 
     /// An overload begins after requests have missed their deadlines, or when a queue is so long that they are bound to.
@@ -151,6 +144,7 @@ impl Causes<'_> {
         };
         plan.has_admission_control()
             && !call.options.is_essential
+            && !call.is_uncancellable
             && self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
     }
 
@@ -165,4 +159,20 @@ impl Causes<'_> {
                 self.case.call.may_reach(node) && other.runs_at(node).all(|run| run.started.time >= too_late)
             })
     }
+}
+
+/// Whether the `earlier` calls have given the queue that `case` uses at this node more than so many times its limit.
+pub fn can_fill_queue<'a, 'b: 'a>(
+    case: &Case<'_>,
+    earlier: impl Iterator<Item = &'a Case<'b>>,
+    node: u32,
+    times: usize,
+) -> bool {
+    let Case { call, plan, .. } = case;
+    let shares_queue = |other: &&Case<'_>| {
+        (other.call.client, other.call.options.order_key) == (call.client, call.options.order_key)
+            && other.call.may_reach(node)
+    };
+    let bytes = |other: &Case<'_>| other.call.request_bytes(&plan.swarm) + QUEUE_OVERHEAD;
+    exceeds(earlier.filter(shares_queue).map(bytes), times * plan.swarm.limits.queue)
 }

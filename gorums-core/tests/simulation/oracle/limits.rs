@@ -85,8 +85,12 @@ impl<'a> Load<'a> {
         error: &NodeError,
         time: &RangeInclusive<Duration>,
     ) -> bool {
-        let node = error.node().get();
-        is_exhausted(error) && (self.can_exceed_rate(client, node, time) || self.can_fill_memory(node, time))
+        is_exhausted(error) && self.can_refuse(client, error.node().get(), time)
+    }
+
+    /// Whether a request of this caller can have met a limit on peers during this time.
+    pub fn can_refuse(&self, client: Option<usize>, node: u32, time: &RangeInclusive<Duration>) -> bool {
+        self.can_exceed_rate(client, node, time) || self.can_fill_memory(node, time)
     }
 
     /// Whether the node can have disconnected a peer for its memory, so lately that the peer has not recovered.

@@ -1,4 +1,4 @@
-//! G5: a node is counted as missing each successful write that it lacks, and no other, so that its users know to repair it.
+//! G5: a node is counted as missing each successful or uncancellable write that it lacks, and no other, so that its users know to repair it.
 //!
 //! `missed` is one number for each node, so the oracle finds the request behind each rise. What the node has done tells whether
 //! a request must be counted, may be, or must not, and during which time. Each request that must be counted needs a rise of its
@@ -86,6 +86,14 @@ fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
             matches!(case.call.kind, CallKind::QuorumCall | CallKind::QuorumUpload | CallKind::Each);
         // A caller that drops its call may do so after the quorum, while the call waits for stragglers or for room.
         let can_have_succeeded = has_succeeded || case.called.result.is_none();
+        if case.call.is_uncancellable {
+            let is_certain = lacks_two_way(case, node)?;
+            return Some(Miss {
+                call: Some(case.number),
+                is_certain,
+                time: case.started.time..=counted_by(case, node),
+            });
+        }
         if !is_write || case.call.is_staged() || !can_have_succeeded {
             return None;
         }
@@ -137,7 +145,7 @@ fn counted_by(case: &Case<'_>, node: u32) -> Duration {
     waits_until.saturating_add(if has_answered { MS } else { SECOND })
 }
 
-fn deadline(case: &Case<'_>) -> Duration {
+pub fn deadline(case: &Case<'_>) -> Duration {
     case.call.timeout().map_or(Duration::MAX, |timeout| case.started.time + timeout)
 }
 

@@ -20,6 +20,7 @@ pub struct Call {
     pub kind: CallKind,
     pub shape: Shape,
     pub is_idempotent: bool,
+    pub is_uncancellable: bool,
     /// The bytes in each request.
     pub size: usize,
     pub options: Options,
@@ -111,6 +112,8 @@ pub struct Source {
     pub too_long_from: Option<usize>,
     /// It ends with an error.
     pub breaks: bool,
+    /// Each node gets its own chunks.
+    pub is_scattered: bool,
     pub patience: Option<Duration>,
 }
 
@@ -216,11 +219,15 @@ impl Call {
         }
         // `each` repeats its function whether or not that is safe.
         let is_idempotent = chance(0.5) || kind == CallKind::Each && options.retry.is_some();
+        let is_uncancellable = matches!(kind, CallKind::Rpc | CallKind::QuorumCall)
+            && !shape.is_staged()
+            && swarm.uses(Feature::Uncancellable, 0.5);
         Self {
             client,
             kind,
             shape,
             is_idempotent,
+            is_uncancellable,
             size,
             options,
             caller,
@@ -406,7 +413,11 @@ impl Shape {
             },
             CallKind::Upload => Self::Upload { node, source: Source::draw(swarm, parts(size)) },
             CallKind::QuorumUpload => {
-                Self::QuorumUpload { terminal, source: Source::draw(swarm, parts(size)) }
+                let is_scattered = swarm.uses(Feature::Scatter, 0.6);
+                Self::QuorumUpload {
+                    terminal,
+                    source: Source { is_scattered, ..Source::draw(swarm, parts(size)) },
+                }
             }
             CallKind::Each => Self::Each { terminal, is_staged },
         }
@@ -424,6 +435,7 @@ impl Source {
                 .uses(Feature::TooLongMessages, 0.3)
                 .then(|| number(1..=chunks / 2 + 1).min(chunks.saturating_sub(2))),
             breaks: swarm.uses(Feature::DroppedCalls, 0.1),
+            is_scattered: false,
             patience: chance(0.1).then(|| millis(50..=1_000)),
         }
     }
