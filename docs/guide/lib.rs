@@ -37,6 +37,7 @@ mod pages {
         call_options: "call-options.md"
         interceptors: "interceptors.md"
         ordering: "ordering.md"
+        cancellation: "cancellation.md"
         replication: "replication.md"
         failures: "failures.md"
         symmetric: "symmetric.md"

@@ -41,6 +41,7 @@ const NOT_RECIPES: &[&str] = &[
     "calls.md#send-now-and-in-order/2",
     "calls.md#streaming-quorum-calls",
     "calls.md#streaming-quorum-calls/2",
+    "cancellation.md",
     "committees.md#validators-in-one-page",
     "concepts.md",
     "failures.md",

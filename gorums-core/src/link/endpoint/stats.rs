@@ -42,7 +42,8 @@ pub struct NodeStats {
     /// replied, or it has not replied 2 s after the deadline. In the last two cases, it may have handled the request.
     ///
     /// A call of [`each`](crate::ConfigurationExt::each) counts if its function did not succeed for the node. A one-way
-    /// message counts if its call succeeded without sending it, or the node refused it. Staged calls, failovers and streaming calls never count.
+    /// message counts if its call succeeded without sending it, or the node refused it. An
+    /// [uncancellable](crate::QuorumCall::uncancellable) call counts even if it fails or is dropped. Staged calls, failovers and streaming calls never count.
     pub missed: u64,
     /// Replies that arrived after their call had ended, or that belong to no call.
     pub late_replies: u64,

@@ -85,6 +85,175 @@ fn fragments_are_written_and_read() {
     });
 }
 
+#[test]
+fn a_joint_quorum_has_a_majority_of_each_layout() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(5, place).await;
+        let (old, new) = (cluster.nodes.only([1, 2, 3]), cluster.nodes.only([3, 4, 5]));
+        let write = async |_| {
+            recipe!("recipes.md#a-majority-in-each-of-two-layouts");
+            for layout in [&old, &new] {
+                assert!(stored.iter().filter(|(node, ())| layout.contains(*node)).count() >= 2);
+            }
+            Ok(())
+        };
+        cluster.survive_all(|| &write).await;
+    });
+}
+
+mod two_phase_commit {
+    use std::cell::RefCell;
+    use std::collections::BTreeSet;
+    use std::sync::{Arc, Mutex};
+
+    use crate::harness::{self, Cluster, ONE_TIMEOUT};
+
+    recipe!("recipes.md#two-phase-commit");
+
+    /// It survives the crashes of its node.
+    #[derive(Default)]
+    struct Disk {
+        prepared: Mutex<BTreeSet<u64>>,
+        committed: Mutex<BTreeSet<u64>>,
+    }
+
+    impl Participant for Disk {
+        async fn prepare(&self, id: u64, _: String) -> Result<(), Status> {
+            self.prepared.lock().unwrap().insert(id);
+            Ok(())
+        }
+
+        async fn finish(&self, id: u64, commit: bool) -> Result<(), Status> {
+            if self.prepared.lock().unwrap().remove(&id) && commit {
+                self.committed.lock().unwrap().insert(id);
+            }
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn every_participant_learns_every_outcome() {
+        harness::run(async |place| {
+            let disks: [Arc<Disk>; 3] = Default::default();
+            let served = disks.clone();
+            let cluster = Cluster::serving(3, place, move |node, index| {
+                node.add_service(ParticipantServer::from_arc(served[index].clone()))
+            })
+            .await;
+            let committed = RefCell::new(BTreeSet::new());
+            let operation = async |id| {
+                transact(&cluster.nodes, id, "x".into()).await?;
+                committed.borrow_mut().insert(id);
+                Ok(())
+            };
+            for outage in cluster.outages() {
+                let report = cluster.endure(outage, || &operation).await;
+                if outage.fault.is_some() { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unharmed() }
+                for disk in &disks {
+                    assert_eq!(*disk.prepared.lock().unwrap(), BTreeSet::new(), "{outage:?}");
+                    assert_eq!(*disk.committed.lock().unwrap(), *committed.borrow(), "{outage:?}");
+                }
+            }
+        });
+    }
+}
+
+mod lock {
+    use std::cell::Cell;
+    use std::sync::Arc;
+
+    use tokio::time::sleep;
+
+    use crate::harness::{self, Cluster};
+
+    recipe!("recipes.md#a-distributed-lock");
+
+    #[test]
+    fn has_one_holder_and_leaves_no_node_locked() {
+        harness::run(async |place| {
+            let holders: [Arc<Holder>; 3] = Default::default();
+            let served = holders.clone();
+            let mut cluster = Cluster::serving(3, place, move |node, index| {
+                node.add_service(LocksServer::from_arc(served[index].clone()))
+            })
+            .await;
+            cluster.crowd = 5;
+            let (owners, latest_holder) = (Cell::new(0), Cell::new(0));
+            let operation = async |number| {
+                let _guard = loop {
+                    owners.update(|owner| owner + 1);
+                    match acquire(&cluster.nodes, owners.get()).await {
+                        Ok(guard) => break guard,
+                        Err(_) => sleep(Duration::from_millis(1 + owners.get() % 7)).await,
+                    }
+                };
+                latest_holder.set(number);
+                sleep(Duration::from_millis(5)).await;
+                assert_eq!(latest_holder.get(), number);
+                Ok(())
+            };
+            for outage in cluster.outages() {
+                cluster.endure(outage, || &operation).await.assert_unharmed();
+                assert!(holders.iter().all(|holder| holder.0.lock().unwrap().is_none()), "{outage:?}");
+            }
+        });
+    }
+}
+
+mod large_object {
+    use std::collections::BTreeSet;
+    use std::sync::{Arc, Mutex};
+
+    use futures_util::stream;
+
+    use crate::harness::{self, Cluster};
+
+    recipe!("recipes.md#a-large-erasure-coded-object");
+
+    const STRIPES: usize = 20;
+
+    /// Each shard has the number of its object, and the index of its node.
+    fn encode(stripe: Bytes) -> Vec<Bytes> {
+        (0..6).map(|index| [&stripe[..], &[index; 64 << 10]].concat().into()).collect()
+    }
+
+    /// The index of a node, and the objects of which nodes have all their shards.
+    struct Drive(usize, Arc<Mutex<BTreeSet<(u64, usize)>>>);
+
+    impl Shards for Drive {
+        async fn put(&self, mut shards: Requests<Bytes>) -> Result<(), Status> {
+            let (mut object, mut count) = (0, 0);
+            while let Some(shard) = shards.message().await? {
+                assert_eq!(usize::from(shard[8]), self.0);
+                (object, count) = (u64::from_le_bytes(shard[..8].try_into().unwrap()), count + 1);
+            }
+            assert_eq!(count, STRIPES);
+            self.1.lock().unwrap().insert((object, self.0));
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn five_nodes_have_all_of_their_shards() {
+        harness::run(async |place| {
+            let stored = Arc::<Mutex<BTreeSet<_>>>::default();
+            let shared = stored.clone();
+            let mut cluster = Cluster::serving(6, place, move |node, index| {
+                node.add_service(ShardsServer::new(Drive(index, shared.clone())))
+            })
+            .await;
+            cluster.crowd = 3;
+            let operation = async |object: u64| {
+                let stripes = (0..STRIPES).map(move |_| Ok(Bytes::copy_from_slice(&object.to_le_bytes())));
+                store(&cluster.nodes, stream::iter(stripes)).await?;
+                assert!(stored.lock().unwrap().range((object, 0)..(object + 1, 0)).count() >= 5);
+                Ok(())
+            };
+            cluster.survive_all(|| &operation).await;
+        });
+    }
+}
+
 mod snapshot {
     use crate::harness::{self, Cluster};
 
