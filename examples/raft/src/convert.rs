@@ -132,7 +132,7 @@ impl From<AppendEntriesResponse<Types>> for proto::AppendReply {
             AppendEntriesResponse::Conflict => Conflict(proto::Conflict {}),
             AppendEntriesResponse::HigherVote(vote) => Higher((&vote).into()),
         };
-        Self { result: Some(result), free_bytes: None }
+        Self { result: Some(result), free_bytes: None, election_timeout_ms: None }
     }
 }
 

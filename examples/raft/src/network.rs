@@ -6,6 +6,7 @@ mod contact;
 mod inbound;
 mod outbound;
 mod peers;
+mod promises;
 mod standing;
 
 pub(crate) use self::admission::Admission;
@@ -13,6 +14,7 @@ pub(crate) use self::contact::LeaderContact;
 pub(crate) use self::inbound::{FILES_ARE_GONE, PeerService, check_certificate};
 pub(crate) use self::outbound::network;
 pub(crate) use self::peers::{Connect, Peers, Release};
+pub(crate) use self::promises::Promises;
 pub(crate) use self::standing::{FIRST_START, Standing};
 
 /// The order key of calls that are forwarded to the leader. No lane uses it.

@@ -11,6 +11,7 @@ mod forward;
 mod handover;
 mod joint;
 mod leadership;
+mod lease;
 mod membership;
 mod meters;
 mod proposals;
@@ -169,10 +170,11 @@ impl Node {
         let is_new = log.read_vote().await?.is_none();
         let (summary, disks) = (log.summary()?, log.open_disks().await?);
         let (roster, requests) = mpsc::channel(1);
-        let votes_from = Instant::now() + if is_new { Duration::ZERO } else { options.election_timeout };
-        let peers = Arc::new(Peers::new(options.id, connect, options.heartbeat_interval, knowledge.clone()));
+        let promise = lease::longest_promise(&log, options.election_timeout, is_new).await?;
+        let votes_from = Instant::now() + if is_new { Duration::ZERO } else { promise };
+        let peers = Arc::new(Peers::new(&options, connect, knowledge.clone()));
         let (observed, leadership) = watch::channel(Leadership::Following { leader: None, term: 0 });
-        let network = network(peers.clone(), leadership.clone(), &options);
+        let network = network(peers.clone(), leadership.clone(), votes_from, &options);
         let starting = Raft::new(options.id, Arc::new(config), network, log.clone(), machine);
         let raft = DeterministicRng::<TokioRuntime>::scope(options.seed, starting).await;
         let raft = raft.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
@@ -216,6 +218,9 @@ impl Node {
         if summary.is_used {
             node.spawn(node.clone().ask_witnesses());
         }
+        if promise > node.options().election_timeout {
+            node.spawn(node.clone().retire_old_timeout(log.clone(), promise));
+        }
         node.spawn(node.clone().track_acknowledgements(log.clone()));
         node.spawn(node.clone().audit_log(log.clone()));
         node.spawn(node.clone().stop_on_flaw(log));
@@ -229,7 +234,8 @@ impl Node {
     fn spawn_parts(&self, observed: watch::Sender<Leadership>) {
         let Inner { raft, options, .. } = &*self.inner;
         let timeout = options.election_timeout;
-        self.spawn(leadership::observe(raft.clone(), timeout, observed));
+        self.spawn(leadership::observe(raft.clone(), self.inner.peers.clone(), timeout, observed));
+        self.spawn(self.clone().renew_short_promises());
         let inner = self.inner.clone();
         self.spawn(async move { inner.reads.run(inner.raft.clone(), timeout).await });
         let inner = self.inner.clone();
@@ -267,6 +273,7 @@ impl Node {
             peers: self.inner.peers.clone(),
             contact: self.inner.contact.clone(),
             monitor: self.disk().clone(),
+            election_timeout: self.inner.options.election_timeout,
             votes_from: *votes_from,
             first_audit: self.inner.first_audit.clone(),
             certified,

@@ -15,6 +15,8 @@ pub struct Options {
     pub heartbeat_interval: Duration,
     /// How long a follower waits for the leader before it stands for election: between this and twice this. Also the time
     /// within which a leader has to be confirmed by a quorum. 1 s.
+    ///
+    /// Nodes may use different values. After a restart, a node stays out of elections for the longer of its old and its new one.
     pub election_timeout: Duration,
     /// How long a call of a client may take that has no deadline; 5 s.
     pub call_timeout: Duration,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use common::monitor::Monitor;
 use gorums::{ServerContext, Status};
@@ -28,6 +29,9 @@ use crate::types::{LogId, SnapshotMeta, Types, Vote, term_of};
 /// The free bytes that a follower reports if its files are gone, so that leaders of all releases refuse new values.
 pub(crate) const FILES_ARE_GONE: u64 = 0;
 
+/// The reason why a node stays out of elections for a while after its start.
+pub(super) const RESTARTED: &str = "this node has restarted, and a leader may still rely on its last answer";
+
 /// Serves the peers.
 #[derive(Debug)]
 pub(crate) struct PeerService {
@@ -38,6 +42,7 @@ pub(crate) struct PeerService {
     pub(crate) peers: Arc<Peers>,
     pub(crate) contact: LeaderContact,
     pub(crate) monitor: Monitor,
+    pub(crate) election_timeout: Duration,
     /// Before this, the node votes only if the leader itself has asked for the election.
     pub(crate) votes_from: Instant,
     /// Until this is cancelled, the node compares its log with that of the leader, and takes no entries.
@@ -150,13 +155,18 @@ impl Peer for PeerService {
             Ok(()) => self.monitor.free().map(|free| free.max(FILES_ARE_GONE + 1)),
             Err(_) => Some(FILES_ARE_GONE),
         };
-        Ok(AppendReply { free_bytes, ..response.into() })
+        let election_timeout_ms = Some(self.election_timeout.as_millis() as u64);
+        Ok(AppendReply { free_bytes, election_timeout_ms, ..response.into() })
     }
 
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {
         self.check(ctx, request.candidate, request.last.is_some_and(|last| last.index > 0))?;
         ctx.release();
         if !request.transfer {
+            // A handler outlives its call, so those of a long wait would pile up.
+            if ctx.deadline().is_some_and(|deadline| deadline < self.votes_from) {
+                return Err(Status::unavailable(RESTARTED));
+            }
             // If it were refused, the candidate would wait for another election timeout before it asks again.
             sleep_until(self.votes_from).await;
             self.check_directory()?;

@@ -12,11 +12,13 @@ use openraft::raft::{
 };
 use prost::Message;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 use crate::cluster_id::Assignment;
 use crate::convert::{self, Malformed, vote_request};
 use crate::network::admission::introduction;
 use crate::network::contact::mark_unconfirmed;
+use crate::network::inbound::RESTARTED;
 use crate::network::peers::{Peers, Release};
 use crate::network::standing::mark_veteran;
 use crate::options::{Defect, Options};
@@ -34,6 +36,7 @@ type RpcError = RPCError<Types>;
 pub(crate) fn network(
     peers: Arc<Peers>,
     leadership: watch::Receiver<Leadership>,
+    votes_from: Instant,
     options: &Options,
 ) -> Network<Types, PeerTransport> {
     let turn = options.has(Defect::SerialSends).then(|| Arc::new(Semaphore::new(1)));
@@ -46,6 +49,7 @@ pub(crate) fn network(
             node,
             peers: peers.clone(),
             leadership: leadership.clone(),
+            votes_from,
             snapshot_chunk,
             turn: turn.clone(),
             has_one_order,
@@ -61,6 +65,8 @@ pub(crate) struct PeerTransport {
     node: Node,
     peers: Arc<Peers>,
     leadership: watch::Receiver<Leadership>,
+    /// Before this, the node campaigns only if the leader itself has asked for the election.
+    votes_from: Instant,
     snapshot_chunk: usize,
     /// With the defect of serial sends, only its holder may send.
     turn: Option<Arc<Semaphore>>,
@@ -91,8 +97,12 @@ impl PeerTransport {
         rpc.await.map_err(|error| rpc_error(&error))
     }
 
-    /// Keeps a node from being elected while it lacks an entry that it has acknowledged.
-    fn check_candidacy(&self) -> Result<(), RpcError> {
+    /// Keeps a node from being elected while it lacks an entry that it has acknowledged, or while a promise from before its
+    /// restart may still be in force. A sole voter calls nobody, so it is never held up.
+    fn check_candidacy(&self, request: &VoteRequest<Types>) -> Result<(), RpcError> {
+        if !request.leadership_transfer && Instant::now() < self.votes_from {
+            return Err(Unreachable::from_string(RESTARTED).into());
+        }
         match self.peers.acknowledgements.missing_entry() {
             Some(_) => Err(Unreachable::from_string("this node has to catch up first").into()),
             None => Ok(()),
@@ -134,13 +144,19 @@ impl Transport<Types> for PeerTransport {
         call: Call,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
         self.check_release(&request.entries)?;
+        let (term, sent) = (request.vote.leader_id.term, Instant::now());
         let reply = self.send(self.node.append(request.into()), call).await?;
         self.peers.record_free_bytes(self.target, reply.free_bytes);
-        reply.try_into().map_err(malformed)
+        let timeout = reply.election_timeout_ms.map(Duration::from_millis);
+        let response = reply.try_into().map_err(malformed)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.peers.promises.record(self.target, term, sent, timeout);
+        }
+        Ok(response)
     }
 
     async fn vote(&self, request: VoteRequest<Types>, call: Call) -> Result<VoteResponse<Types>, RpcError> {
-        self.check_candidacy()?;
+        self.check_candidacy(&request)?;
         self.send(self.node.request_vote(vote_request(&request, false)), call)
             .await?
             .try_into()
@@ -152,7 +168,7 @@ impl Transport<Types> for PeerTransport {
         request: VoteRequest<Types>,
         call: Call,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.check_candidacy()?;
+        self.check_candidacy(&request)?;
         self.send(self.node.request_vote(vote_request(&request, true)), call)
             .await?
             .try_into()

@@ -10,6 +10,8 @@ use tokio::sync::watch;
 
 use crate::cluster_id::SharedKnowledge;
 use crate::network::acknowledgements::Acknowledgements;
+use crate::network::promises::Promises;
+use crate::options::Options;
 use crate::proto::Member;
 use crate::types::Id;
 
@@ -37,6 +39,7 @@ pub(crate) struct Peers {
     /// The voters that are known to have taken part, and so must have a log.
     pub(crate) veterans: watch::Sender<BTreeSet<Id>>,
     pub(crate) acknowledgements: Acknowledgements,
+    pub(crate) promises: Promises,
 }
 
 struct Link {
@@ -47,20 +50,16 @@ struct Link {
 }
 
 impl Peers {
-    pub(crate) fn new(
-        id: Id,
-        connect: Connect,
-        heartbeat_interval: Duration,
-        knowledge: SharedKnowledge,
-    ) -> Self {
+    pub(crate) fn new(options: &Options, connect: Connect, knowledge: SharedKnowledge) -> Self {
         Self {
             links: Mutex::default(),
             connect,
-            heartbeat_interval,
+            heartbeat_interval: options.heartbeat_interval,
             knowledge,
             withheld: watch::Sender::new(0),
             veterans: watch::Sender::default(),
-            acknowledgements: Acknowledgements::new(id),
+            acknowledgements: Acknowledgements::new(options.id),
+            promises: Promises::new(options),
         }
     }
 

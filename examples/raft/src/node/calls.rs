@@ -85,11 +85,11 @@ impl Node {
             self.leads()?;
             let index = match consistency {
                 _ if self.inner.options.has(Defect::ReadsWithoutReadIndex) => return self.leads(),
-                // The engine's own lease is twice as long: a follower that is restarted may stand for election within it.
-                Consistency::Lease => {
+                // The engine's own lease is twice as long, and ignores both restarts and the followers' timeouts.
+                Consistency::Lease if self.is_confirmed() => {
                     reads::lease_index(&self.inner.raft, self.inner.options.election_timeout).await?
                 }
-                Consistency::Linearizable | Consistency::Stale => None,
+                Consistency::Lease | Consistency::Linearizable | Consistency::Stale => None,
             };
             let index = match index {
                 Some(index) => index,

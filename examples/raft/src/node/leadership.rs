@@ -1,8 +1,9 @@
 //! Who leads, and whether that is certain: the check that the engine leaves to its user.
 //!
 //! A leader that is cut off from its followers goes on as leader until it hears of another. Here it counts as one only while
-//! a quorum has acknowledged it within the election timeout, the time after which the others may have elected another.
+//! it holds a *lease*: a quorum has acknowledged it within its election timeout, and their [promises](Promises) are in force.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -10,6 +11,7 @@ use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use crate::network::{Peers, Promises};
 use crate::node::breaker::Leader;
 use crate::proto::LeaderHint;
 pub use crate::role::Leadership;
@@ -35,6 +37,8 @@ struct Facts {
     elected: Option<u64>,
     /// When a quorum last acknowledged it.
     acknowledged: Option<Instant>,
+    /// When the promises of its followers expire.
+    promised: Option<Instant>,
     alone: bool,
     term: u64,
     leader: Option<LeaderHint>,
@@ -51,8 +55,8 @@ struct Judge {
 impl Judge {
     /// Who leads, and until when that is certain if nothing is heard.
     fn judge(&mut self, facts: Facts, now: Instant) -> (Leadership, Option<Instant>) {
-        let Facts { elected, acknowledged, alone, term, leader } = facts;
-        let confirmed_until = acknowledged.map(|at| at + self.timeout);
+        let Facts { elected, acknowledged, promised, alone, term, leader } = facts;
+        let confirmed_until = acknowledged.map(|at| at + self.timeout).min(promised);
         let (leadership, until) = match elected {
             None => (Leadership::Following { leader, term }, None),
             Some(term) if alone || confirmed_until.is_some_and(|until| now < until) => {
@@ -70,12 +74,17 @@ impl Judge {
 }
 
 /// Keeps up with who leads, until the engine stops.
-pub(crate) async fn observe(raft: Raft, timeout: Duration, leadership: watch::Sender<Leadership>) {
+pub(crate) async fn observe(
+    raft: Raft,
+    peers: Arc<Peers>,
+    timeout: Duration,
+    leadership: watch::Sender<Leadership>,
+) {
     let mut metrics = raft.metrics();
     let last = leadership.borrow().clone();
     let mut judge = Judge { timeout, epochs: 0, last };
     loop {
-        let facts = facts(&metrics.borrow_watched());
+        let facts = facts(&metrics.borrow_watched(), &peers.promises);
         let (now, until) = judge.judge(facts, Instant::now());
         leadership.send_if_modified(|known| {
             let changed = *known != now;
@@ -112,7 +121,12 @@ pub(crate) fn is_alone(metrics: &RaftMetrics<Types>) -> bool {
     metrics.membership_config.membership().get_joint_config().iter().flatten().all(|id| *id == metrics.id)
 }
 
-fn facts(metrics: &RaftMetrics<Types>) -> Facts {
+/// The time until which the followers' promises to this node rule out another leader.
+pub(crate) fn promised_until(metrics: &RaftMetrics<Types>, promises: &Promises) -> Option<Instant> {
+    promises.expiry(metrics.vote.leader_id.term, metrics.membership_config.membership().get_joint_config())
+}
+
+fn facts(metrics: &RaftMetrics<Types>, promises: &Promises) -> Facts {
     let membership = metrics.membership_config.membership();
     let address = |id: Id| membership.get_node(&id).map(|member| member.address.clone());
     let other = metrics.current_leader.filter(|leader| *leader != metrics.id);
@@ -122,6 +136,7 @@ fn facts(metrics: &RaftMetrics<Types>) -> Facts {
     Facts {
         elected: leads(metrics).then_some(metrics.vote.leader_id.term),
         acknowledged: metrics.last_quorum_acked.and_then(|at| Instant::now().checked_sub(at.elapsed())),
+        promised: promised_until(metrics, promises),
         alone: is_alone(metrics),
         term: metrics.current_term,
         leader,
@@ -150,7 +165,8 @@ mod tests {
     }
 
     fn elected(term: u64, acknowledged: Option<Instant>) -> Facts {
-        Facts { elected: Some(term), acknowledged, alone: false, term, leader: None }
+        let promised = acknowledged.map(|at| at + TIMEOUT);
+        Facts { elected: Some(term), acknowledged, promised, alone: false, term, leader: None }
     }
 
     #[test]

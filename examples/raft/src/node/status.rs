@@ -7,7 +7,7 @@ use openraft::{Instant as _, LogIdOptionExt, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
 use crate::node::Node;
-use crate::node::leadership::{Leadership, is_alone, leads};
+use crate::node::leadership::{Leadership, is_alone, leads, promised_until};
 use crate::proto::{LeaderHint, Member, NodeStatus, PeerStatus};
 use crate::types::{Id, Types};
 
@@ -47,19 +47,24 @@ impl Node {
         }
     }
 
-    /// Whether this node leads and a quorum has confirmed it within the election timeout, at this very moment. Unlike
-    /// [`leadership`](Self::leadership), which is told by a task, it holds on a process that was stopped and goes on. It
-    /// relies on clocks that run at about the same speed on all nodes. Not while leadership is being handed over, which the
-    /// engine does by itself when the leader is taken out of the cluster.
+    /// Whether this node leads and holds a lease at this very moment: a quorum has confirmed it within the election timeout. If a
+    /// follower's timeout is shorter than this node's, its confirmation lasts only that long.
+    ///
+    /// Unlike [`leadership`](Self::leadership), which a task updates, this is also right in a process that has just resumed after
+    /// a suspension. It relies on clocks that run at about the same speed on all nodes. It is false while leadership is being
+    /// handed over, which the engine does by itself when the leader is removed from the cluster.
     pub fn is_confirmed(&self) -> bool {
         let raft = self.inner.raft.metrics();
         let metrics = raft.borrow_watched();
         let timeout = self.inner.options.election_timeout;
         let handing_over = self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        let has_lease = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < timeout)
+            && promised_until(&metrics, &self.inner.peers.promises).is_some_and(|until| now < until);
         leads(&metrics)
             && metrics.membership_config.membership().get_node(&metrics.id).is_some()
-            && handing_over.is_none_or(|until| until < Instant::now())
-            && (metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < timeout) || is_alone(&metrics))
+            && handing_over.is_none_or(|until| until < now)
+            && (has_lease || is_alone(&metrics))
     }
 
     /// How many calls of clients are in progress.

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use common::monitor::Activity;
 use futures_util::{Stream, TryStreamExt, stream};
@@ -86,6 +87,15 @@ impl LogStore {
     pub(crate) async fn save_disks(&self, disks: &Disks) -> io::Result<()> {
         let disks = disks.clone();
         self.perform(move |tables| tables.save_disks(&disks)).await
+    }
+
+    /// The saved election timeout. `None` if the log is new, or was written by a release up to 0.1.6.
+    pub(crate) fn election_timeout(&self) -> io::Result<Option<Duration>> {
+        self.shared.tables.election_timeout()
+    }
+
+    pub(crate) async fn save_election_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.perform(move |tables| tables.save_election_timeout(timeout)).await
     }
 
     /// The greatest entry that was ever on this disk. The log may end before it, even without an acknowledged entry: the engine

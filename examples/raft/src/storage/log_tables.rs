@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use gorums::ClusterId;
 use prost::Message;
@@ -29,6 +30,8 @@ const DIVERGED: &[u8] = b"diverged";
 const HALF_RECOVERED: &[u8] = b"half recovered";
 /// The greatest entry that was ever removed from the end of the log. Releases up to 0.1.3 ignore it.
 const TRUNCATED: &str = "truncated";
+/// The longest election timeout on which a leader may rely, in milliseconds. Releases up to 0.1.6 ignore it.
+const ELECTION_TIMEOUT: &str = "election timeout";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
@@ -130,6 +133,16 @@ impl LogTables {
         self.put_meta(VOTE, &proto::Ballot::from(vote).encode_to_vec())
     }
 
+    pub(crate) fn election_timeout(&self) -> io::Result<Option<Duration>> {
+        let ms =
+            meta(&self.database, ELECTION_TIMEOUT)?.map(|bytes| bytes[..].try_into().map(u64::from_be_bytes));
+        Ok(ms.transpose().map_err(io::Error::other)?.map(Duration::from_millis))
+    }
+
+    pub(crate) fn save_election_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.put_meta(ELECTION_TIMEOUT, &(timeout.as_millis() as u64).to_be_bytes())
+    }
+
     pub(crate) fn summary(&self) -> io::Result<Summary> {
         summary(&self.database)
     }
@@ -167,7 +180,7 @@ impl LogTables {
             put(transaction, VOTE, &proto::Ballot::from(vote).encode_to_vec())?;
             put(transaction, DISKS, &proto::Disks::default().encode_to_vec())?;
             let mut meta = transaction.open_table(META).map_err(io::Error::other)?;
-            [COMMITTED, TRUNCATED, LOST, FLAW]
+            [COMMITTED, TRUNCATED, LOST, FLAW, ELECTION_TIMEOUT]
                 .into_iter()
                 .try_for_each(|key| meta.remove(key).map(drop).map_err(io::Error::other))
         })

@@ -15,6 +15,7 @@ mod inspection;
 mod joint;
 mod lanes;
 mod leadership;
+mod leases;
 mod membership;
 mod power;
 mod readiness;

@@ -1,0 +1,163 @@
+//! The promises on which a leader's lease rests.
+//!
+//! A follower that answers an append promises to neither vote nor campaign for one election timeout. That is the follower's own
+//! timeout, which may be shorter than the leader's, so each reply reports it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::options::Options;
+use crate::types::Id;
+
+/// A short promise is renewed halfway through, which leaves the other half for the round trip.
+const RENEWALS_PER_PROMISE: u32 = 2;
+
+/// The promises that followers have made to this node.
+#[derive(Debug)]
+pub(crate) struct Promises {
+    leader: Id,
+    election_timeout: Duration,
+    heartbeat_interval: Duration,
+    table: Mutex<Table>,
+    /// When an extra heartbeat is due, because the regular one would come too late for a promise.
+    renewal: watch::Sender<Option<Instant>>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// A transfer of leadership cancels promises, so they count only in the term in which they were made.
+    term: u64,
+    expiries: BTreeMap<Id, Instant>,
+}
+
+impl Promises {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            leader: options.id,
+            election_timeout: options.election_timeout,
+            heartbeat_interval: options.heartbeat_interval,
+            table: Mutex::default(),
+            renewal: watch::Sender::new(None),
+        }
+    }
+
+    /// Records that a follower has answered an append that was `sent` in `term`. Releases up to 0.1.6 report no `timeout`, and
+    /// are assumed to use the leader's.
+    pub(super) fn record(&self, follower: Id, term: u64, sent: Instant, timeout: Option<Duration>) {
+        let length = timeout.map_or(self.election_timeout, |timeout| timeout.min(self.election_timeout));
+        let mut table = self.table();
+        if term > table.term {
+            *table = Table { term, expiries: BTreeMap::new() };
+        }
+        if term == table.term {
+            let expiry = table.expiries.entry(follower).or_insert(sent);
+            *expiry = (*expiry).max(sent + length);
+        }
+        drop(table);
+
+        let interval = length / RENEWALS_PER_PROMISE;
+        if length < self.election_timeout && interval < self.heartbeat_interval {
+            let due = sent + interval;
+            self.renewal.send_modify(|next| *next = Some(next.map_or(due, |next| next.min(due))));
+        }
+    }
+
+    /// The time until which the promises of `term` rule out another leader. `configs` holds one set of voters, or two during a
+    /// change. Returns `None` if no majority has made a promise, or if there is only one voter.
+    pub(crate) fn expiry(&self, term: u64, configs: &[BTreeSet<Id>]) -> Option<Instant> {
+        // A sole voter promises nothing: it elects itself without waiting for a timeout.
+        if matches!(configs, [voters] if voters.len() == 1) {
+            return None;
+        }
+        let table = self.table();
+        let expiry_of = |id: &Id| table.expiries.get(id).copied().filter(|_| table.term == term);
+        let majority_expiry = |voters: &BTreeSet<Id>| {
+            let is_backed = |time: &Instant| {
+                let backers = voters.iter().filter(|id| **id == self.leader || expiry_of(id) >= Some(*time));
+                2 * backers.count() > voters.len()
+            };
+            voters.iter().filter_map(expiry_of).filter(is_backed).max()
+        };
+        let with_followers = configs.iter().filter(|voters| voters.iter().any(|id| *id != self.leader));
+        with_followers.map(majority_expiry).min().flatten()
+    }
+
+    /// Waits until a promise needs a heartbeat ahead of the regular one.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again.
+    pub(crate) async fn renewal_due(&self) {
+        let mut changes = self.renewal.subscribe();
+        loop {
+            let due = *changes.borrow_and_update();
+            tokio::select! {
+                biased;
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => break,
+                // This has the sender.
+                _ = changes.changed() => {}
+            }
+        }
+        self.renewal.send_replace(None);
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::testing::{MS, SECOND};
+
+    /// The promises to node 1, whose timeout is 1 s.
+    fn promises() -> Promises {
+        Promises::new(&Options::new(1, "node1:1"))
+    }
+
+    #[test]
+    fn a_majority_of_each_set_of_voters_backs_the_lease() {
+        let (promises, sent) = (promises(), Instant::now());
+        for id in 2..=5 {
+            promises.record(id, 1, sent, Some(id * 100 * MS));
+        }
+        for (configs, expected) in [
+            (&[&[1, 2, 3][..]][..], Some(300)),
+            (&[&[1, 2, 3, 4]], Some(300)),
+            (&[&[1, 2, 3, 4, 5]], Some(400)),
+            (&[&[2, 3, 5]], Some(300)),
+            (&[&[1, 4, 5], &[1, 2]], Some(200)),
+            (&[&[1], &[1, 5]], Some(500)),
+            (&[&[1, 4, 5], &[1, 6, 7]], None),
+            (&[&[5]], None),
+        ] {
+            let configs: Vec<BTreeSet<Id>> =
+                configs.iter().map(|ids| ids.iter().copied().collect()).collect();
+            assert_eq!(promises.expiry(1, &configs), expected.map(|ms| sent + ms * MS), "{configs:?}");
+        }
+    }
+
+    #[test]
+    fn the_leaders_timeout_is_the_default_and_the_limit() {
+        for reported in [None, Some(Duration::MAX)] {
+            let (promises, sent) = (promises(), Instant::now());
+            promises.record(2, 1, sent, reported);
+            assert_eq!(promises.expiry(1, &[[1, 2].into()]), Some(sent + SECOND));
+        }
+    }
+
+    #[test]
+    fn a_promise_counts_only_in_its_term() {
+        let (promises, sent, configs) = (promises(), Instant::now(), [[1, 2, 3].into()]);
+        promises.record(2, 1, sent, None);
+        assert_eq!(promises.expiry(3, &configs), None);
+        promises.record(3, 3, sent, Some(300 * MS));
+        promises.record(2, 1, sent, None);
+        assert_eq!(promises.expiry(3, &configs), Some(sent + 300 * MS));
+    }
+}

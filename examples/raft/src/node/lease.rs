@@ -1,0 +1,49 @@
+//! Keeps [promises](crate::network::Promises) in force: a follower's across its restart, and those to a leader between its heartbeats.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::time::sleep_until;
+
+use crate::node::Node;
+use crate::storage::LogStore;
+
+/// Returns the longest election timeout on which a leader may rely: the current one, or the one from before the restart.
+/// That value is on disk when this returns, so call it before the node answers any append.
+pub(super) async fn longest_promise(log: &LogStore, timeout: Duration, is_new: bool) -> io::Result<Duration> {
+    let saved = log.election_timeout()?;
+    let longest = saved.filter(|_| !is_new).map_or(timeout, |saved| saved.max(timeout));
+    if saved != Some(longest) {
+        log.save_election_timeout(longest).await?;
+    }
+    Ok(longest)
+}
+
+impl Node {
+    /// Saves a lowered election timeout once the promises made with the `old` one have expired. Until then, another restart has to
+    /// find the old one.
+    pub(super) async fn retire_old_timeout(self, log: LogStore, old: Duration) {
+        let new = self.inner.options.election_timeout;
+        tracing::info!(
+            "the election timeout was lowered from {old:?} to {new:?}. A leader may still rely on the old one, so this node \
+             stays out of elections for {old:?}"
+        );
+        sleep_until(self.inner.votes_from).await;
+        if let Err(error) = log.save_election_timeout(new).await {
+            tracing::warn!(
+                "cannot save the election timeout, so the next start waits for {old:?} again: {error}"
+            );
+        }
+    }
+
+    /// Sends extra heartbeats while a follower's election timeout is too short for this node's heartbeat interval. Otherwise, the
+    /// lease would lapse between any two heartbeats during a rolling restart that lowers both settings.
+    pub(super) async fn renew_short_promises(self) {
+        loop {
+            self.inner.peers.promises.renewal_due().await;
+            if self.inner.raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        }
+    }
+}

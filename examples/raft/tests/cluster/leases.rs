@@ -1,0 +1,167 @@
+//! A lease ends before another leader is elected, whatever election timeouts the nodes have, or had before a restart.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use gorums::testing::Traffic;
+use raft::proto::Put;
+use raft::testing::Cluster;
+use raft::{Consistency, Error, Node, Write};
+use tokio::time::{Instant, sleep};
+
+use crate::common::{MS, SECOND, spawn};
+
+const LONG: Duration = Duration::from_secs(5);
+const SHORT: Duration = Duration::from_millis(300);
+
+/// A cluster in which each node has its own election timeout.
+struct Mixed {
+    cluster: Cluster,
+    timeouts: Arc<Mutex<Vec<Duration>>>,
+}
+
+impl Mixed {
+    /// Starts a node for each timeout. Node 1 leads.
+    async fn start(timeouts: &[Duration]) -> Self {
+        let builder = Cluster::builder(timeouts.len() as u32);
+        let timeouts = Arc::new(Mutex::new(timeouts.to_vec()));
+        let current = timeouts.clone();
+        let builder = builder.options(move |mut options| {
+            options.election_timeout = current.lock().unwrap()[options.id as usize - 1];
+            options
+        });
+        let cluster = builder.start().await;
+        sleep(SECOND).await;
+        assert_eq!(cluster.leader().await, 1);
+        Self { cluster, timeouts }
+    }
+
+    async fn restart(&mut self, id: u32, timeout: Duration) {
+        self.cluster.kill(id).await;
+        self.timeouts.lock().unwrap()[id as usize - 1] = timeout;
+        self.cluster.start(id).await;
+    }
+
+    /// A restart heals the links to the restarted node, so call this again afterwards.
+    fn isolate_leader(&self) {
+        self.cluster.links().set_around(1, Traffic::Drop);
+    }
+
+    /// Waits until another node has replaced node 1 and committed a write. Node 1 must have given up its lease by then.
+    async fn assert_lease_ends_first(&self) {
+        let (old, begun) = (self.cluster.node(1), Instant::now());
+        let new = loop {
+            if let Some(new) = self.cluster.nodes().skip(1).find(|node| node.is_confirmed()) {
+                break new;
+            }
+            assert!(begun.elapsed() < 6 * LONG, "no other node is elected");
+            sleep(5 * MS).await;
+        };
+        new.write(Write::new(Put { key: "k".into(), value: "new".into() }), None).await.unwrap();
+        assert!(!old.is_confirmed(), "two nodes are confirmed after {:?}", begun.elapsed());
+        assert!(!old.leadership().borrow().is_leading());
+        let read = old.linearize(Consistency::Lease, Some(Instant::now() + MS)).await;
+        assert!(matches!(read, Err(Error::Unconfirmed)), "{read:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_ends_before_followers_with_shorter_timeouts_elect_a_leader() {
+    for timeouts in [&[LONG, SHORT, SHORT][..], &[LONG, LONG, SHORT, SHORT, SHORT]] {
+        let mixed = Mixed::start(timeouts).await;
+        mixed.isolate_leader();
+        mixed.assert_lease_ends_first().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_minority_with_a_shorter_timeout_does_not_shorten_the_lease() {
+    let mixed = Mixed::start(&[LONG, LONG, SHORT]).await;
+    mixed.isolate_leader();
+    sleep(LONG * 9 / 10).await;
+    mixed.cluster.node(1).linearize(Consistency::Lease, Some(Instant::now() + MS)).await.unwrap();
+    mixed.assert_lease_ends_first().await;
+}
+
+/// The lease rests on node 2 alone. Node 3 would give it a vote, and asks for one.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_restarts_with_a_shorter_timeout_neither_votes_nor_campaigns() {
+    for (first_timeout, restarts) in [(LONG, 1), (SHORT, 1), (LONG, 2)] {
+        let mut mixed = Mixed::start(&[LONG, first_timeout, SHORT]).await;
+        mixed.restart(2, LONG).await;
+        sleep(2 * SECOND).await;
+        for _ in 0..restarts {
+            mixed.restart(2, SHORT).await;
+            mixed.isolate_leader();
+            sleep(2 * SHORT).await;
+        }
+        assert!(mixed.cluster.node(1).is_confirmed());
+        mixed.assert_lease_ends_first().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_timeout_delays_elections_only_once() {
+    let mut mixed = Mixed::start(&[LONG; 3]).await;
+    for expected in [LONG..LONG + 2 * SECOND, SHORT..2 * SECOND] {
+        let begun = Instant::now();
+        for id in 1..=3 {
+            mixed.restart(id, SHORT).await;
+        }
+        mixed.cluster.leader().await;
+        assert!(expected.contains(&begun.elapsed()), "{:?} is not in {expected:?}", begun.elapsed());
+        sleep(SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_timeout_delays_neither_a_transfer_nor_a_sole_voter() {
+    let mut mixed = Mixed::start(&[LONG; 3]).await;
+    for id in [2, 3] {
+        mixed.restart(id, SHORT).await;
+    }
+    let begun = Instant::now();
+    sleep(SECOND).await;
+    mixed.cluster.node(1).hand_over().await;
+    assert_ne!(mixed.cluster.leader().await, 1);
+    assert!(begun.elapsed() < 2 * SECOND, "{:?}", begun.elapsed());
+
+    let mut alone = Mixed::start(&[LONG]).await;
+    alone.restart(1, SHORT).await;
+    let begun = Instant::now();
+    alone.cluster.leader().await;
+    assert!(begun.elapsed() < SHORT, "{:?}", begun.elapsed());
+}
+
+/// A sole voter elects itself without waiting for any timeout.
+#[tokio::test(start_paused = true)]
+async fn a_leader_has_no_lease_once_another_node_is_the_sole_voter() {
+    let mixed = Mixed::start(&[LONG; 3]).await;
+    mixed.cluster.links().link(1, 2).unwrap().set_both(Traffic::Delay(20 * MS));
+    let leader = mixed.cluster.node(1).clone();
+    spawn(async move { leader.set_voters([2].into()).await });
+    let begun = Instant::now();
+    while mixed.cluster.node(2).status().peers.iter().any(|peer| peer.voter) {
+        assert!(begun.elapsed() < SECOND, "the voters do not change");
+        sleep(MS).await;
+    }
+    mixed.isolate_leader();
+    mixed.assert_lease_ends_first().await;
+}
+
+/// A rolling restart lowers the heartbeat interval together with the timeout, and the leader's turn has not come yet.
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_is_shorter_than_the_heartbeat_interval_is_renewed_in_time() {
+    let builder = Cluster::builder(3).options(|mut options| {
+        options.election_timeout = if options.id == 1 { LONG } else { SHORT };
+        options.heartbeat_interval = options.election_timeout / 10;
+        options
+    });
+    let cluster = builder.start().await;
+    sleep(2 * SECOND).await;
+    let leadership = cluster.node(1).leadership();
+    let before = leadership.borrow().clone();
+    sleep(LONG).await;
+    assert!(before.is_leading() && *leadership.borrow() == before, "{before:?}, then {leadership:?}");
+    assert!(cluster.nodes().all(Node::is_ready));
+}
