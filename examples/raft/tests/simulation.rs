@@ -15,8 +15,8 @@ use common::testing::model::{Answer, History, Op};
 use common::testing::{MS, SECOND, report};
 use gorums::Configuration;
 use gorums::testing::sim::{Host, Result, Sim, Simulation, chance, count, elapsed, random};
-use raft::testing::Simulated;
-use raft::{Client, Consistency, Defect, NoApplication, Node};
+use raft::testing::{Machine, Simulated};
+use raft::{Client, Consistency, Defect, NoApplication, Node, Options};
 use tokio::time::sleep;
 
 use crate::operation::record;
@@ -29,14 +29,24 @@ const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
 const LASTING_FAULT: Duration = Duration::from_millis(4_500);
 /// Long enough for faults that outlast an election.
 const MIXED_FAULTS: Duration = Duration::from_secs(4);
+/// The time that a cluster gets to recover after the faults, with the usual election timeout.
+const RECOVERY: Duration = Duration::from_secs(6);
+/// The same with random election timeouts, which are up to four times as long.
+const SLOW_RECOVERY: Duration = Duration::from_secs(24);
 
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn what_clients_see_is_linearizable() {
     let totals =
         Simulation::new().realistic_disks().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
-            let (cluster, history) = (cluster(&sim, None, chance(0.5)), sim.history());
-            let load = Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false };
+            let (options, recovery): (fn(&Machine) -> Options, _) = if chance(0.5) {
+                (Machine::options, RECOVERY)
+            } else {
+                (Machine::options_with_random_timeout, SLOW_RECOVERY)
+            };
+            let (cluster, history) = (cluster_with(&sim, options, chance(0.5)), sim.history());
+            let load =
+                Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false, recovery };
             (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
             sleep(700 * MS).await;
             sim.nemesis(cluster.nemesis(FAULTS_END.saturating_sub(elapsed()))).await;
@@ -48,13 +58,43 @@ fn what_clients_see_is_linearizable() {
     assert!(totals.count("operations") > 50 * totals.seeds(), "{totals}");
 }
 
+/// The followers replace a leader that is cut off, and commit a write. Then a client asks the old leader for a lease read.
+#[test]
+#[ignore = "slow: simulates whole clusters"]
+fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
+    for restarts_first in [true, false] {
+        Simulation::new().realistic_disks().seeds(2).run(async move |sim| {
+            let cluster = cluster_with(&sim, Machine::options_with_random_timeout, false);
+            let history = sim.history();
+            let old = cluster.isolate_leader_amid_restarts(&sim, restarts_first).await.id().get();
+            sim.client("client", async move |host| {
+                // A client of several nodes would follow their hints to the old leader, and miss the moment.
+                let mut others = (1..=3).filter(|id| *id != old).cycle();
+                let new = loop {
+                    let id = others.next().unwrap();
+                    let store = client_of(&host, |listed| listed == id, SECOND)?;
+                    if store.status(id).await.is_ok_and(|status| status.confirmed) {
+                        break store;
+                    }
+                    sleep(20 * MS).await;
+                };
+                // Either call may fail. The history is checked for a stale answer.
+                drop(record(&history, &new, 0, Op::Set(Some(1)), Consistency::Linearizable).await);
+                let isolated = client_of(&host, |id| id == old, 200 * MS)?;
+                drop(record(&history, &isolated, 0, Op::Get, Consistency::Lease).await);
+                Ok(())
+            });
+        });
+    }
+}
+
 /// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps; no node reads a wall clock. No write is
 /// lost, and the others make progress meanwhile.
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn one_bad_disk_stops_nothing() {
     let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
-        let (cluster, history) = (cluster(&sim, None, false), sim.history());
+        let (cluster, history) = (cluster(&sim, None), sim.history());
         let victim = cluster.settled_victim().await;
         let end = elapsed() + LASTING_FAULT + MIXED_FAULTS + SECOND;
         sim.client("writer", async move |host| {
@@ -92,9 +132,10 @@ fn one_bad_disk_stops_nothing() {
 fn reads_without_read_index_are_caught() {
     let depose_leader = |defect| {
         Simulation::new().fixed_seeds(1..2).shrink(false).try_run(async move |sim| {
-            let (cluster, history) = (cluster(&sim, defect, false), sim.history());
+            let (cluster, history) = (cluster(&sim, defect), sim.history());
             for number in 1..=4 {
-                Load { keys: 1, operations: 40, only_reads: number <= 2 }.add_client(&sim, number, &history);
+                Load { keys: 1, operations: 40, only_reads: number <= 2, recovery: RECOVERY }
+                    .add_client(&sim, number, &history);
             }
             sleep(1_500 * MS).await;
             // Clients still reach all nodes.
@@ -109,10 +150,18 @@ fn reads_without_read_index_are_caught() {
     assert!(failure.reason().contains("not linearizable"), "{failure}");
 }
 
-fn cluster(sim: &Sim, defect: Option<Defect>, has_handovers: bool) -> Rc<Simulated> {
+fn cluster(sim: &Sim, defect: Option<Defect>) -> Rc<Simulated> {
+    cluster_with(sim, move |machine| defect.into_iter().fold(machine.options(), Options::with_defect), false)
+}
+
+fn cluster_with(
+    sim: &Sim,
+    options: impl Fn(&Machine) -> Options + 'static,
+    has_handovers: bool,
+) -> Rc<Simulated> {
     Simulated::start(sim, 3, async move |machine| {
-        let options = defect.into_iter().fold(machine.options(), raft::Options::with_defect);
-        let node = Node::start(options, machine.storage()?, machine.connect(), NoApplication).await?;
+        let node =
+            Node::start(options(&machine), machine.storage()?, machine.connect(), NoApplication).await?;
         if has_handovers {
             tokio::spawn(hand_over_now_and_then(node.clone(), Duration::from_millis(random(500..3_000))));
         }
@@ -128,8 +177,13 @@ async fn hand_over_now_and_then(node: Node, pause: Duration) {
 }
 
 fn client(host: &Host, timeout: Duration) -> Result<Client> {
+    client_of(host, |_| true, timeout)
+}
+
+fn client_of(host: &Host, is_listed: impl Fn(u32) -> bool, timeout: Duration) -> Result<Client> {
     let connections = Configuration::builder().connector(host.clone()).connect_timeout(200 * MS);
-    let nodes = host.nodes().into_iter().map(|(id, address)| (id.get(), address));
+    let nodes =
+        host.nodes().into_iter().map(|(id, address)| (id.get(), address)).filter(|(id, _)| is_listed(*id));
     let store = Client::builder().nodes(nodes).connections(connections.keepalive(300 * MS, 300 * MS));
     Ok(store.timeout(timeout).seed(random(..)).build()?)
 }
@@ -141,6 +195,8 @@ struct Load {
     operations: u32,
     /// It reads from the leader that it knows, as long as that answers.
     only_reads: bool,
+    /// How long after the faults every key has to be readable.
+    recovery: Duration,
 }
 
 impl Load {
@@ -150,7 +206,7 @@ impl Load {
             let store = client(&host, Duration::from_millis(random(400..1_500)))?;
             self.run(&store, number, &history).await;
             // When all is well again, everything can be read.
-            sleep((FAULTS_END + 6 * SECOND).saturating_sub(elapsed())).await;
+            sleep((FAULTS_END + self.recovery).saturating_sub(elapsed())).await;
             for key in 0..self.keys {
                 let read = record(&history, &store, key, Op::Get, Consistency::Linearizable).await;
                 read.map_err(|error| format!("after the faults: {error}"))?;

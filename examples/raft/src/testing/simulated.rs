@@ -14,6 +14,10 @@ use crate::node::Node;
 use crate::options::Options;
 use crate::storage::Storage;
 
+/// Election timeouts that differ enough to matter: with the short one, followers elect a leader well within the long one.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(150);
+const LONG_TIMEOUT: Duration = Duration::from_millis(1_200);
+
 /// The nodes of a simulated cluster.
 #[derive(Debug)]
 pub struct Simulated {
@@ -80,6 +84,26 @@ impl Simulated {
         self.leader().filter(|_| chance(0.5)).unwrap_or(any)
     }
 
+    /// Cuts the leader off from the other nodes, but not from clients, and returns it. The followers restart one at a time
+    /// before the partition if `restarts_first` is set, and otherwise all together just after it.
+    pub async fn isolate_leader_amid_restarts(&self, sim: &Sim, restarts_first: bool) -> Host {
+        self.settled_victim().await;
+        let leader = loop {
+            match self.leader() {
+                Some(leader) => break leader,
+                None => sleep(50 * MS).await,
+            }
+        };
+        let followers = || self.hosts.iter().filter(|host| **host != leader);
+        for host in followers().filter(|_| restarts_first) {
+            host.restart();
+            sleep(LONG_TIMEOUT).await;
+        }
+        sim.partition([&leader], followers());
+        followers().filter(|_| !restarts_first).for_each(Host::restart);
+        leader
+    }
+
     /// The faults of disks and clocks. Let them hit only a minority: a wiped node never comes back.
     pub fn machine_faults(self: &Rc<Self>) -> MachineFaults {
         let [failing, full] = [(); 2].map(|()| self.clone());
@@ -112,6 +136,13 @@ impl Machine {
             (50 * MS, 300 * MS, 1_000 * MS);
         (options.compact_every, options.keep_entries, options.seed) = (40, 5, random(..));
         options
+    }
+
+    /// Like [`options`](Self::options), but each start draws an election timeout of 150 ms or 1.2 s. Restarts mostly lower it,
+    /// since that is the direction that endangers a lease.
+    pub fn options_with_random_timeout(&self) -> Options {
+        let is_long = chance(if self.host.starts() == 1 { 0.9 } else { 0.1 });
+        Options { election_timeout: if is_long { LONG_TIMEOUT } else { SHORT_TIMEOUT }, ..self.options() }
     }
 
     /// The files of the node, on the simulated disk of its host.

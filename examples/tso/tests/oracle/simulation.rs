@@ -10,7 +10,7 @@ use std::time::Duration;
 use common::testing::{MS, SECOND, report};
 use gorums::Configuration;
 use gorums::testing::sim::{self, Host, Result, Sim, Simulation, elapsed, random};
-use raft::testing::Simulated;
+use raft::testing::{Machine, Simulated};
 use tokio::time::sleep;
 use tso::{Client, Clock, Error, Options, Phase, TsoNode};
 
@@ -69,6 +69,32 @@ fn timestamps_grow_under_all_faults_of_hosts_and_links() {
 }
 
 #[test]
+fn timestamps_grow_under_all_faults_with_unequal_election_timeouts() {
+    Simulation::new().realistic_disks().seeds(1).run(async |sim| {
+        let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
+        for name in ["first", "second"] {
+            oracle.add_client(&sim, name, FAULTS_END + 30 * SECOND, FAULTS_END);
+        }
+        sim.nemesis(oracle.cluster.nemesis(FAULTS_END)).await;
+    });
+}
+
+#[test]
+fn a_replaced_leader_grants_nothing_while_restarts_change_the_election_timeouts() {
+    for restarts_first in [true, false] {
+        Simulation::new().realistic_disks().seeds(2).run(async move |sim| {
+            let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
+            oracle.serving(None).await;
+            let leader = oracle.cluster.isolate_leader_amid_restarts(&sim, restarts_first).await;
+            oracle.serving(Some(&leader)).await;
+            let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
+            let granted = leader.spawn(async move { old.grant(1) }).await.unwrap();
+            assert!(matches!(granted, Err(Error::NotServing { .. })), "two nodes serve: {granted:?}");
+        });
+    }
+}
+
+#[test]
 fn one_bad_disk_or_clock_stops_nothing() {
     let totals = Simulation::new().realistic_disks().seeds(6).run(async |sim| {
         let oracle = Oracle::start(&sim);
@@ -109,13 +135,17 @@ struct Oracle {
 
 impl Oracle {
     fn start(sim: &Sim) -> Rc<Self> {
+        Self::start_with(sim, Machine::options)
+    }
+
+    fn start_with(sim: &Sim, raft_options: fn(&Machine) -> raft::Options) -> Rc<Self> {
         let nodes = Rc::<[RefCell<_>; 3]>::default();
         let running = nodes.clone();
         let cluster = Simulated::start(sim, 3, async move |machine| {
             let (place, storage) = (machine.host().id().get() as usize - 1, machine.storage()?);
             let (options, clock) = (Options::default(), Arc::new(HostClock(machine.host().clock())));
             let node = TsoNode::start_with_clock(
-                machine.options(),
+                raft_options(&machine),
                 storage,
                 machine.connect(),
                 options,
