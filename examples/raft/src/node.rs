@@ -227,6 +227,7 @@ impl Node {
         node.on_leadership("cluster id", move |leader| leader.node().clone().assign_cluster_id(has_new_data));
         node.on_leadership("disk", |leader| leader.node().clone().leave_bad_disk());
         node.on_leadership("members", |leader| leader.node().clone().finish_changes());
+        node.on_leadership("learner", |leader| leader.node().clone().hand_over_as_learner());
         Ok(node)
     }
 

@@ -1,8 +1,9 @@
-//! Hands leadership over: to a given voter, or to any before the node stops.
+//! Hands leadership over: to a given voter, or to any when the node stops or no longer votes.
 
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
@@ -54,6 +55,33 @@ impl Node {
             () = self.offer_leadership() => {}
             () = sleep(limit) => tracing::warn!("no other node has taken leadership over within {limit:?}"),
         }
+    }
+
+    /// Runs while this node leads, and hands over whenever it is a learner. The engine would let it continue to lead, and an
+    /// operator would take it for a voter. If the node is removed altogether, the engine hands over by itself.
+    pub(super) async fn hand_over_as_learner(self) {
+        let mut changes = self.inner.raft.server_metrics();
+        loop {
+            if self.is_learner() {
+                // A handover in the middle of a change would leave the outcome of its request unknown.
+                let permit = self.inner.change_permits.exclusive().await;
+                if self.is_learner() {
+                    self.hand_over().await;
+                }
+                drop(permit);
+                sleep(self.inner.options.election_timeout).await;
+            } else if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Whether the latest membership is committed, and lists this node as a learner.
+    fn is_learner(&self) -> bool {
+        let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
+        let latest = metrics.membership_config;
+        latest.log_id() == metrics.committed_membership_config.log_id()
+            && latest.membership().learner_ids().any(|id| id == self.id())
     }
 
     /// Transfers leadership, and again whenever the successor goes away. Returns when no voter is left to try.

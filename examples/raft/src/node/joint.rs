@@ -18,7 +18,7 @@ use crate::types::StoredMembership;
 /// Far more than the requests for changes that are ever in progress at once.
 const PERMITS: u32 = 1 << 20;
 
-/// Keeps the requests for changes apart from the leader's own second step.
+/// Keeps the requests for changes apart from the leader's own steps: the second step of a change, and a learner's handover.
 ///
 /// Only a request knows whether former voters are to leave, so the leader must not overtake it. And the engine would refuse a
 /// request during the leader's step.
@@ -36,7 +36,8 @@ impl ChangePermits {
         self.0.acquire().await.ok()
     }
 
-    async fn exclusive(&self) -> Option<SemaphorePermit<'_>> {
+    /// Waits until no request is in progress, and holds new ones back.
+    pub(super) async fn exclusive(&self) -> Option<SemaphorePermit<'_>> {
         self.0.acquire_many(PERMITS).await.ok()
     }
 }
@@ -74,10 +75,6 @@ impl Node {
         let voters = joint.membership().get_joint_config().last().cloned().unwrap_or_default();
         for id in joint.voter_ids().filter(|id| !voters.contains(id)) {
             tracing::warn!("node {id} is a learner now. If it was to leave, run `raft member remove {id}`");
-        }
-        // The engine lets a learner go on leading, and an operator would take it for a voter.
-        if !voters.contains(&self.id()) {
-            self.hand_over().await;
         }
         Ok(())
     }

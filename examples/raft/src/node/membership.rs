@@ -117,7 +117,8 @@ impl Node {
         Ok((&added).into())
     }
 
-    /// Lets exactly these nodes vote; former voters become learners. Only on the leader.
+    /// Lets exactly these nodes vote; former voters become learners. Only on the leader, which hands over afterwards if it is
+    /// one of them.
     ///
     /// # Errors
     ///
