@@ -27,6 +27,7 @@ mod status;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -104,6 +105,8 @@ struct Inner {
     standing: Standing,
     contact: LeaderContact,
     is_cut_off: watch::Sender<bool>,
+    /// Set once, when the node has first caught up after its start.
+    has_caught_up: AtomicBool,
     /// The random number of this directory.
     disk: u64,
     roster: mpsc::Sender<RosterJob>,
@@ -188,6 +191,7 @@ impl Node {
             standing: Standing::new(options.id, !summary.is_used),
             contact: LeaderContact::default(),
             is_cut_off: watch::Sender::new(false),
+            has_caught_up: AtomicBool::new(false),
             disk: summary.identity.unwrap_or_default(),
             roster,
             cluster_id: watch::Sender::new(knowledge.borrow().applied),
@@ -248,6 +252,7 @@ impl Node {
         self.spawn(self.disk().clone().run(timeout * disk::TIMEOUTS_UNTIL_HUNG));
         self.spawn(self.clone().save_space());
         self.spawn(self.clone().track_readiness());
+        self.spawn(self.clone().track_catch_up());
         self.spawn(self.inner.admission.clone().ask_members(timeout));
     }
 

@@ -26,7 +26,7 @@ impl std::fmt::Debug for Extras {
 }
 
 /// The pages of a node: `/health` is good on the leader alone, if the application serves; `/ready` is good while the node
-/// takes part; neither is while the disk hangs or a file is gone.
+/// takes part, once it has caught up after its start; neither is while the disk hangs or a file is gone.
 /// `/metrics` has those of the application and those of the node.
 pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
     let [health, ready, numbers] = [(); 3].map(|()| node.clone());
@@ -41,6 +41,7 @@ pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
             ready.disk().check()?;
             ready
                 .check_readiness()
+                .and_then(|()| ready.check_caught_up())
                 .map(|()| "ready\n".to_owned())
                 .map_err(|reason| format!("not ready: {reason}"))
         }),

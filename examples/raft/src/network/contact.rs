@@ -3,16 +3,25 @@
 use std::time::Duration;
 
 use gorums::{MetadataMap, MetadataValue};
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::proto::Ballot;
+use crate::types::{Types, term_of};
 
 /// The metadata of a call from a leader that has lost its quorum. Its followers are cut off with it.
 const UNCONFIRMED: &str = "raft-unconfirmed";
+/// The metadata of an append in the log lane. Unlike a heartbeat, it may have waited out a restart of its receiver. Releases up to
+/// 0.1.6 do not set it.
+const PIPELINED: &str = "raft-pipelined";
 
 pub(super) fn mark_unconfirmed(metadata: &mut MetadataMap) {
     metadata.insert(UNCONFIRMED, MetadataValue::from_static("1"));
+}
+
+pub(super) fn mark_pipelined(metadata: &mut MetadataMap) {
+    metadata.insert(PIPELINED, MetadataValue::from_static("1"));
 }
 
 /// The latest leader that has contacted this node, and the time of the last accepted append. Clones share it.
@@ -22,6 +31,8 @@ pub(crate) struct LeaderContact {
     accepted: watch::Sender<Option<Instant>>,
     /// The leader with the latest term that has sent an append, accepted or not.
     caller: watch::Sender<Option<Ballot>>,
+    /// The cluster's commit index, according to the last heartbeat that could tell.
+    committed: watch::Sender<u64>,
 }
 
 impl LeaderContact {
@@ -39,6 +50,23 @@ impl LeaderContact {
     /// The latest leader that has called, now and from now on.
     pub(crate) fn callers(&self) -> watch::Receiver<Option<Ballot>> {
         self.caller.subscribe()
+    }
+
+    /// Records the commit index of an append, unless it may be out of date.
+    pub(super) fn record_commit(&self, request: &AppendEntriesRequest<Types>, metadata: &MetadataMap) {
+        let is_heartbeat = request.entries.is_empty() && !metadata.contains_key(PIPELINED);
+        // A new leader knows what is committed only once it has committed an entry of its own.
+        let commit = request.leader_commit.filter(|entry| term_of(*entry) == request.vote.leader_id.term);
+        if let Some(commit) = commit.filter(|_| is_heartbeat && !metadata.contains_key(UNCONFIRMED)) {
+            self.committed.send_replace(commit.index());
+        }
+    }
+
+    /// Waits for the next heartbeat that reports the cluster's commit index, and returns that index.
+    pub(crate) async fn next_commit(&self) -> u64 {
+        // This has the sender.
+        let _ = self.committed.subscribe().changed().await;
+        *self.committed.borrow()
     }
 
     /// Records that an append with this metadata was accepted.

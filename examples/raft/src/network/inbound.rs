@@ -144,6 +144,7 @@ impl Peer for PeerService {
         let logged = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
         self.check_leader(&request.vote, request.leader_commit, logged)?;
         self.contact.record_caller((&request.vote).into());
+        self.contact.record_commit(&request, ctx.metadata());
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let response = in_turn(ctx, self.raft.append_entries(request)).await;
         let response = response.map_err(|error| stopped(&error))?;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::cluster_id::Assignment;
 use crate::convert::{self, Malformed, vote_request};
 use crate::network::admission::introduction;
-use crate::network::contact::mark_unconfirmed;
+use crate::network::contact::{mark_pipelined, mark_unconfirmed};
 use crate::network::inbound::RESTARTED;
 use crate::network::peers::{Peers, Release};
 use crate::network::standing::mark_veteran;
@@ -75,7 +75,7 @@ pub(crate) struct PeerTransport {
 
 impl PeerTransport {
     async fn send<Req, Resp>(&self, rpc: Rpc<Req, Resp>, mut call: Call) -> Result<Resp, RpcError> {
-        let is_control = call.lane == Lane::Control;
+        let lane = call.lane;
         if self.has_one_order {
             call.lane = Lane::Log;
         }
@@ -87,8 +87,10 @@ impl PeerTransport {
         if self.peers.veterans.borrow().contains(&self.target) {
             mark_veteran(&mut metadata);
         }
-        if is_control {
+        if lane == Lane::Control {
             self.peers.acknowledgements.attach_to(&mut metadata);
+        } else if lane == Lane::Log {
+            mark_pipelined(&mut metadata);
         }
         if !self.leadership.borrow().is_leading() {
             mark_unconfirmed(&mut metadata);

@@ -1,7 +1,9 @@
 //! Whether a node takes part in its cluster.
 
+use std::sync::atomic::Ordering;
+
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::node::{Leadership, Node};
 use crate::storage::recovery_advice;
@@ -32,6 +34,38 @@ impl Node {
             Leadership::Following { leader: None, .. } => Err("no leader is known"),
             Leadership::Following { .. } if self.inner.contact.is_within(lately) => Ok(()),
             Leadership::Following { .. } => Err("this node gets no entries from a leader with a quorum"),
+        }
+    }
+
+    /// Fails until the node has caught up with the cluster for the first time since its start.
+    pub(crate) fn check_caught_up(&self) -> Result<(), &'static str> {
+        if self.inner.has_caught_up.load(Ordering::Relaxed) || self.inner.leadership.borrow().is_leading() {
+            return Ok(());
+        }
+        Err("this node is still catching up with the leader")
+    }
+
+    /// Records when the node has caught up for the first time. A leader always has.
+    pub(super) async fn track_catch_up(self) {
+        let mut leadership = self.leadership();
+        tokio::select! {
+            biased;
+            () = async { drop(leadership.wait_for(Leadership::is_leading).await) } => {}
+            () = self.catch_up() => {}
+        }
+        self.inner.has_caught_up.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits until the node applies, within an election timeout, everything that a heartbeat has reported as committed.
+    ///
+    /// No fixed target works under load: a follower may never reach the latest commit index, and the first one that it hears of
+    /// may be far out of date by the time it gets there.
+    async fn catch_up(&self) {
+        loop {
+            let target = self.inner.contact.next_commit().await;
+            if timeout(self.inner.options.election_timeout, self.wait_applied(target)).await == Ok(true) {
+                return;
+            }
         }
     }
 

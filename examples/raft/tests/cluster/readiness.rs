@@ -1,11 +1,16 @@
-//! A node that takes no part is not ready, and ends its watches.
+//! A node that takes no part is not ready, and ends its watches. After a start, `/ready` also waits until the node has caught up.
 
+use bytes::Bytes;
+use futures_util::future::try_join_all;
 use gorums::testing::Traffic;
 use raft::testing::Cluster;
-use raft::{Error, Node};
-use tokio::time::{sleep, timeout};
+use raft::{Client, Error, Extras, Node};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::SECOND;
+use crate::common::{MS, SECOND, spawn};
+
+/// Such a link needs several election timeouts for the values of [`write_backlog`].
+const SLOW: Traffic = Traffic::Limit(100_000);
 
 async fn settled(size: u32) -> Cluster {
     let cluster = Cluster::builder(size).start().await;
@@ -73,4 +78,106 @@ async fn a_watch_outlasts_an_election() {
     sleep(10 * SECOND).await;
     client.put("k", "v").await.unwrap();
     assert_eq!(watch.next().await.unwrap().key, "k");
+}
+
+fn ready_page(node: &Node) -> Result<String, String> {
+    (raft::pages(node, Extras::default()).ready)()
+}
+
+/// Waits until `/ready` succeeds. Returns whether it has failed in the meantime although the node was taking part.
+async fn wait_for_ready_page(node: &Node) -> bool {
+    let (begun, mut has_lagged) = (Instant::now(), false);
+    while let Err(reason) = ready_page(node) {
+        assert!(begun.elapsed() < 30 * SECOND, "{reason}");
+        has_lagged |= node.is_ready() && reason.contains("catching up");
+        sleep(10 * MS).await;
+    }
+    has_lagged
+}
+
+async fn write_backlog(client: &Client) {
+    for number in 0..20 {
+        client.put(format!("k{number}"), vec![b'x'; 20_000]).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_start_the_ready_page_waits_until_the_node_has_caught_up() {
+    // A new leader that needs node 3 for its majority cannot tell at first what is committed.
+    for (needs_snapshot, has_new_leader) in [(false, false), (true, false), (false, true)] {
+        let builder = Cluster::builder(3).options(|mut options| {
+            (options.keep_entries, options.snapshot_chunk) = (0, 20_000);
+            options
+        });
+        let mut cluster = builder.start().await;
+        sleep(SECOND).await;
+        cluster.stop(3).await;
+        let client = cluster.client();
+        write_backlog(&client).await;
+        if needs_snapshot {
+            // The log is purged in batches of 256 entries.
+            try_join_all((0..256).map(|_| cluster.node(1).propose(Bytes::new(), None))).await.unwrap();
+            client.compact().await.unwrap();
+            sleep(SECOND).await;
+            assert!(cluster.node(1).status().purged > 0);
+        }
+        let committed = cluster.node(1).status().committed;
+        if has_new_leader {
+            cluster.kill(2).await;
+            cluster.kill(1).await;
+            cluster.start(1).await;
+        }
+        let node = cluster.start(3).await;
+        cluster.links().link(1, 3).unwrap().set_both(SLOW);
+        let has_lagged = wait_for_ready_page(&node).await;
+        let applied = node.status().applied;
+        assert!(applied >= committed, "{applied} of {committed}; {needs_snapshot}, {has_new_leader}");
+        assert!(has_lagged || has_new_leader, "`is_ready` does not wait");
+    }
+}
+
+/// The leader sends such an append again on its next connection, with the commit index that it had before the outage.
+#[tokio::test(start_paused = true)]
+async fn an_append_from_before_the_restart_does_not_make_a_node_ready() {
+    let mut cluster = settled(3).await;
+    let client = cluster.client();
+    cluster.links().link(1, 2).unwrap().set_both(Traffic::Delay(10 * MS));
+    cluster.links().link(1, 3).unwrap().set_both(Traffic::Delay(10 * MS));
+    client.put("k", "v").await.unwrap();
+    cluster.links().link(1, 3).unwrap().set_both(Traffic::Drop);
+    write_backlog(&client).await;
+    let committed = cluster.node(1).status().committed;
+    cluster.kill(3).await;
+    let node = cluster.start(3).await;
+    cluster.links().link(1, 3).unwrap().set_both(SLOW);
+    wait_for_ready_page(&node).await;
+    assert!(node.status().applied >= committed, "{:?} of {committed}", node.status());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_always_trails_a_busy_leader_becomes_ready() {
+    let mut cluster = settled(3).await;
+    cluster.stop(3).await;
+    let client = cluster.client();
+    spawn(async move {
+        while client.put("k", "v").await.is_ok() {
+            sleep(20 * MS).await;
+        }
+    });
+    let node = cluster.start(3).await;
+    cluster.links().link(1, 3).unwrap().set_both(Traffic::Delay(30 * MS));
+    wait_for_ready_page(&node).await;
+    assert!(node.status().applied < cluster.node(1).status().committed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_caught_up_once_stays_ready_while_it_lags() {
+    let cluster = settled(3).await;
+    cluster.links().link(1, 3).unwrap().set_both(SLOW);
+    write_backlog(&cluster.client()).await;
+    for _ in 0..15 {
+        sleep(100 * MS).await;
+        cluster.nodes().for_each(|node| drop(ready_page(node).unwrap()));
+    }
+    assert!(cluster.node(3).status().applied < cluster.node(1).status().committed);
 }
