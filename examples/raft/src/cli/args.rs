@@ -95,7 +95,7 @@ pub(crate) enum ClientCommand {
     Member(MemberCommand),
     /// Hand leadership over to a voter.
     Transfer { node: u32 },
-    /// Compact the log of the leader.
+    /// Compact the log of the leader, except for up to 2,000 recent entries.
     Compact,
 }
 

@@ -10,7 +10,7 @@ use crate::cli::args::{ClientCommand, Force, Freshness, MemberCommand};
 use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
 use crate::cli::status;
-use common::output::{result, write_value};
+use common::output::{notice, result, write_value};
 
 /// Nodes refuse longer values.
 const MAX_VALUE_MIB: u64 = 1;
@@ -76,6 +76,9 @@ pub(crate) async fn run(
         ClientCommand::Compact => {
             client.compact().await?;
             result("asked");
+            notice(
+                "the log keeps up to 2,000 entries for followers that fall behind, so this may free no space",
+            );
         }
     }
     Ok(())

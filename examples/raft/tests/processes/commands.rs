@@ -84,6 +84,8 @@ fn every_command_with_good_and_bad_arguments() {
         assert!(!run.err.contains("panicked"), "{line}: {run:?}");
         called.push((words[..2.min(words.len())].join(" "), code == 0));
     }
+    let compacted = cluster.run(&["compact"]);
+    assert!(compacted.out == "asked\n" && compacted.err.contains("may free no space"), "{compacted:?}");
     // The rest has tests of its own: `serve` is what makes the cluster, `recover` ends it, and `member replace` takes a node away.
     called.extend(
         ["serve", "recover", "member replace", "help", "member help"]
