@@ -1,16 +1,23 @@
 //! Lets other tasks run now and then, in a loop whose futures are all ready at once.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
+use tokio::runtime::{self, Handle};
 use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::task::yield_now;
 
 /// `FuturesUnordered` returns to its caller only after two of its futures have woken themselves, so each level of nesting doubles
 /// the number of wake-ups that a yield needs. This many get through five levels. `each` is one of them.
 const MAX_WAKE_UPS: u8 = 32;
+
+thread_local! {
+    /// How many more yields this thread skips. They belong to one runtime, so that a simulation's seed does not affect the next.
+    static SKIPPED_YIELDS: Cell<Option<(runtime::Id, u8)>> = const { Cell::new(None) };
+}
 
 /// Spends one unit of Tokio's cooperative budget before a future returns, unless that future has had to wait anyway.
 ///
@@ -19,46 +26,46 @@ const MAX_WAKE_UPS: u8 = 32;
 /// [`MAX_WAKE_UPS`] times. If the budget is then renewed, the task does return, and Tokio's yield follows.
 ///
 /// Otherwise, the future continues without a budget, so that it makes progress inside a `block_on`, or next to a future that always
-/// uses up the budget. A stream then yields one item per wasted wake-up before it tries again.
+/// uses up the budget. The thread then skips one yield per wasted wake-up, so that such futures need two polls on average.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) enum Cooperation {
     #[default]
     Unspent,
     /// The first step has woken the waker at this address, this often. With another one, the future may have moved into a `block_on`.
     Woken(usize, u8),
-    /// The future need not yield. Neither need this many further items of a stream.
-    Done(u8),
+    Done,
 }
 
 impl Cooperation {
     /// Records that the future has returned `Pending`, so that other tasks have had their turn. A yield that has begun goes on.
     pub(crate) fn record_wait(&mut self) {
         if *self == Self::Unspent {
-            *self = Self::Done(0);
+            *self = Self::Done;
         }
     }
 
     #[inline]
     pub(crate) fn poll_spend(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        match self {
-            Self::Done(_) => {}
-            Self::Unspent if try_spend(cx) => *self = Self::Done(0),
-            Self::Unspent | Self::Woken(..) => return self.poll_yield(cx),
+        if *self == Self::Done || *self == Self::Unspent && try_spend(cx) {
+            *self = Self::Done;
+            return Poll::Ready(());
         }
-        Poll::Ready(())
+        self.poll_yield(cx)
     }
 
     #[cold]
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let waker = cx.waker().data().addr();
-        let wake_ups = match mem::replace(self, Self::Done(0)) {
+        let wake_ups = match mem::replace(self, Self::Done) {
+            Self::Unspent if try_skip_yield() => return Poll::Ready(()),
             Self::Unspent => 0,
             Self::Woken(woken, _) if woken == waker && try_spend(cx) => return pin!(yield_now()).poll(cx),
             Self::Woken(woken, wake_ups) if woken == waker && wake_ups < MAX_WAKE_UPS => wake_ups,
-            Self::Woken(_, wasted) | Self::Done(wasted) => {
-                *self = Self::Done(wasted);
+            Self::Woken(_, wasted) => {
+                SKIPPED_YIELDS.set(current_runtime().map(|runtime| (runtime, wasted)));
                 return Poll::Ready(());
             }
+            Self::Done => return Poll::Ready(()),
         };
         *self = Self::Woken(waker, wake_ups + 1);
         cx.waker().wake_by_ref();
@@ -69,12 +76,22 @@ impl Cooperation {
     #[inline]
     pub(crate) fn poll_spend_for_item(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.poll_spend(cx));
-        *self = match *self {
-            Self::Done(free_items @ 1..) => Self::Done(free_items - 1),
-            _ => Self::Unspent,
-        };
+        *self = Self::Unspent;
         Poll::Ready(())
     }
+}
+
+fn current_runtime() -> Option<runtime::Id> {
+    Handle::try_current().ok().map(|runtime| runtime.id())
+}
+
+fn try_skip_yield() -> bool {
+    let Some((runtime, left @ 1..)) = SKIPPED_YIELDS.get() else { return false };
+    let is_skipped = current_runtime() == Some(runtime);
+    if is_skipped {
+        SKIPPED_YIELDS.set(Some((runtime, left - 1)));
+    }
+    is_skipped
 }
 
 /// Spends one unit of the budget, unless it is the last one.

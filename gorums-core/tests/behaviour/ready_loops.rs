@@ -174,6 +174,22 @@ async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_busy_neighbour_costs_a_batch_of_calls_few_polls() {
+    let (_cluster, nodes) = serve().await;
+    let calls = answered((0..ROUNDS).map(|_| nodes.ping().send()).collect::<Vec<_>>()).await;
+    let mut read = std::pin::pin!(async {
+        for call in calls {
+            call.all().await.unwrap();
+        }
+    });
+    let is_done = (0..2 * ROUNDS).any(|_| {
+        while tokio::task::coop::consume_budget().now_or_never().is_some() {}
+        (&mut read).now_or_never().is_some()
+    });
+    assert!(is_done);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_that_is_repeated_inside_a_set_of_futures_gives_way() {
     let (_cluster, nodes) = serve().await;
     let call = || nodes.ping().threshold(0).into_future().map(drop).boxed_local();
