@@ -293,6 +293,9 @@ impl Dialler {
         channel.counters().record_failure(lost);
         let mut redial = self.redial_state.record_failure(now, jitter);
         let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
+        if self.last_refusal.as_ref().zip(sent.as_ref()).is_some_and(|(last, sent)| last.differs_from(sent)) {
+            self.renewal_bucket.postpone_refill(now);
+        }
         self.last_refusal = sent.map(RefusedMetadata::new);
         let mut refused_metadata = self.last_refusal.clone();
         if let TransportError::Unconnected(_) = error {

@@ -157,7 +157,7 @@ async fn renewals_that_are_refused_cause_a_burst_and_then_a_dial_a_second() {
     let rare = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
     // Whether each token differs from the last, the back-off, and how often each node may be dialled.
     for (is_new, backoff, most) in [
-        (true, None, BURST + SECONDS * 3 / 2),
+        (true, None, BURST + SECONDS * 5 / 4),
         (true, Some(rare), BURST + SECONDS + 1),
         (false, Some(rare), 1),
     ] {

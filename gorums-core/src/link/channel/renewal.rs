@@ -20,20 +20,30 @@ pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// A token bucket for the dials that renewals cause. Dials of the ordinary back-off do not use it.
 #[derive(Default)]
 pub(crate) struct RenewalBucket {
-    /// When the bucket will be full again; `None` if it has never been used.
-    full_at: Option<Instant>,
+    /// How many dials are missing from a full bucket.
+    used: u32,
+    /// When the bucket gains its next dial; `None` until it is first used.
+    next_refill_at: Option<Instant>,
 }
 
 impl RenewalBucket {
     /// Takes one dial from the bucket. If it is empty, returns the time until it holds one again.
     pub(crate) fn try_take(&mut self, now: Instant) -> Result<(), Duration> {
-        let full_at = self.full_at.map_or(now, |full_at| full_at.max(now)) + RENEWAL_INTERVAL;
-        let wait = (full_at - now).saturating_sub(RENEWAL_INTERVAL * RENEWAL_BURST);
-        if !wait.is_zero() {
-            return Err(wait);
+        let mut refill_at = self.next_refill_at.unwrap_or(now);
+        while self.used > 0 && refill_at <= now {
+            (self.used, refill_at) = (self.used - 1, refill_at + RENEWAL_INTERVAL);
         }
-        self.full_at = Some(full_at);
+        if self.used == RENEWAL_BURST {
+            return Err(refill_at - now);
+        }
+        self.used += 1;
+        self.postpone_refill(now);
         Ok(())
+    }
+
+    /// Starts the interval anew. After a rejected renewal, that gives the node a whole interval, however long the dial took.
+    pub(crate) fn postpone_refill(&mut self, now: Instant) {
+        self.next_refill_at = Some(now + RENEWAL_INTERVAL);
     }
 }
 
@@ -58,7 +68,7 @@ impl RefusedMetadata {
         self.metadata = Arc::new(latest.borrow().clone());
     }
 
-    fn differs_from(&self, other: &MetadataMap) -> bool {
+    pub(crate) fn differs_from(&self, other: &MetadataMap) -> bool {
         (*self.metadata).as_ref() != other.as_ref()
     }
 }
