@@ -50,7 +50,7 @@ impl<Req> UploadItem<Req> for Stripe<Req> {
         Err("an item of `scatter` is not a single request: pass its stream directly to an upload".into())
     }
 
-    fn into_step(item: Self) -> Result<Step<Req>, BoxError> {
+    fn __into_step(item: Self) -> Result<Step<Req>, BoxError> {
         item.0.map(Step::PerNode)
     }
 }

@@ -46,8 +46,9 @@ pub trait UploadItem<Req> {
     /// The request, or why the upload cannot go on.
     fn into_request(item: Self) -> Result<Req, Box<dyn Error + Send + Sync>>;
 
+    // Every type implements this trait, so an ordinary name could clash with a method of the user.
     #[doc(hidden)]
-    fn into_step(item: Self) -> Result<Step<Req>, Box<dyn Error + Send + Sync>>
+    fn __into_step(item: Self) -> Result<Step<Req>, Box<dyn Error + Send + Sync>>
     where
         Self: Sized,
     {
@@ -131,7 +132,7 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         requests: impl RequestStream<Req>,
         quorum: Q,
     ) -> Self {
-        let requests = requests.map(|item| UploadItem::<Req>::into_step(item).map_err(Into::into));
+        let requests = requests.map(|item| UploadItem::<Req>::__into_step(item).map_err(Into::into));
         let description = Description::new(targets, &method.opening, ());
         Self { description, chunks: Some(encode_chunks(&method.request, requests)), patience: None, quorum }
     }
