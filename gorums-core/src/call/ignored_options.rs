@@ -24,16 +24,8 @@ tokio::task_local! {
 pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, method: &str, is_failover: bool) {
     let of_configuration = targets.call_options();
     let of_builder = targets.nodes().first().and_then(|node| node.default_options());
-    if let Some(retry) = &options.retry {
-        // A default is meant for the calls that can use it.
-        let has_it = |defaults: Option<&CallOptions>| {
-            defaults
-                .and_then(|defaults| defaults.retry.as_ref())
-                .is_some_and(|other| Arc::ptr_eq(other, retry))
-        };
-        if !has_it(of_configuration) && !has_it(of_builder) {
-            warn_if_retry_lacks_rounds(retry, method);
-        }
+    if let Some(retry) = own_retry(targets, options) {
+        warn_if_retry_lacks_rounds(retry, method);
     }
     if is_failover && let Some(key) = dropped_key(options, of_configuration, of_builder) {
         static WARNED: Once = Once::new();
@@ -45,6 +37,28 @@ pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, meth
                  pass the same options to the call, with `.options(..)`"
             ),
         );
+    }
+}
+
+/// The `retry` that was set on the call itself. A default causes no warning, because it is meant for the calls that can use it.
+fn own_retry<'a>(targets: &Targets, options: &'a CallOptions) -> Option<&'a Retry> {
+    let retry = options.retry.as_ref()?;
+    let has_it = |defaults: Option<&CallOptions>| {
+        defaults.and_then(|defaults| defaults.retry.as_ref()).is_some_and(|other| Arc::ptr_eq(other, retry))
+    };
+    let of_builder = targets.nodes().first().and_then(|node| node.default_options());
+    (!has_it(targets.call_options()) && !has_it(of_builder)).then_some(retry)
+}
+
+/// Warns if an uncancellable call has to ignore the `attempt_timeout` that was set on it.
+#[cold]
+pub(super) fn warn_of_attempt_timeout(targets: &Targets, options: &CallOptions, method: &str) {
+    static WARNED: Once = Once::new();
+    if own_retry(targets, options).is_some_and(|retry| retry.timeout_of_attempts().is_some()) {
+        let text = format_args!(
+            "an uncancellable call ignores its `attempt_timeout`, which would cancel a request: use `timeout`"
+        );
+        warn_once(&WARNED, method, text);
     }
 }
 

@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use crate::call::expiry::Expiry;
 use crate::call::failover::postpone_first_node_if_long_down;
 use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
-use crate::call::ignored_options::{reject_uncancellable_stages, warn_of_staged_call};
+use crate::call::ignored_options::{
+    reject_uncancellable_stages, warn_of_attempt_timeout, warn_of_staged_call,
+};
 use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::prepared::PreparedRequests;
 use crate::call::reader::Reader;
@@ -124,9 +126,15 @@ impl Setup {
         let jitter_seed = self.targets.pool().and_then(|pool| pool.options().jitter_seed);
         let has_local_node = self.targets.has_local_node();
         let Some(stage) = self.stage.take() else {
-            let retry =
-                self.options.retry.as_deref().filter(|retry| retry.has_retries_or_attempt_timeout())?;
-            let scheduler = Scheduler::new(None, Some(retry), jitter_seed);
+            let mut retry = *self.options.retry.as_deref()?;
+            if self.is_uncancellable {
+                warn_of_attempt_timeout(&self.targets, &self.options, self.method.name);
+                retry = retry.without_attempt_timeout();
+            }
+            if !retry.has_retries_or_attempt_timeout() {
+                return None;
+            }
+            let scheduler = Scheduler::new(None, Some(&retry), jitter_seed);
             let mut call = self.start(Kind::Unary, Mode::Each, requests);
             let prepared = self.prepare_requests(has_local_node, requests);
             let attempts = Attempts::start(scheduler, prepared, &mut call.flight, false);
@@ -191,7 +199,8 @@ impl Setup {
         call
     }
 
-    /// The lagging nodes, if at least `needed` other nodes are responsive. Otherwise none, so that all nodes are asked.
+    /// The lagging nodes, if at least `needed` other nodes are responsive and the call is cancellable. Otherwise none, so that all
+    /// nodes are asked.
     fn lagging_nodes_to_skip(
         &self,
         needed: usize,
@@ -199,7 +208,7 @@ impl Setup {
         now: Instant,
     ) -> SmallVec<[Target; 2]> {
         let (mut lagging, mut responsive) = (SmallVec::new(), 0);
-        if !self.targets.iter().any(|node| node.channel().is_lagging()) {
+        if self.is_uncancellable || !self.targets.iter().any(|node| node.channel().is_lagging()) {
             return lagging;
         }
         for (index, node) in self.targets.iter().enumerate() {

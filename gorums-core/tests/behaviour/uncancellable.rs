@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::FutureExt;
 use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{
-    Code, Configuration, NodeError, NodeErrorKind, QuorumCall, QuorumError, ReplySet, Retry, Server,
+    Code, Configuration, NodeErrorKind, NodeState, QuorumCall, QuorumError, ReplySet, Retry, Server,
     ServerContext, Stage, Status,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -115,17 +115,19 @@ async fn its_own_timeout_ends_a_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retries_end_with_the_call_and_an_attempt_timeout_cancels_nothing() {
+async fn retries_end_with_the_call_and_an_attempt_timeout_is_ignored() {
     let (mut cluster, services, nodes) = connected(2).await;
     cluster.kill(2).await;
     sleep(SECOND).await;
     drop(nodes.quorum_call(&ECHO, number(1)).retry(Retry::until_deadline()).uncancellable().send());
     let retry = Retry::up_to(1).attempt_timeout(100 * MS);
     let call = nodes.quorum_call(&ECHO, Text { number: 2, ..text("sleep:500") }).wait_for_ready(true);
-    let error = call.retry(retry).uncancellable().all().await.unwrap_err();
-    assert!(error.nodes().iter().all(NodeError::is_ambiguous), "{error}");
-    cluster.start(2).await;
-    sleep(4 * SECOND).await;
+    let restart = async {
+        sleep(SECOND).await;
+        cluster.start(2).await;
+    };
+    tokio::join!(call.retry(retry).uncancellable().all(), restart).0.unwrap();
+    assert_eq!(missed(&nodes), [0, 1]);
     assert_eq!((numbers(&services[0]), numbers(&services[1])), (vec![1, 2], vec![2]));
     assert!(services.iter().all(|service| service.seen.cancelled.load(SeqCst) == 0));
 }
@@ -161,6 +163,35 @@ async fn requests_beyond_the_queue_limit_are_missed() {
     let handled = numbers(&services[0]);
     assert!(handled.is_sorted() && (1..=LIMIT / (16 * KIB) + 1).contains(&handled.len()), "{handled:?}");
     assert_eq!(missed(&nodes), [CALLS - handled.len() as u64]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_fits_reaches_a_node_that_lags_or_holds_other_calls_up() {
+    let (mut cluster, services) = faulty(Transport::Memory, 3).await;
+    let nodes = cluster.configure(|builder| builder.queue_limit(1_100 * KIB).timeout(60 * SECOND)).unwrap();
+    nodes.wait_connected().await.unwrap();
+    cluster.faults(3).set(Direction::ToServer, Traffic::Hold);
+    let bulk = tokio::spawn({
+        let nodes = nodes.clone();
+        async move {
+            while nodes.nodes()[2].state() != NodeState::Lagging {
+                nodes.quorum_call(&ECHO, text(&"x".repeat(256 * KIB))).majority().await.unwrap();
+            }
+        }
+    });
+    let call = |value| nodes.quorum_call(&ECHO, number(value)).uncancellable();
+    let mut sent = 0;
+    while !bulk.is_finished() {
+        sent += 1;
+        drop(call(sent).send());
+        sleep(10 * MS).await;
+    }
+    drop(call(sent + 1).send());
+    call(sent + 2).majority().await.unwrap();
+    cluster.faults(3).set_both(Traffic::Forward);
+    sleep(SECOND).await;
+    let small: Vec<_> = numbers(&services[2]).into_iter().filter(|number| *number > 0).collect();
+    assert_eq!(small, Vec::from_iter(1..=sent + 2));
 }
 
 #[tokio::test(start_paused = true)]

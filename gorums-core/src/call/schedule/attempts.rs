@@ -3,7 +3,6 @@
 use std::mem;
 use std::pin::Pin;
 use std::task::Context;
-use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
@@ -16,9 +15,6 @@ use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::{Progress, RawReply};
 use crate::link::ids::Target;
-
-/// The least time between two checks of an attempt that is still queued. Without it, a zero `attempt_timeout` would spin.
-const MIN_RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(in crate::call) struct Attempts {
     pub(in crate::call) scheduler: Scheduler,
@@ -164,17 +160,13 @@ impl Attempts {
         self.requests.offer_held_request(flight, target, now);
     }
 
-    /// Fails an attempt that has taken too long, and withdraws or cancels its request, unless the call is uncancellable.
-    fn time_out_attempt(&mut self, flight: &Flight, id: MessageId, target: Target) {
+    /// Fails an attempt that has taken too long, and withdraws or cancels its request.
+    fn time_out_attempt(&self, flight: &Flight, id: MessageId, target: Target) {
         let channel = flight.node(target).channel();
         if flight.with_entry(|entry| entry.progress(target)) == Some(Progress::Queued) {
-            if flight.is_uncancellable {
-                // The request has to stay queued, and another attempt could only wait behind it.
-                return self.scheduler.watch_attempt(target.index(), Instant::now() + MIN_RECHECK_INTERVAL);
-            }
             channel.withdraw(id, flight.queue_place(target));
         }
-        if channel.pool().pending().time_out_attempt(id, channel.ordinal()) && !flight.is_uncancellable {
+        if channel.pool().pending().time_out_attempt(id, channel.ordinal()) {
             channel.cancel(id);
         }
         self.scheduler.record_timed_out_attempt(channel.counters());

@@ -286,11 +286,12 @@ macro_rules! single_reply_options {
         ///
         /// The call starts as usual: when it is first polled, or in `send()`. From then on:
         ///
-        /// - Its requests keep their place in the order. Those of an idempotent method are resent after a reconnect.
+        /// - Its requests keep their place in the order. Those of an idempotent method are resent after a reconnect, except
+        ///   over a connection that the other end has opened.
         /// - Only its own timeout ends them. The call inherits neither the deadline nor the cancellation of the handler that makes
         ///   it, and it is always [essential](crate::CallOptions::essential). Closing the configuration waits for the requests, up
         ///   to the [`drain_timeout`](crate::ConfigurationBuilder::drain_timeout).
-        /// - Retries still end with the call. An `attempt_timeout` applies only once a request has been sent, and does not cancel it.
+        /// - Retries still end with the call. An `attempt_timeout` is ignored, because it would cancel a request.
         /// - Requests that outlive the call count against the [`queue_limit`](crate::ConfigurationBuilder::queue_limit). If a node's
         ///   backlog is full, an awaited call waits for room as a successful call does. A dropped call cannot wait, so that node
         ///   misses the request.

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{AcceptState, Awaits, Holder, Queue};
 use crate::backlog::budget::Event;
-use crate::backlog::{Detach, Waits};
+use crate::backlog::{Detach, Waits, Work};
 use crate::id::MessageId;
 use crate::link::ids::Place;
 
@@ -44,8 +44,13 @@ impl Queue {
             Waits::Never
         };
         (request.awaits, request.holder) = (awaits, Holder::BlockedCall);
-        let place = request.place;
+        let (place, is_uncancellable) = (request.place, request.is_uncancellable);
         let outcome = self.backlog.detach(place, waits, caller, event, now);
+        // An uncancellable request takes any room that is left, even if the node lags or other calls are in line.
+        if is_uncancellable && outcome != Detach::Accepted && self.backlog.work.try_detach(place) {
+            self.backlog.stop_waiting(place);
+            return Detach::Accepted;
+        }
         match outcome {
             Detach::Dropped => _ = self.withdraw(id, place),
             Detach::Blocked if self.backlog.work.has_probe() => self.expire(now),

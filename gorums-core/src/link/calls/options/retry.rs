@@ -90,6 +90,8 @@ impl Retry {
     ///
     /// The attempt fails as [`DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded). If its request was sent, it may
     /// have taken effect, so only an idempotent method gets another attempt. The node is told the deadline of the call.
+    ///
+    /// An [uncancellable](crate::QuorumCall::uncancellable) call ignores this setting.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = Some(timeout);
@@ -135,6 +137,10 @@ impl Retry {
     /// The same policy, except that each failure is final.
     pub(crate) fn without_retries(self) -> Self {
         Self { attempts: 1, ..self }
+    }
+
+    pub(crate) fn without_attempt_timeout(self) -> Self {
+        Self { attempt_timeout: None, ..self }
     }
 
     pub(crate) fn timeout_of_attempts(&self) -> Option<Duration> {
