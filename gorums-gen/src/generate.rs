@@ -11,7 +11,7 @@ use proc_macro2::TokenStream;
 use prost::Message;
 use prost::bytes::Bytes;
 use prost_build::{Config, Module, ServiceGenerator};
-use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage};
+use prost_reflect::DescriptorPool;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 use crate::adoption;
@@ -22,6 +22,7 @@ use crate::error::{Error, ErrorKind};
 use crate::json_names;
 use crate::resolver::GO_FEATURES_NAME;
 use crate::settings::Settings;
+use crate::utf8;
 use crate::validate::{self, Mistake};
 
 /// Protobuf files with all that they import, as a compiler describes them.
@@ -49,17 +50,15 @@ pub(crate) struct Generated {
 impl Descriptors {
     /// Reads encoded `FileDescriptorProto`s, in any order, with their options as they are.
     pub(crate) fn decode(files: impl IntoIterator<Item = Bytes>) -> Result<Self, Error> {
-        let invalid = |error: &dyn std::fmt::Display| {
-            Error::new(ErrorKind::Proto, format!("the descriptors are not valid: {error}"))
-        };
-        let kind = FileDescriptorProto::default().descriptor();
         let mut set = RawFileDescriptorSet::default();
         let mut lowered = Vec::new();
         for file in files {
-            let mut file = DynamicMessage::decode(kind.clone(), file).map_err(|e| invalid(&e))?;
+            let mut file = utf8::decode_file(&file)?;
             let is_edition = editions::is_edition(&file);
             editions::lower(&mut file)?;
-            let read: FileDescriptorProto = file.transcode_to().map_err(|error| invalid(&error))?;
+            let read: FileDescriptorProto = file.transcode_to().map_err(|error| {
+                Error::new(ErrorKind::Proto, format!("the descriptors are not valid: {error}"))
+            })?;
             if is_edition {
                 // The pool would refuse what only proto3 forbids, such as an enum that starts at 1.
                 file.clear_field_by_name("syntax");
@@ -71,8 +70,12 @@ impl Descriptors {
             }
             set.file.push(file.encode_to_vec().into());
         }
-        let pool = DescriptorPool::decode(set.encode_to_vec().as_slice())
-            .map_err(|error| Error::new(ErrorKind::Proto, format!("{error:?}")).with_source(error))?;
+        let pool = DescriptorPool::decode(set.encode_to_vec().as_slice()).map_err(|error| {
+            let unnamed = error.file().is_none().then(|| file_with_invalid_option(&set)).flatten();
+            let message =
+                unnamed.map_or_else(|| format!("{error:?}"), |file| utf8::invalid_file(file, &error));
+            Error::new(ErrorKind::Proto, message).with_source(error)
+        })?;
         Ok(Self { pool, files: lowered, only_imported: HashSet::new() })
     }
 
@@ -209,6 +212,14 @@ impl Descriptors {
         let modules = guarded(|| config.generate(requests))?;
         Ok(modules.into_iter().filter(|(module, _)| *module != unwanted).collect())
     }
+}
+
+/// prost-reflect does not say in which file it cannot decode a custom option, so this adds the files one at a time.
+fn file_with_invalid_option(set: &RawFileDescriptorSet) -> Option<&Bytes> {
+    let mut pool = DescriptorPool::new();
+    set.file.iter().find(|&file| {
+        pool.decode_file_descriptor_proto(file.clone()).is_err_and(|error| error.file().is_none())
+    })
 }
 
 /// What stands in `#[cfg(..)]`.

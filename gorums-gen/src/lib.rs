@@ -96,6 +96,8 @@ pub mod plugin;
 mod resolver;
 #[cfg(feature = "protobuf")]
 mod settings;
+#[cfg(feature = "protobuf")]
+mod utf8;
 
 #[cfg(feature = "protobuf")]
 pub use builder::{Builder, compile_protos, configure};

@@ -60,6 +60,7 @@ use prost_types::compiler::CodeGeneratorResponse;
 use prost_types::compiler::code_generator_response::{Feature, File};
 
 use self::coverage::Coverage;
+use self::descriptor_set::DescriptorSets;
 use self::layout::{HEADER, Package};
 use self::parameters::Parameters;
 use crate::error::{Error, ErrorKind};
@@ -144,14 +145,14 @@ fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
     let wanted_files = descriptors.files.iter().filter(|file| wanted(file.name()));
     let names: BTreeMap<_, _> =
         wanted_files.map(|file| (module_of(file.package()), file.package())).collect();
+    let descriptor_sets =
+        file_descriptor_set.then(|| DescriptorSets::new(&request.proto_file)).transpose()?;
     let mut packages = Vec::new();
     for (module, name) in names {
         // protoc-gen-prost-crate includes a file for every package, even for one without code.
         let empty = (messages && layout.follows_prost()).then(|| HEADER.to_owned());
         let Some(mut code) = code.remove(&module).or(empty) else { continue };
-        if file_descriptor_set {
-            code.push_str(&descriptor_set::constant(&descriptors.pool, &request.proto_file, name)?);
-        }
+        code.extend(descriptor_sets.as_ref().map(|sets| sets.constant(name)));
         packages.push(Package { module, name, code });
     }
     let mut files =

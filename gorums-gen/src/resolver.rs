@@ -14,6 +14,7 @@ use crate::editions;
 use crate::editions::source::{as_proto2, as_proto3};
 use crate::error::{Error, ErrorKind};
 use crate::json_names;
+use crate::utf8;
 
 /// The include path, with the embedded files in front of it and the well-known ones behind.
 pub(crate) fn resolver(includes: &[PathBuf]) -> impl FileResolver + 'static {
@@ -95,15 +96,8 @@ impl FileResolver for Include {
 }
 
 /// The text of a file. Unlike protox, protoc skips a byte order mark, and takes any bytes in comments and strings.
-///
-/// A byte that is not UTF-8 becomes an escape sequence, which means that same byte in a string.
 fn decode(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).utf8_chunks() {
-        text.push_str(chunk.valid());
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
+    utf8::escape_invalid(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
 }
 
 fn edition_file(name: &str, source: &str) -> Result<File, protox::Error> {

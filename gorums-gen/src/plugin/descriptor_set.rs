@@ -1,58 +1,81 @@
 //! The constant `FILE_DESCRIPTOR_SET`. It is Rust code, because a plugin can write only text.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashMap};
 
 use prost::Message;
 use prost::bytes::Bytes;
-use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage};
-use prost_types::FileDescriptorProto;
 
-use crate::error::{Error, ErrorKind};
+use crate::editions::text;
+use crate::error::Error;
 use crate::generate::RawFileDescriptorSet;
+use crate::utf8;
 
-/// The constant for a package. `files` are those of the request, with their options and editions as protoc wrote them.
-///
-/// The set includes all imports, as reflection needs them, and no other plugin has a set for `gorums.proto`.
-pub(super) fn constant(pool: &DescriptorPool, files: &[Bytes], package: &str) -> Result<String, Error> {
-    let needed = with_imports(pool, package);
-    let mut set = RawFileDescriptorSet::default();
-    for file in files {
-        let mut file = DynamicMessage::decode(FileDescriptorProto::default().descriptor(), file.clone())
-            .map_err(|error| {
-                Error::new(ErrorKind::Proto, format!("the descriptors are not valid: {error}"))
-            })?;
-        let text = |field| file.get_field_by_name(field).and_then(|value| value.as_str().map(str::to_owned));
-        if !text("name").is_some_and(|name| needed.contains(&name)) {
-            continue;
-        }
-        if text("package").as_deref() != Some(package) {
-            // The comments of Google's files would be most of the set.
-            file.clear_field_by_name("source_code_info");
-        }
-        set.file.push(file.encode_to_vec().into());
-    }
-    let line = |bytes: &[u8]| {
-        let numbers: Vec<_> = bytes.iter().map(|byte| format!("{byte:#04x},")).collect();
-        format!("    {}\n", numbers.join(" "))
-    };
-    let lines: String = set.encode_to_vec().chunks(BYTES_PER_LINE).map(line).collect();
-    Ok(format!(
-        "/// The encoded `FileDescriptorSet` of this package and of all that it imports.\n\
-         #[allow(dead_code, unreachable_pub)]\n\
-         pub const FILE_DESCRIPTOR_SET: &[u8] = &[\n{lines}];\n"
-    ))
+/// The files of a request, with their options and editions as protoc wrote them. Each is decoded once for all packages.
+#[derive(Debug, Default)]
+pub(super) struct DescriptorSets {
+    /// By the name of the file.
+    files: HashMap<String, File>,
+    /// The names of each package's files.
+    packages: HashMap<String, Vec<String>>,
 }
 
-/// The names of a package's files, and of all that they import.
-fn with_imports(pool: &DescriptorPool, package: &str) -> HashSet<String> {
-    let mut pending: Vec<_> = pool.files().filter(|file| file.package_name() == package).collect();
-    let mut names = HashSet::new();
-    while let Some(file) = pending.pop() {
-        if names.insert(file.name().to_owned()) {
-            pending.extend(file.dependencies());
+#[derive(Debug)]
+struct File {
+    /// The position in the request, where a file follows its imports.
+    index: usize,
+    package: String,
+    imports: Vec<String>,
+    with_comments: Bytes,
+    without_comments: Bytes,
+}
+
+impl DescriptorSets {
+    pub(super) fn new(encoded: &[Bytes]) -> Result<Self, Error> {
+        let mut sets = Self::default();
+        for (index, file) in encoded.iter().enumerate() {
+            let mut file = utf8::decode_file(file)?;
+            let (name, package) = (text(&file, "name"), text(&file, "package"));
+            let imports = file.get_field_by_name("dependency");
+            let imports = imports.iter().filter_map(|list| list.as_list()).flatten();
+            let imports = imports.filter_map(|name| name.as_str().map(str::to_owned)).collect();
+            let with_comments = file.encode_to_vec().into();
+            file.clear_field_by_name("source_code_info");
+            let without_comments = file.encode_to_vec().into();
+            sets.packages.entry(package.clone()).or_default().push(name.clone());
+            sets.files.insert(name, File { index, package, imports, with_comments, without_comments });
         }
+        Ok(sets)
     }
-    names
+
+    /// The constant for a package.
+    ///
+    /// The set includes all imports, as reflection needs them, and no other plugin has a set for `gorums.proto`.
+    pub(super) fn constant(&self, package: &str) -> String {
+        let mut needed = BTreeMap::new();
+        let mut pending: Vec<_> = self.packages.get(package).into_iter().flatten().collect();
+        while let Some(name) = pending.pop() {
+            let Some(file) = self.files.get(name) else { continue };
+            // The comments of Google's files would be most of the set.
+            let encoded = if file.package == package { &file.with_comments } else { &file.without_comments };
+            if needed.insert(file.index, encoded.clone()).is_none() {
+                pending.extend(&file.imports);
+            }
+        }
+        let set = RawFileDescriptorSet { file: needed.into_values().collect() };
+        // Formatting every byte anew would take most of the time.
+        let literals: Vec<_> = (0..=u8::MAX).map(|byte| format!(" {byte:#04x},")).collect();
+        let mut lines = String::new();
+        for bytes in set.encode_to_vec().chunks(BYTES_PER_LINE) {
+            lines.push_str("   ");
+            lines.extend(bytes.iter().map(|&byte| literals[usize::from(byte)].as_str()));
+            lines.push('\n');
+        }
+        format!(
+            "/// The encoded `FileDescriptorSet` of this package and of all that it imports.\n\
+             #[allow(dead_code, unreachable_pub)]\n\
+             pub const FILE_DESCRIPTOR_SET: &[u8] = &[\n{lines}];\n"
+        )
+    }
 }
 
 /// So many fit into rustfmt's default width.

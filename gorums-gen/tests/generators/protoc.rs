@@ -99,6 +99,39 @@ message M { message Inner { optional int32 part_1 = 1; optional int32 part1 = 2;
 }
 
 #[test]
+#[ignore = "needs protoc"]
+fn comments_that_are_not_utf8_give_the_same_code_as_in_a_build_script() {
+    // Latin-1 and GBK, in a detached, a leading and a trailing comment.
+    let source = b"syntax = \"proto3\"; package test; import \"gorums.proto\";
+\n// caf\xe9\n\n// Gr\xf6\xdfe\nmessage M {
+  int32 a = 1; // \xd6\xd0\xce\xc4
+}
+service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
+    let project = Project::new(&[]);
+    fs::write(project.path().join("test.proto"), source).unwrap();
+    assert_success(&run(&mut protoc(), &project, &["--gorums_out=file_descriptor_set:out", "test.proto"]));
+    let theirs = project.output("test.rs");
+    project.compile(gorums_gen::configure()).unwrap();
+    assert!(theirs.starts_with(&project.output("test.rs")), "{theirs}");
+    assert!(theirs.contains("xf6") && theirs.contains("trait SClient"), "{theirs}");
+}
+
+#[test]
+#[ignore = "needs protoc"]
+fn a_string_that_is_not_utf8_is_an_error_that_names_the_file() {
+    let start = b"syntax = \"proto2\"; import \"google/protobuf/descriptor.proto\";
+        extend google.protobuf.FieldOptions { optional string note = 50000; } message M { optional string a = 1 [";
+    for option in ["default", "(note)"] {
+        let project = Project::new(&[]);
+        let source = [start, option.as_bytes(), b" = \"caf\xe9\"]; }"].concat();
+        fs::write(project.path().join("test.proto"), source).unwrap();
+        let output = run(&mut protoc(), &project, &["--gorums_out=out", "test.proto"]);
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(told.contains("--gorums_out: test.proto: ") && told.contains("are UTF-8"), "{told}");
+    }
+}
+
+#[test]
 #[ignore = "needs a protoc that knows editions"]
 fn protoc_passes_editions_on() {
     let mut protoc = protoc();
