@@ -1,37 +1,230 @@
 //! Decides which services and methods of a `.proto` file belong to gorums, and which are left to ordinary gRPC.
+//!
+//! A method is adopted by an option in the file, or else by a call type setting.
+
+mod choice;
+
+use std::collections::BTreeMap;
 
 use prost_reflect::{MethodDescriptor, ServiceDescriptor};
 
-/// Whether a method has an option of `gorums.proto`.
-pub(crate) fn is_marked(method: &MethodDescriptor) -> bool {
-    method.options().extensions().any(|(extension, _)| extension.full_name().starts_with("gorums."))
+use self::choice::{Choice, Reason, Skip};
+use crate::descriptor::options::{has_marked_method, is_marked};
+use crate::descriptor::{method_place, service_place};
+use crate::model::CallType;
+use crate::settings::{Scope, Settings, path_matches};
+use crate::validate::Mistake;
+
+/// What becomes of a service, before its names are checked.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// The role of each method, or `None` if the whole service is left to gRPC.
+    pub(crate) roles: Option<Vec<Role>>,
+    /// Whether a call type setting matches the service.
+    pub(crate) is_matched: bool,
+    pub(crate) mistakes: Vec<Mistake>,
+    pub(crate) warnings: Vec<Mistake>,
 }
 
-pub(crate) fn has_marked_method(service: &ServiceDescriptor) -> bool {
-    service.methods().any(|method| is_marked(&method))
+/// What becomes of a method.
+#[derive(Debug)]
+pub(crate) enum Role {
+    /// It is left to gRPC.
+    Grpc,
+    /// The file decides its call type, and a clash of names is an error.
+    Declared,
+    /// It gets the first of these call types with which its name does not clash, or else is left to gRPC.
+    FirstOf(Vec<CallType>),
 }
 
-/// Whether a method replies with an ordinary gRPC stream, which no call type of gorums matches.
-///
-/// In a file without any option, the user has probably forgotten `quorumcall`, so the method is reported as a mistake instead.
-pub(crate) fn is_grpc_stream(method: &MethodDescriptor) -> bool {
-    method.is_server_streaming()
-        && !is_marked(method)
-        && method.parent_file().services().any(|service| has_marked_method(&service))
+/// `is_imported` says that the user did not ask for the service's file, so no setting fails because of it.
+pub(crate) fn plan(service: &ServiceDescriptor, settings: &Settings, is_imported: bool) -> Plan {
+    let is_mixed = settings.is_mixed(service.full_name());
+    // A converted method bypasses tonic's interceptors, so a mixed service has to be named.
+    let broadest = if is_mixed { Scope::Service } else { Scope::Package };
+    let methods = service.methods().map(|method| (Choice::new(settings, &method, broadest), method));
+    let has_options = has_marked_method(service);
+    let planner =
+        Planner { service, settings, methods: methods.collect(), has_options, is_mixed, is_imported };
+    planner.plan()
 }
 
-/// The reason why a whole service counts as ordinary gRPC, and the edit that would change that.
-pub(crate) fn grpc_reason(service: &ServiceDescriptor) -> Option<(&'static str, &'static str)> {
-    if has_marked_method(service) {
-        None
-    } else if service.methods().any(|method| method.is_client_streaming() && method.is_server_streaming()) {
-        Some(("has streams in both directions", "add `option (gorums.rpc) = true;` to its other methods"))
-    } else if service.methods().any(|method| method.is_client_streaming()) {
-        Some(("takes a stream of requests", "add `option (gorums.rpc) = true;`"))
-    } else {
-        service.methods().any(|method| is_grpc_stream(&method)).then_some((
-            "replies with a stream",
-            "add `option (gorums.rpc) = true;` or `option (gorums.quorumcall) = true;`",
+struct Planner<'a> {
+    service: &'a ServiceDescriptor,
+    settings: &'a Settings,
+    methods: Vec<(Choice<'a>, MethodDescriptor)>,
+    has_options: bool,
+    is_mixed: bool,
+    is_imported: bool,
+}
+
+impl Planner<'_> {
+    fn plan(&self) -> Plan {
+        let mut plan = Plan { is_matched: is_matched(self.service, self.settings), ..Plan::default() };
+        if self.settings.is_grpc_only(self.service.full_name()) {
+            plan.warnings.extend(self.overridden_setting());
+            return plan;
+        }
+        let is_adopted =
+            self.has_options || self.methods.iter().any(|(choice, _)| choice.call_type.is_some());
+        // Without any option or setting for its file, a stream of replies probably lacks its call type by mistake.
+        let allows_grpc_streams = self.methods.iter().any(|(_, method)| method.is_server_streaming()) && {
+            let file = self.service.parent_file();
+            file.services().any(|other| is_matched(&other, self.settings) || has_marked_method(&other))
+        };
+        let roles = self.methods.iter().map(|(choice, method)| {
+            // The user may be unable to change an imported file, so none of its names is an error.
+            let is_lenient = plan.is_matched && self.is_imported && !self.has_options;
+            self.role(method, choice, allows_grpc_streams, is_lenient)
+        });
+        let roles: Vec<_> = roles.collect();
+        let grpc_reason = if is_adopted { None } else { self.grpc_reason(allows_grpc_streams) };
+        let has_code = is_adopted || !self.is_mixed && grpc_reason.is_none();
+        self.report_skips(has_code, &mut plan);
+        if has_code {
+            plan.warnings.extend(self.unadopted_streams(&roles));
+            plan.roles = Some(roles);
+        } else if self.methods.iter().all(|(choice, _)| choice.skip.is_none()) {
+            plan.warnings.extend(if self.is_mixed { self.too_broad_setting() } else { grpc_reason });
+        }
+        plan
+    }
+
+    fn role(
+        &self,
+        method: &MethodDescriptor,
+        choice: &Choice<'_>,
+        allows_grpc_streams: bool,
+        is_lenient: bool,
+    ) -> Role {
+        let is_marked = is_marked(method);
+        let has_default = is_marked || !self.is_mixed;
+        if let Some(call_type) = choice.call_type {
+            return Role::FirstOf(
+                [call_type].into_iter().chain(has_default.then_some(CallType::Rpc)).collect(),
+            );
+        }
+        let is_skipped = choice.skip.is_some();
+        if !has_default || method.is_server_streaming() && (is_skipped || allows_grpc_streams && !is_marked) {
+            Role::Grpc
+        } else if is_skipped || is_lenient {
+            Role::FirstOf(vec![CallType::Rpc])
+        } else {
+            Role::Declared
+        }
+    }
+
+    /// Reports the settings that cannot apply: as an error if the path names the method, and otherwise as a warning.
+    fn report_skips(&self, has_code: bool, plan: &mut Plan) {
+        let mut skipped: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (choice, method) in &self.methods {
+            let Some(Skip { setting, scope, reason }) = choice.skip else { continue };
+            if scope == Scope::Method && !self.is_imported {
+                let problem = format!("`{}` cannot apply to a method with {reason}", setting.name);
+                let alternative = match reason {
+                    Reason::Bidirectional => "and serve the method with tonic",
+                    _ => "or pass it to `rpc` or `quorumcall` instead",
+                };
+                let help = format!("remove the path `{}` from that setting, {alternative}", setting.path);
+                plan.mistakes.push(Mistake::at(method_place(method), problem, help));
+            // With `mixed_service`, the user has already said that tonic serves such methods.
+            } else if !(self.is_mixed && has_code && reason == Reason::Bidirectional) {
+                skipped.entry((reason, setting.name)).or_default().push(method.name());
+            }
+        }
+        let service = self.service.full_name();
+        for ((reason, setting), names) in skipped {
+            let problem = format!("`{setting}` skips the methods with {reason}: `{}`", names.join("`, `"));
+            let help = match reason {
+                _ if !has_code => {
+                    format!("the service is left to ordinary gRPC, so set `grpc_service` to `{service}`")
+                }
+                Reason::Bidirectional => format!(
+                    "they are left to ordinary gRPC, so set `mixed_service` to `{service}` and `{setting}` to `.{service}`"
+                ),
+                _ => format!("give `{setting}` more specific paths"),
+            };
+            plan.warnings.push(self.warning(problem, format!("{help} to silence this warning")));
+        }
+    }
+
+    /// A warning about the streams that neither an option nor a setting mentions.
+    fn unadopted_streams(&self, roles: &[Role]) -> Option<Mistake> {
+        let left = self.methods.iter().zip(roles).filter(|(_, role)| matches!(role, Role::Grpc));
+        let left = left.filter(|((choice, _), _)| choice.skip.is_none());
+        let names: Vec<_> = left.map(|((_, method), _)| method.name()).collect();
+        (!self.is_mixed && !names.is_empty()).then(|| {
+            self.warning(
+                format!("streams without a call type are left to ordinary gRPC: `{}`", names.join("`, `")),
+                format!(
+                    "set `mixed_service` to `{}` to leave all methods without one to it, or give a stream of replies \
+                     its call type: name it in the `rpc` or `quorumcall` setting, or add `option (gorums.rpc) = true;` \
+                     or `option (gorums.quorumcall) = true;`",
+                    self.service.full_name()
+                ),
+            )
+        })
+    }
+
+    /// Why a service without an adopted method counts as ordinary gRPC, if it does.
+    fn grpc_reason(&self, allows_grpc_streams: bool) -> Option<Mistake> {
+        let has =
+            |is_kind: fn(&MethodDescriptor) -> bool| self.methods.iter().any(|(_, method)| is_kind(method));
+        let (reason, edit) = if has(|method| method.is_client_streaming() && method.is_server_streaming()) {
+            ("has streams in both directions", "add `option (gorums.rpc) = true;` to its other methods")
+        } else if has(MethodDescriptor::is_client_streaming) {
+            ("takes a stream of requests", "add `option (gorums.rpc) = true;`")
+        } else if allows_grpc_streams {
+            (
+                "replies with a stream",
+                "add `option (gorums.rpc) = true;` or `option (gorums.quorumcall) = true;`",
+            )
+        } else {
+            return None;
+        };
+        let service = self.service.full_name();
+        Some(self.warning(
+            format!("it {reason} and has no option of gorums.proto, so it counts as an ordinary gRPC service"),
+            format!(
+                "set `grpc_service` to `{service}` if it is one, or else set `rpc` or `quorumcall` to `.{service}`, or {edit}"
+            ),
         ))
     }
+
+    /// A warning if `grpc_service` wins over a setting that is meant for this service.
+    fn overridden_setting(&self) -> Option<Mistake> {
+        let mixed = (self.is_mixed && self.has_options).then_some("mixed_service");
+        let setting = mixed.or_else(|| self.first_setting(Scope::Service))?;
+        Some(self.warning(
+            format!("both `grpc_service` and `{setting}` match it, so it gets no code of gorums"),
+            "change one of the two paths".to_owned(),
+        ))
+    }
+
+    /// A warning if a mixed service gets no code although a setting matches it.
+    fn too_broad_setting(&self) -> Option<Mistake> {
+        let (service, setting) = (self.service.full_name(), self.first_setting(Scope::Package)?);
+        Some(self.warning(
+            format!("`{setting}` converts a mixed service only if its path names the service or a method"),
+            format!("set `{setting}` to `.{service}`, or set `grpc_service` instead of `mixed_service`"),
+        ))
+    }
+
+    /// The name of a call type setting that matches a method, and is no broader than `broadest`.
+    fn first_setting(&self, broadest: Scope) -> Option<&'static str> {
+        let mut matching = self.methods.iter().flat_map(|(_, method)| self.settings.call_types_of(method));
+        matching.find(|(_, scope)| *scope >= broadest).map(|(setting, _)| setting.name)
+    }
+
+    fn warning(&self, problem: String, help: String) -> Mistake {
+        Mistake::at(service_place(self.service), problem, help)
+    }
+}
+
+/// Whether a call type setting matches the service, which may have no methods, or one of its methods.
+fn is_matched(service: &ServiceDescriptor, settings: &Settings) -> bool {
+    settings.call_types.iter().map(|setting| setting.path.as_str()).any(|path| {
+        path.starts_with('.') && path_matches(path, service.full_name())
+            || service.methods().any(|method| path_matches(path, method.full_name()))
+    })
 }

@@ -1,5 +1,6 @@
 //! The front end for build scripts.
 
+mod methods;
 mod overwrite;
 mod setters;
 
@@ -64,6 +65,8 @@ pub fn configure() -> Builder {
             disable_comments: Vec::new(),
             grpc_services: Vec::new(),
             mixed_services: Vec::new(),
+            call_types: Vec::new(),
+            idempotent: Vec::new(),
             codecs: Vec::new(),
             concurrent: Vec::new(),
             parallel: Vec::new(),

@@ -1,30 +1,20 @@
-//! Reads services from protobuf descriptors into the model.
-//!
-//! prost-types drops the options that it does not know, and with them the call types; so the
-//! descriptors are read by prost-reflect, which keeps them.
+//! Reads a service from protobuf descriptors into the model.
 
-use std::collections::{BTreeMap, HashSet};
+pub(crate) mod options;
+
+use std::collections::BTreeMap;
 
 use heck::ToUpperCamelCase;
 use proc_macro2::{Ident, Span, TokenStream};
 use prost_build::Comments;
-use prost_reflect::{DescriptorPool, FileDescriptor, MethodDescriptor, ServiceDescriptor, Value};
+use prost_reflect::{DescriptorPool, FileDescriptor, MethodDescriptor, ServiceDescriptor};
 use quote::quote;
 
-use crate::adoption;
+use crate::adoption::{self, Plan, Role};
+use crate::clashes::{Draft, DraftMethod, Origin};
 use crate::model::{CallType, Codec, Declaration, Method, Service};
 use crate::settings::{Settings, path_matches};
-use crate::validate::{self, Mistake, call_type};
-
-/// Services as far as they could be read, and what is wrong with them.
-#[derive(Debug, Default)]
-pub(crate) struct Services {
-    pub(crate) read: Vec<Service>,
-    /// The full names of those that are ordinary gRPC services as well.
-    pub(crate) mixed: HashSet<String>,
-    pub(crate) mistakes: Vec<Mistake>,
-    pub(crate) warnings: Vec<Mistake>,
-}
+use crate::validate::{Mistake, call_type};
 
 /// What the descriptors alone do not tell.
 #[derive(Debug)]
@@ -35,102 +25,114 @@ pub(crate) struct Context<'a> {
     pub(crate) settings: &'a Settings,
 }
 
-impl Services {
-    /// Adds a service, for which prost has chosen the Rust names and types.
-    pub(crate) fn add(&mut self, context: &Context<'_>, prost: &prost_build::Service) {
-        let full_name = full_name(prost);
-        // prost read the same descriptors, so the service is there.
-        let Some(descriptor) = context.pool.get_service_by_name(&full_name) else { return };
-        let (ident, problem) = ident(context.settings.service_names.get(&full_name).unwrap_or(&prost.name));
-        let mut service = Service {
+/// Mistakes and warnings, in the order in which they were found.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) mistakes: Vec<Mistake>,
+    pub(crate) warnings: Vec<Mistake>,
+}
+
+impl Context<'_> {
+    /// Reads a service, for which prost has chosen the Rust names and types. Returns `None` if it gets no gorums code.
+    ///
+    /// `is_imported` says that the file gets code only because another file imports it.
+    pub(crate) fn read(
+        &self,
+        prost: &prost_build::Service,
+        descriptor: &ServiceDescriptor,
+        is_imported: bool,
+        report: &mut Report,
+    ) -> Option<Draft> {
+        let Plan { roles, is_matched, mistakes, warnings } =
+            adoption::plan(descriptor, self.settings, is_imported);
+        let origin = match (options::has_marked_method(descriptor), is_imported, is_matched) {
+            (true, _, _) | (false, false, false) => Origin::Declared,
+            (false, false, true) => Origin::Matched,
+            (false, true, _) => Origin::Imported { is_matched },
+        };
+        let mut own = Report { mistakes, warnings };
+        let draft = roles.and_then(|roles| self.draft(prost, descriptor, roles, origin, &mut own));
+        // The user may be unable to change an imported file. If nothing asks for its service, the service is dropped silently.
+        if origin == (Origin::Imported { is_matched: false }) {
+            return draft.filter(|_| own.mistakes.is_empty());
+        }
+        report.mistakes.extend(own.mistakes);
+        report.warnings.extend(own.warnings);
+        draft
+    }
+
+    /// What the file and the settings say about a service beyond its model.
+    pub(crate) fn declaration(&self, service: &Service) -> Declaration {
+        let is_parallel = |method: &MethodDescriptor| {
+            options::PARALLEL.is_set(method) || any_matches(&self.settings.parallel, method.full_name())
+        };
+        let descriptor = self.pool.get_service_by_name(&service.full_name());
+        let methods = descriptor.iter().flat_map(ServiceDescriptor::methods);
+        let parallel = methods.filter(is_parallel).map(|method| method.name().to_owned()).collect();
+        Declaration { parallel, ..Declaration::default() }
+    }
+
+    fn draft(
+        &self,
+        prost: &prost_build::Service,
+        descriptor: &ServiceDescriptor,
+        roles: Vec<Role>,
+        origin: Origin,
+        report: &mut Report,
+    ) -> Option<Draft> {
+        let full_name = descriptor.full_name();
+        let chosen_name = self.settings.service_names.get(full_name);
+        let (ident, problem) = ident(chosen_name.unwrap_or(&prost.name));
+        let service = Service {
             ident,
             proto_name: prost.proto_name.clone(),
             package: prost.package.clone(),
-            docs: context.docs(&full_name, &prost.comments),
+            docs: self.docs(full_name, &prost.comments),
             deprecated: deprecated(prost.options.deprecated()),
             visibility: quote!(pub),
-            runtime: context.runtime.clone(),
+            runtime: self.runtime.clone(),
             codec: Codec::Prost,
-            mock: context.mock.clone(),
-            place: place(&descriptor.parent_file(), descriptor.path(), &full_name),
+            mock: self.mock.clone(),
+            place: service_place(descriptor),
             methods: Vec::new(),
         };
-        let is_mixed = context.settings.mixed_services.iter().any(|path| path_matches(path, &full_name));
-        if context.settings.is_grpc_only(&full_name) {
-            if is_mixed && adoption::has_marked_method(&descriptor) {
-                self.warnings.push(Mistake::of_service(
-                    &service,
-                    "both `grpc_service` and `mixed_service` match it, so it gets no code of gorums"
-                        .to_owned(),
-                    "change one of the two paths",
-                ));
+        let methods = prost.methods.iter().zip(descriptor.methods()).zip(roles);
+        let methods =
+            methods.filter_map(|((prost, descriptor), role)| self.method(prost, &descriptor, role, report));
+        let methods = methods.collect();
+        if let Some(problem) = problem {
+            let mistake = Mistake::of_service(&service, problem, rename_help(&service, "rename it"));
+            if origin != Origin::Declared && chosen_name.is_none() {
+                report
+                    .warnings
+                    .push(mistake.explaining(&service.place, "the service is left to ordinary gRPC"));
+            } else {
+                report.mistakes.push(mistake);
             }
-            return;
+            return None;
         }
-        if is_mixed && !adoption::has_marked_method(&descriptor) {
-            return;
-        }
-        if let Some((reason, edit)) = adoption::grpc_reason(&descriptor) {
-            self.warnings.push(Mistake::of_service(
-                &service,
-                format!(
-                    "it {reason} and has no option of gorums.proto, so it counts as an ordinary gRPC service"
-                ),
-                format!("set `grpc_service` to `{full_name}` if it is one, or else {edit}"),
-            ));
-            return;
-        }
-        let mut streams = Vec::new();
-        for (method, descriptor) in prost.methods.iter().zip(descriptor.methods()) {
-            if adoption::is_grpc_stream(&descriptor) {
-                streams.push(method.proto_name.as_str());
-            } else if !is_mixed || adoption::is_marked(&descriptor) {
-                service.methods.extend(self.method(context, method, &descriptor));
-            }
-        }
-        if !is_mixed && !streams.is_empty() {
-            self.warnings.push(Mistake::of_service(
-                &service,
-                format!("streams without an option of gorums.proto are left to ordinary gRPC: `{}`", streams.join("`, `")),
-                format!(
-                    "set `mixed_service` to `{full_name}` to leave all methods without an option to it, or add \
-                     `option (gorums.rpc) = true;` or `option (gorums.quorumcall) = true;` to a stream of replies"
-                ),
-            ));
-        }
-        if is_mixed || !streams.is_empty() {
-            self.mixed.insert(full_name);
-        }
-        match problem {
-            None => self.read.push(service),
-            Some(problem) => self.mistakes.push(Mistake::of_service(&service, problem, RENAME)),
-        }
+        Some(Draft { service, methods, declared_methods: prost.methods.len(), origin })
     }
 
-    /// Adds a service unless that causes a mistake, in the service itself or by a clash with an earlier one.
-    pub(crate) fn add_if_valid(&mut self, context: &Context<'_>, prost: &prost_build::Service) {
-        let mut trial = Self::default();
-        trial.add(context, prost);
-        let neighbours = self.read.iter().filter(|service| service.package == prost.package);
-        let package: Vec<_> = neighbours.chain(&trial.read).cloned().collect();
-        let clashes =
-            validate::package(&package, &types(context.pool, &prost.package), context.settings.options);
-        if trial.mistakes.is_empty() && clashes.is_empty() {
-            self.read.extend(trial.read);
-        }
-    }
-
-    /// `None`: it has no name, so there is nothing to go on checking.
+    /// Returns `None` if the method is left to gRPC, or has no name to continue checking with.
     fn method(
-        &mut self,
-        context: &Context<'_>,
+        &self,
         prost: &prost_build::Method,
         descriptor: &MethodDescriptor,
-    ) -> Option<Method> {
-        let (call_type, problems) =
-            call_type(&chosen(descriptor), prost.client_streaming, prost.server_streaming);
+        role: Role,
+        report: &mut Report,
+    ) -> Option<DraftMethod> {
+        let resolve = |chosen: &[CallType]| call_type(chosen, prost.client_streaming, prost.server_streaming);
+        let ((call_type, problems), candidates) = match role {
+            Role::Grpc => return None,
+            Role::Declared => (resolve(&options::call_types(descriptor)), None),
+            Role::FirstOf(chosen) => {
+                let candidates = chosen.iter().map(|call_type| resolve(&[*call_type]).0).collect();
+                (resolve(chosen.get(..1)?), Some(candidates))
+            }
+        };
         let full_name = descriptor.full_name();
-        let chosen_name = context.settings.method_names.get(full_name);
+        let chosen_name = self.settings.method_names.get(full_name);
         let (ident, problem) = ident(chosen_name.unwrap_or(&prost.name));
         let mut method = Method {
             ident,
@@ -140,72 +142,48 @@ impl Services {
                 "rename it, or set `method_name` of `{full_name}` to give it another name in Rust only"
             ),
             call_type,
-            idempotent: is_idempotent(&prost.options),
-            concurrent: is_set(descriptor, "gorums.concurrent", 50101)
-                || context.settings.concurrent.iter().any(|path| path_matches(path, full_name)),
-            docs: context.docs(full_name, &prost.comments),
+            idempotent: options::is_idempotent(&prost.options)
+                .unwrap_or_else(|| any_matches(&self.settings.idempotent, full_name)),
+            concurrent: options::CONCURRENT.is_set(descriptor)
+                || any_matches(&self.settings.concurrent, full_name),
+            docs: self.docs(full_name, &prost.comments),
             deprecated: deprecated(prost.options.deprecated()),
             request: TokenStream::new(),
             response: TokenStream::new(),
-            place: place(&descriptor.parent_file(), descriptor.path(), full_name),
+            place: method_place(descriptor),
         };
-        for (problem, help) in problems {
-            let mut help = help.to_owned();
-            if !adoption::is_marked(descriptor) {
-                let service = descriptor.parent_service().full_name();
-                help = format!(
-                    "{help}; if the service is ordinary gRPC, set `grpc_service` to `{service}` instead"
-                );
-            }
-            self.mistakes.push(Mistake::of_method(&method, problem, help));
+        for (problem, edit) in problems {
+            report.mistakes.push(Mistake::of_method(&method, problem, call_type_help(descriptor, edit)));
         }
         if let Some(problem) = problem {
-            self.mistakes.push(Mistake::of_method(&method, problem, RENAME));
+            let mistake = Mistake::of_method(&method, problem, &method.rename_help);
+            if candidates.is_some() && chosen_name.is_none() {
+                let outcome = format!("`{}` is left to ordinary gRPC", method.proto_name);
+                report
+                    .warnings
+                    .push(mistake.explaining(&service_place(descriptor.parent_service()), &outcome));
+            } else {
+                report.mistakes.push(mistake);
+            }
             return None;
         }
-        method.request = self.type_of(&method, &prost.input_type);
-        method.response = self.type_of(&method, &prost.output_type);
+        method.request = type_of(&method, &prost.input_type, report);
+        method.response = type_of(&method, &prost.output_type, report);
         let reply = descriptor.output();
         let name = reply.full_name();
         if call_type.is_one_way() && name != EMPTY {
-            self.warnings.push(Mistake::of_method(
+            report.warnings.push(Mistake::of_method(
                 &method,
                 format!("{} has no reply, so `{name}` is never sent", call_type.with_article()),
                 format!("return `{EMPTY}`"),
             ));
         }
-        Some(method)
-    }
-
-    fn type_of(&mut self, method: &Method, rust_type: &str) -> TokenStream {
-        if let Ok(parsed) = syn::parse_str::<syn::Type>(rust_type) {
-            return quote!(#parsed);
-        }
-        self.mistakes.push(Mistake::of_method(
-            method,
-            format!("`{rust_type}` is not a valid Rust type"),
-            "check the extern paths",
-        ));
-        TokenStream::new()
-    }
-}
-
-impl Context<'_> {
-    /// What the file and the settings say about a service beyond its model.
-    pub(crate) fn declaration(&self, service: &Service) -> Declaration {
-        let is_parallel = |method: &MethodDescriptor| {
-            is_set(method, "gorums.parallel", 58317)
-                || self.settings.parallel.iter().any(|path| path_matches(path, method.full_name()))
-        };
-        let descriptor = self.pool.get_service_by_name(&service.full_name());
-        let methods = descriptor.iter().flat_map(ServiceDescriptor::methods);
-        let parallel = methods.filter(is_parallel).map(|method| method.name().to_owned()).collect();
-        Declaration { parallel, ..Declaration::default() }
+        Some(DraftMethod { method, candidates })
     }
 
     /// The comments of an item as documentation, treated as prost treats those of messages.
     fn docs(&self, full_name: &str, comments: &Comments) -> Vec<String> {
-        if self.settings.disable_comments.iter().any(|path| path_matches(path, full_name)) {
+        if any_matches(&self.settings.disable_comments, full_name) {
             return Vec::new();
         }
         let mut written = String::new();
@@ -245,36 +223,50 @@ pub(crate) fn rename_help(service: &Service, help: &str) -> String {
     format!("{help}, or set `service_name` of `{}` to give it another name in Rust only", service.full_name())
 }
 
-const RENAME: &str = "rename it";
+/// `storage.proto:5:1: proto.Storage`
+pub(crate) fn service_place(service: &ServiceDescriptor) -> String {
+    place(&service.parent_file(), service.path(), service.full_name())
+}
+
+/// `storage.proto:7:3: proto.Storage.ReadQC`
+pub(crate) fn method_place(method: &MethodDescriptor) -> String {
+    place(&method.parent_file(), method.path(), method.full_name())
+}
 
 /// The reply that one-way methods declare.
-const EMPTY: &str = "google.protobuf.Empty";
+pub(crate) const EMPTY: &str = "google.protobuf.Empty";
 
-/// The call types that the options of `gorums.proto` choose.
-fn chosen(method: &MethodDescriptor) -> Vec<CallType> {
-    const OPTIONS: [(&str, u32, CallType); 4] = [
-        ("gorums.rpc", 50001, CallType::Rpc),
-        ("gorums.unicast", 50002, CallType::Unicast),
-        ("gorums.multicast", 50003, CallType::Multicast),
-        ("gorums.quorumcall", 50004, CallType::QuorumCall),
-    ];
-    let chosen = OPTIONS.into_iter().filter(|(name, number, _)| is_set(method, name, *number));
-    chosen.map(|(_, _, call_type)| call_type).collect()
-}
-
-/// Whether an option of `gorums.proto` is set.
-fn is_set(method: &MethodDescriptor, name: &str, number: u32) -> bool {
-    method.options().extensions().any(|(extension, value)| {
-        extension.full_name() == name && extension.number() == number && *value == Value::Bool(true)
-    })
-}
-
-fn is_idempotent(options: &prost_types::MethodOptions) -> bool {
-    use prost_types::method_options::IdempotencyLevel;
-    match options.idempotency_level() {
-        IdempotencyLevel::Idempotent | IdempotencyLevel::NoSideEffects => true,
-        IdempotencyLevel::IdempotencyUnknown => false,
+/// Completes the advice to change a method's options with the settings that need no edit of the file.
+fn call_type_help(method: &MethodDescriptor, edit: &str) -> String {
+    let (name, service) = (method.full_name(), method.parent_service().full_name());
+    let is_fixed =
+        options::overrides(method, CallType::Rpc) && options::overrides(method, CallType::QuorumCall);
+    if is_fixed || method.is_client_streaming() {
+        format!(
+            "{edit}; if you cannot edit the file, set `grpc_service` to `{service}` to leave the service out"
+        )
+    } else {
+        format!(
+            "{edit}; if you cannot edit the file, set `rpc` or `quorumcall` to `.{name}`; if the service is ordinary \
+             gRPC, set `grpc_service` to `{service}` instead"
+        )
     }
+}
+
+fn type_of(method: &Method, rust_type: &str, report: &mut Report) -> TokenStream {
+    if let Ok(parsed) = syn::parse_str::<syn::Type>(rust_type) {
+        return quote!(#parsed);
+    }
+    report.mistakes.push(Mistake::of_method(
+        method,
+        format!("`{rust_type}` is not a valid Rust type"),
+        "check the extern paths",
+    ));
+    TokenStream::new()
+}
+
+fn any_matches(paths: &[String], full_name: &str) -> bool {
+    paths.iter().any(|path| path_matches(path, full_name))
 }
 
 fn deprecated(is_deprecated: bool) -> Option<TokenStream> {
@@ -293,7 +285,6 @@ fn ident(name: &str) -> (Ident, Option<String>) {
     }
 }
 
-/// `storage.proto:7:3: proto.Storage.ReadQC`
 fn place(file: &FileDescriptor, path: &[i32], full_name: &str) -> String {
     let name = file.name();
     let info = file.file_descriptor_proto().source_code_info.as_ref();

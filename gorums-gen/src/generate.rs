@@ -14,16 +14,15 @@ use prost_build::{Config, Module, ServiceGenerator};
 use prost_reflect::DescriptorPool;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
-use crate::adoption;
-use crate::descriptor::{self, Context, Services};
+use crate::descriptor::{self, Context};
 use crate::editions;
 use crate::emit;
 use crate::error::{Error, ErrorKind};
 use crate::json_names;
 use crate::resolver::GO_FEATURES_NAME;
+use crate::services::Services;
 use crate::settings::Settings;
 use crate::utf8;
-use crate::validate::{self, Mistake};
 
 /// Protobuf files with all that they import, as a compiler describes them.
 #[derive(Debug)]
@@ -119,33 +118,10 @@ impl Descriptors {
             Error::new(ErrorKind::Setting, format!("gorums_path: `{path}` is not a valid Rust path"))
         })?;
         let mock = settings.mocks.as_deref().map(condition).transpose()?;
+        settings.check_call_types()?;
         let context = Context { pool: &self.pool, runtime, mock, settings };
-        let mut found = Services::default();
-        let (foreign, own): (Vec<_>, Vec<_>) =
-            self.record(config, &wanted)?.into_iter().partition(|service| self.is_foreign(service));
-        for service in &own {
-            found.add(&context, service);
-        }
-        for service in &foreign {
-            found.add_if_valid(&context, service);
-        }
-        let packages: HashSet<_> = found.read.iter().map(|s| s.package.clone()).collect();
-        let Services { read: services, mixed, mut mistakes, warnings } = found;
-        for package in packages {
-            let types = descriptor::types(&self.pool, &package);
-            let here: Vec<_> = services.iter().filter(|s| s.package == package).cloned().collect();
-            mistakes.extend(validate::package_with_help(
-                &here,
-                &types,
-                settings.options,
-                descriptor::rename_help,
-            ));
-        }
-        let mut warnings = texts(&warnings);
-        if !mistakes.is_empty() {
-            return Err(Error::all(ErrorKind::Service, texts(&mistakes)));
-        }
-        warnings.dedup();
+        let Services { checked: services, mixed, warnings } =
+            Services::read(&context, &self.record(config, wanted)?, &self.only_imported)?;
         let mut generated =
             Generated { services: HashMap::new(), mixed, packages: BTreeMap::new(), warnings };
         for service in &services {
@@ -156,14 +132,6 @@ impl Descriptors {
             generated.services.insert(service.full_name(), code);
         }
         Ok(generated)
-    }
-
-    /// Whether a service is only imported and has no option of gorums. The user may be unable to change it.
-    fn is_foreign(&self, service: &prost_build::Service) -> bool {
-        self.pool.get_service_by_name(&descriptor::full_name(service)).is_some_and(|service| {
-            self.only_imported.contains(service.parent_file().name())
-                && !adoption::has_marked_method(&service)
-        })
     }
 
     /// What prost makes of the services: their names and types in Rust.
@@ -272,12 +240,6 @@ pub(crate) fn guarded<T>(prost: impl FnOnce() -> std::io::Result<T>) -> Result<T
             Err(Error::new(ErrorKind::Messages, format!("prost cannot generate this: {text}")))
         }
     }
-}
-
-fn texts(mistakes: &[Mistake]) -> Vec<String> {
-    let mut texts: Vec<_> = mistakes.iter().map(Mistake::to_string).collect();
-    texts.sort();
-    texts
 }
 
 /// `FileDescriptorSet` with its files left encoded, as their options would be lost otherwise.

@@ -40,26 +40,47 @@
 //! # Files
 //!
 //! Each protobuf package becomes one Rust file with its messages and services. The file has the name of the
-//! package in snake case, such as `acme.storage.v1.rs`. Keywords of Rust get `r#`: the package `game.match` becomes
-//! `game.r#match.rs`.
+//! package in snake case, such as `acme.storage.v1.rs`, or `my_co.kv_store.rs` for `MyCo.KvStore`. Keywords of Rust get `r#`:
+//! the package `game.match` becomes `game.r#match.rs`. Pass that name, without `.rs`, to `include_proto!`.
 //!
 //! Without a package, the file has the name of the `.proto` file: `storage.proto` becomes `storage.rs`. If
 //! there are several files without a package, they share one Rust file, with the name of the last of them. If a
 //! package already has that name, the file is `_.rs`.
+//!
+//! # Call types without editing the file
+//!
+//! Each method option has an equivalent setting, for files that you cannot edit: `quorumcall`, `rpc`, `multicast`, `unicast`,
+//! `idempotent`, `concurrent` and `parallel`. Each takes a path, and may be given several times. The four call types follow
+//! these rules:
+//!
+//! - **An option in the file wins over a setting**, and `grpc_service` wins over both.
+//! - **The most specific path wins:** `.shop.Store.Get`, then `Store.Get`, `Get`, `.shop.Store`, `.shop` and `.`. The same
+//!   path with two call types is an error.
+//! - **A path for a service or package skips the methods to which its setting cannot apply**, with one warning per service.
+//!   No setting applies to a bidirectional stream. One-way settings apply only to unary methods that return
+//!   `google.protobuf.Empty`. A skipped method gets the next matching setting, if there is one. A path that names such a
+//!   method is an error, with one exception: like the option, `multicast` accepts a stream of requests, and sends each as a call.
+//! - **A name that would clash is a warning.** A method such as `Close` stays an rpc, and is left out if that clashes too.
+//!   The same goes for all methods of a service if a message or another service has the name of a generated item.
+//!   `method_name` and `service_name` resolve such clashes.
+//! - **In a `mixed_service`, a path has to name the service or the method**, because a converted method bypasses tonic's
+//!   interceptors. A method whose name would clash is not converted.
+//! - **A setting never fails because of an imported service.** Its errors become warnings.
 //!
 //! # Ordinary gRPC services
 //!
 //! A `.proto` file may also have ordinary gRPC services. They are left out, unless you let tonic generate them
 //! with `Builder::grpc_generator`. A service is an ordinary one if `Builder::grpc_service` names it.
 //!
-//! A service that neither `grpc_service` nor `mixed_service` names becomes a gorums service, with three exceptions:
+//! A service that neither `grpc_service` nor `mixed_service` names becomes a gorums service, with three exceptions. Here, a
+//! call type setting counts like a gorums option.
 //!
 //! - **The service has gorums options, but one method streams its replies and has no option.** The generator leaves that method
 //!   out of the gorums service, and warns you. If you also generate tonic's code, tonic's version of the service has all methods.
 //! - **The service has streaming methods and no gorums options.** The generator leaves the service to tonic, and warns you. But if
 //!   the service streams only replies, and there is no gorums option anywhere in the file, the generator assumes that you have
-//!   forgotten an option, and reports an error. Add `rpc` or `quorumcall` to the streaming method, or pass the name of the service
-//!   to `grpc_service`.
+//!   forgotten an option, and reports an error. Give the streaming method the `rpc` or `quorumcall` option or setting, or pass
+//!   the name of the service to `grpc_service`.
 //! - **The service has no gorums options, and comes from an imported file.** You may be unable to change such a file. So if the
 //!   service is not valid as a gorums service, the generator leaves it to tonic instead of reporting an error.
 //!
@@ -76,6 +97,8 @@ pub mod validate;
 mod adoption;
 #[cfg(feature = "protobuf")]
 mod builder;
+#[cfg(feature = "protobuf")]
+mod clashes;
 #[cfg(feature = "protobuf")]
 mod compat;
 #[cfg(feature = "protobuf")]
@@ -94,6 +117,8 @@ mod paths;
 pub mod plugin;
 #[cfg(feature = "protobuf")]
 mod resolver;
+#[cfg(feature = "protobuf")]
+mod services;
 #[cfg(feature = "protobuf")]
 mod settings;
 #[cfg(feature = "protobuf")]

@@ -118,6 +118,8 @@ fn service_paths<'a>(settings: &'a Settings) -> impl Iterator<Item = SettingPath
         |setting, subject, is_exact| move |text: &'a String| SettingPath { setting, subject, text, is_exact };
     (settings.method_names.keys().map(path("method_name", Subject::Method, true)))
         .chain(settings.service_names.keys().map(path("service_name", Subject::Service, true)))
+        .chain(settings.call_types.iter().map(move |set| path(set.name, Subject::Method, false)(&set.path)))
+        .chain(settings.idempotent.iter().map(path("idempotent", Subject::Method, false)))
         .chain(settings.concurrent.iter().map(path("concurrent", Subject::Method, false)))
         .chain(settings.parallel.iter().map(path("parallel", Subject::Method, false)))
         .chain(settings.grpc_services.iter().map(path("grpc_service", Subject::Service, false)))

@@ -10,6 +10,8 @@
 //!
 //! | option | what it does |
 //! |---|---|
+//! | `quorumcall=PATH`, `rpc=PATH`, `multicast=PATH`, `unicast=PATH` | [sets the call type](crate#call-types-without-editing-the-file) of these methods; `quorumcall=.` converts all that it can |
+//! | `idempotent=PATH` | allows gorums to resend the requests of these methods |
 //! | `messages=false` | generates only the services, as `<package>.gorums.rs`; include this file where the messages are |
 //! | `insert_include` | generates only the services, and inserts an `include!` of them into the files of `protoc-gen-prost` |
 //! | `flat_output_dir=true`, `flat_output_dir=false`, `default_package_filename=FILE` | places and names the files as `protoc-gen-prost` does with this option |
@@ -28,7 +30,7 @@
 //! | `file_descriptor_set` | adds the constant `FILE_DESCRIPTOR_SET` to each package's file, with the descriptors of the package and its imports |
 //! | `disable_comments=PATH` | leaves comments out |
 //! | `grpc_service=PATH` | leaves out a service that is an ordinary gRPC one |
-//! | `mixed_service=PATH` | generates only the methods of this service that have an option of `gorums.proto` |
+//! | `mixed_service=PATH` | generates only the methods that have an option of `gorums.proto`, or a call type whose path names the service or the method |
 //! | `codec=PATH=TYPE` | encodes these methods with another codec |
 //! | `concurrent=PATH` | lets handlers of these methods run concurrently |
 //! | `parallel=PATH` | lets handlers of these methods run in parallel, each in a task of its own |
@@ -73,7 +75,7 @@ use crate::paths;
 pub struct Output {
     /// The encoded `CodeGeneratorResponse`, which also contains all errors.
     pub response: Vec<u8>,
-    /// Warnings for the user. The code was generated all the same.
+    /// Warnings for the user. They do not keep the code from being generated.
     pub warnings: Vec<String>,
 }
 
@@ -84,8 +86,8 @@ pub fn run(request: &[u8]) -> Output {
         ..CodeGeneratorResponse::default()
     };
     let mut warnings = Vec::new();
-    match generate(request) {
-        Ok(generated) => (response.file, warnings) = generated,
+    match generate(request, &mut warnings) {
+        Ok(files) => response.file = files,
         Err(error) => response.error = Some(error.to_string()),
     }
     let mut response = response.encode_to_vec();
@@ -118,7 +120,7 @@ const SUPPORTS_EDITIONS: u64 = 2;
 const EDITION_PROTO2: Option<i32> = Some(998);
 const EDITION_2024: Option<i32> = Some(1001);
 
-fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
+fn generate(request: &[u8], warnings: &mut Vec<String>) -> Result<Vec<File>, Error> {
     let request = Request::decode(request).map_err(|error| {
         Error::new(ErrorKind::Proto, format!("this is not a request from protoc: {error}"))
     })?;
@@ -133,6 +135,8 @@ fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
 
     let Parameters { builder, messages, layout, file_descriptor_set, out_dir, include_file } = parameters;
     let (mut config, settings) = builder.into_parts();
+    // These come first, because a misspelled path may be the cause of an error below.
+    warnings.extend(paths::warnings(&descriptors.pool, &settings, wanted));
     let generated = descriptors.services(&mut config, &settings, wanted)?;
     let mut code: BTreeMap<Module, String> = if messages {
         config.service_generator(generated.appender(None));
@@ -162,8 +166,7 @@ fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
     }
 
     let coverage = Coverage { pool: &descriptors.pool, settings: &settings, wanted: &wanted, messages };
-    let mut warnings = generated.warnings;
-    warnings.extend(paths::warnings(&descriptors.pool, &settings, wanted));
+    warnings.extend(generated.warnings);
     warnings.extend(coverage.partial_packages());
     warnings.extend(include_file.and_then(|name| coverage.partial_tree(&name)));
     if !messages {
@@ -171,7 +174,7 @@ fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
             format!("{setting}: `{path}` has no effect, because this run generates no messages; give it to the plugin that does")
         }));
     }
-    Ok((files, warnings))
+    Ok(files)
 }
 
 fn module_of(package: &str) -> Module {

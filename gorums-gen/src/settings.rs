@@ -1,9 +1,12 @@
 //! What the user may say about services.
 
+mod call_type;
+
 use std::collections::BTreeMap;
 
 use quote::ToTokens;
 
+pub(crate) use self::call_type::{CallTypeSetting, Scope};
 use crate::emit::{Codecs, Options};
 use crate::error::{Error, ErrorKind};
 use crate::model::Service;
@@ -18,8 +21,12 @@ pub(crate) struct Settings {
     pub(crate) disable_comments: Vec<String>,
     /// The services that are none of gorums.
     pub(crate) grpc_services: Vec<String>,
-    /// The gRPC services of which gorums takes only the methods that have one of its options.
+    /// The gRPC services of which gorums takes only the methods that an option or a setting names.
     pub(crate) mixed_services: Vec<String>,
+    /// The call types of methods that have none in the file.
+    pub(crate) call_types: Vec<CallTypeSetting>,
+    /// The methods that are idempotent, unless the file says otherwise.
+    pub(crate) idempotent: Vec<String>,
     /// Paths of methods, each with the Rust type of their codec. The last match counts.
     pub(crate) codecs: Vec<(String, String)>,
     /// The methods whose handlers keep no other request waiting.
@@ -55,6 +62,10 @@ impl Settings {
         let is_named = |paths: &[String]| paths.iter().any(|path| path != "." && path_matches(path, service));
         let is_default = self.grpc_services.iter().any(|path| path == ".");
         is_named(&self.grpc_services) || is_default && !is_named(&self.mixed_services)
+    }
+
+    pub(crate) fn is_mixed(&self, service: &str) -> bool {
+        self.mixed_services.iter().any(|path| path_matches(path, service))
     }
 
     /// The Rust path of the existing types that stand for a message, an enum or a service's package, if there are any.

@@ -1,6 +1,7 @@
 //! Finds every mistake in the services of a package, so that all can be told at once.
 
 mod call_type;
+mod namespace;
 pub mod reserved;
 
 use std::collections::{BTreeMap, HashMap};
@@ -9,7 +10,9 @@ use std::fmt;
 use proc_macro2::Span;
 
 pub use self::call_type::call_type;
-use crate::emit::{self, Options};
+pub(crate) use self::namespace::Namespace;
+use self::namespace::RenameHelp;
+use crate::emit::Options;
 use crate::model::{Method, Service};
 
 /// Something that the user has to change.
@@ -43,6 +46,19 @@ impl Mistake {
     }
 }
 
+#[cfg(feature = "protobuf")]
+impl Mistake {
+    /// A mistake at a place in a `.proto` file.
+    pub(crate) fn at(place: String, problem: String, help: String) -> Self {
+        Self { place, span: Span::call_site(), problem, help }
+    }
+
+    /// A warning at `place`, which gives this mistake as the reason for an outcome.
+    pub(crate) fn explaining(self, place: &str, outcome: &str) -> Self {
+        Self::at(place.to_owned(), format!("{outcome}, because {}", self.problem), self.help)
+    }
+}
+
 impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}; {}", self.place, self.problem, self.help)
@@ -62,40 +78,34 @@ pub(crate) fn package_with_help(
     options: Options,
     rename_help: RenameHelp,
 ) -> Vec<Mistake> {
-    let mut mistakes = Vec::new();
+    let mut mistakes: Vec<_> = services.iter().flat_map(methods).collect();
+    let mut namespace = Namespace::new(types, options, rename_help);
     for service in services {
-        type_parameter(service, rename_help, &mut mistakes);
-        for method in &service.methods {
-            reserved_name(method, &mut mistakes);
-        }
-        method_clashes(service, &mut mistakes);
+        mistakes.extend(namespace.clashes(service));
+        namespace.insert(service);
     }
-    item_clashes(services, types, options, rename_help, &mut mistakes);
     mistakes
 }
 
-type RenameHelp = fn(&Service, &str) -> String;
-
-/// The generated code calls its type parameter `T`.
-fn type_parameter(service: &Service, rename_help: RenameHelp, mistakes: &mut Vec<Mistake>) {
-    if service.ident == "T" {
-        mistakes.push(Mistake::of_service(
-            service,
-            "the generated code needs the name `T` for itself".to_owned(),
-            rename_help(service, "rename the service"),
-        ));
-    }
+/// The mistakes in the names of a service's methods.
+pub(crate) fn methods(service: &Service) -> Vec<Mistake> {
+    let mut mistakes: Vec<_> = service.methods.iter().filter_map(reserved_name).collect();
+    method_clashes(service, &mut mistakes);
+    mistakes
 }
 
-fn reserved_name(method: &Method, mistakes: &mut Vec<Mistake>) {
+pub(crate) fn reserved_name(method: &Method) -> Option<Mistake> {
     let name = method.plain_name();
-    if let Some(owner) = reserved::owner(&name, method.call_type.target()) {
-        mistakes.push(Mistake::of_method(
-            method,
-            format!("`{name}` would clash with the method `{owner}::{name}`"),
-            &method.rename_help,
-        ));
-    }
+    let owner = reserved::owner(&name, method.call_type.target())?;
+    let problem = format!("`{name}` would clash with the method `{owner}::{name}`");
+    Some(Mistake::of_method(method, problem, &method.rename_help))
+}
+
+/// The mistake of a method whose constant has the same name as that of `first`.
+pub(crate) fn same_name(first: &Method, method: &Method) -> Mistake {
+    let (one, other, constant) = (&first.written_name, &method.written_name, method.const_ident());
+    let problem = format!("`{one}` and `{other}` would both become `{constant}` in Rust");
+    Mistake::of_method(method, problem, &method.rename_help)
 }
 
 /// Two methods of a service that become one in Rust or on the wire.
@@ -111,44 +121,8 @@ fn method_clashes(service: &Service, mistakes: &mut Vec<Mistake>) {
                 "give one of them another name",
             ));
         } else if let Some(first) = by_constant.get(&constant) {
-            mistakes.push(Mistake::of_method(
-                method,
-                format!(
-                    "`{}` and `{}` would both become `{}` in Rust",
-                    first.written_name, method.written_name, constant
-                ),
-                &method.rename_help,
-            ));
+            mistakes.push(same_name(first, method));
         }
         by_constant.entry(constant).or_insert(method);
-    }
-}
-
-/// Generated items that would have the name of a message, or of another service's item.
-fn item_clashes(
-    services: &[Service],
-    types: &BTreeMap<String, String>,
-    options: Options,
-    rename_help: RenameHelp,
-    mistakes: &mut Vec<Mistake>,
-) {
-    let mut taken: HashMap<String, &Service> = HashMap::new();
-    for service in services {
-        for name in emit::item_names(service, options) {
-            let name = name.to_string();
-            let other = match (types.get(&name), taken.get(&name)) {
-                (Some(other), _) => other.clone(),
-                (None, Some(other)) => format!("an item of the service `{}`", other.full_name()),
-                (None, None) => {
-                    taken.insert(name, service);
-                    continue;
-                }
-            };
-            mistakes.push(Mistake::of_service(
-                service,
-                format!("the generated item `{name}` would clash with {other}"),
-                rename_help(service, "rename one of the two"),
-            ));
-        }
     }
 }

@@ -32,6 +32,12 @@ fn main() -> Result<(), Box<dyn Error>> {
             .grpc_generator(tonic_prost_build::configure().build_transport(false).service_generator())
     })?;
 
+    compile(Path::new("proto"), &["forms/unedited.proto".into()], &out.join("unedited"), |builder| {
+        builder
+            .quorumcall(".")
+            .grpc_generator(tonic_prost_build::configure().build_transport(false).service_generator())
+    })?;
+
     // The one has the names of the other.
     let (alone, files) =
         files(Path::new(EDITIONS))?.into_iter().partition::<Vec<_>, _>(|file| file.ends_with(ALONE));
@@ -56,7 +62,7 @@ fn compile(
 ) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(out)?;
     let files: Vec<_> = files.iter().map(|file| from.join(file)).collect();
-    // They are about types of replies where none is sent.
+    // The warnings are about replies that are never sent, and about methods that are left to gRPC.
     let builder = options(configure()).out_dir(out).include_file("all.rs").emit_warnings(false);
     Ok(builder.compile_protos(&files, &[from])?)
 }

@@ -24,6 +24,11 @@ Options:
 
 Parameters go into --gorums_opt, separated by commas (a comma within a value is written \\,).
 The form --gorums_out=PARAMETERS:DIR also works, but there no value can contain `::`.
+    quorumcall=PATH             make these methods quorum calls, without editing the file; `quorumcall=.` converts all
+    rpc=PATH, multicast=PATH, unicast=PATH
+                                the same for the other call types; the most specific path wins, and an option in
+                                the file wins over any path
+    idempotent=PATH             allow gorums to resend the requests of these methods
     messages=false              generate only the services, as <package>.gorums.rs
     insert_include              generate only the services, and include them in the files of protoc-gen-prost
     flat_output_dir=true|false, default_package_filename=FILE
@@ -42,7 +47,7 @@ The form --gorums_out=PARAMETERS:DIR also works, but there no value can contain 
     skip_debug=PATH             do not implement Debug for these messages
     file_descriptor_set=true    add the constant FILE_DESCRIPTOR_SET to each package
     grpc_service=PATH           leave out this ordinary gRPC service
-    mixed_service=PATH          generate only its methods that have an option of gorums.proto
+    mixed_service=PATH          generate only the methods that an option or a path for this service converts
     codec=PATH=TYPE             encode these methods with another codec
     concurrent=PATH             let handlers of these methods run concurrently
     parallel=PATH               let them run in parallel, each in a task of its own

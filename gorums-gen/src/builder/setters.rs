@@ -61,8 +61,10 @@ impl Builder {
     /// Declares the services that a path matches as ordinary gRPC services, and leaves them out:
     /// `.grpc_service("acme.Uploads")`.
     ///
-    /// You need not name a service if one of its methods takes a stream of requests, and none has an option of
-    /// `gorums.proto`: the generator leaves it out, with a warning.
+    /// This wins over options in the file, and over settings such as [`quorumcall`](Self::quorumcall).
+    ///
+    /// You need not name a service if one of its methods takes a stream of requests, and neither an option of
+    /// `gorums.proto` nor a setting applies to it: the generator leaves it out, with a warning.
     pub fn grpc_service(mut self, path: impl Into<String>) -> Self {
         self.settings.grpc_services.push(path.into());
         self
@@ -70,8 +72,10 @@ impl Builder {
 
     /// Lets the gRPC services that a path matches adopt gorums one method at a time: `.mixed_service("acme.Lease")`.
     ///
-    /// gorums generates only the methods that have an option of `gorums.proto`. The
-    /// [`grpc_generator`](Self::grpc_generator) gets the whole service, so existing servers and clients keep working.
+    /// gorums generates only the methods that have an option of `gorums.proto`, or a setting such as
+    /// [`quorumcall`](Self::quorumcall) whose path names the service or the method. Broader paths convert nothing, because
+    /// a converted method bypasses tonic's interceptors. The [`grpc_generator`](Self::grpc_generator) gets the whole service,
+    /// so existing servers and clients keep working.
     ///
     /// It makes an exception to `grpc_service(".")`. Where both match a service in another way, `grpc_service` counts, with a warning.
     pub fn mixed_service(mut self, path: impl Into<String>) -> Self {
@@ -200,21 +204,6 @@ impl Builder {
     /// Leaves out the comments of the items that a path matches.
     pub fn disable_comments(mut self, path: impl Into<String>) -> Self {
         self.settings.disable_comments.push(path.into());
-        self
-    }
-
-    /// Lets handlers of the methods that a path matches run concurrently, like the option
-    /// `(gorums.concurrent)`: they start in order, but later requests do not wait for them. Use it for files
-    /// that are shared with Gorums for Go, which does not know the option.
-    pub fn concurrent(mut self, path: impl Into<String>) -> Self {
-        self.settings.concurrent.push(path.into());
-        self
-    }
-
-    /// Lets handlers of the methods that a path matches run in parallel, like the option `(gorums.parallel)`: each runs in a
-    /// task of its own from its first line, so later requests may overtake it. This includes [`concurrent`](Self::concurrent).
-    pub fn parallel(mut self, path: impl Into<String>) -> Self {
-        self.settings.parallel.push(path.into());
         self
     }
 

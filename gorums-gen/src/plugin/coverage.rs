@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use prost_reflect::{DescriptorPool, FileDescriptor, Kind};
 
-use crate::adoption;
+use crate::descriptor::options;
 use crate::settings::Settings;
 
 /// What a run generates, and what it merely sees.
@@ -79,7 +79,7 @@ impl Coverage<'_> {
 
     /// Whether the file has a service with options of gorums, and `extern_path` does not place it in another crate.
     fn has_own_gorums_service(&self, file: &FileDescriptor) -> bool {
-        file.services().filter(adoption::has_marked_method).any(|service| {
+        file.services().filter(options::has_marked_method).any(|service| {
             self.settings.extern_path_of(service.full_name()).is_none_or(|path| path.starts_with("crate::"))
         })
     }

@@ -37,6 +37,14 @@ fn a_keyword_in_a_package_is_raw_in_the_name_of_the_file() {
     assert_eq!(project.outputs(), ["game.r#match.rs"]);
 }
 
+/// As `include_proto!` describes it.
+#[test]
+fn the_name_of_the_file_is_in_snake_case() {
+    let project = Project::new(&[("test.proto", "syntax = \"proto3\"; package MyCo.KvStore; message M {}")]);
+    project.compile(configure()).unwrap();
+    assert_eq!(project.outputs(), ["my_co.kv_store.rs"]);
+}
+
 #[test]
 fn without_a_package_the_file_has_the_name_of_the_proto() {
     let plain =

@@ -7,6 +7,8 @@ mod common;
 mod adoption;
 mod build_script;
 mod builder;
+mod call_types;
+mod clashes;
 mod golden;
 mod mistakes;
 mod parallel;

@@ -20,7 +20,7 @@ fn two_call_types() {
             "rpc A(M) returns (M) { option (gorums.multicast) = true; option (gorums.quorumcall) = true; }"
         ),
         "test.proto:6:1: test.S.A: a method can only have one call type, but this one has multicast and quorum call; \
-         keep one of these options"
+         keep one of these options; if you cannot edit the file, set `grpc_service` to `test.S` to leave the service out"
     );
 }
 
@@ -38,7 +38,8 @@ fn client_streaming() {
     assert_eq!(
         mistake("\n  rpc A(stream M) returns (M) { option (gorums.unicast) = true; }"),
         "test.proto:7:3: test.S.A: a unicast cannot take a stream of requests; \
-         use `option (gorums.rpc) = true;` instead, or remove `stream`"
+         use `option (gorums.rpc) = true;` instead, or remove `stream`; \
+         if you cannot edit the file, set `grpc_service` to `test.S` to leave the service out"
     );
 }
 
@@ -65,12 +66,14 @@ fn server_streaming_without_quorumcall() {
         mistake("rpc A(M) returns (stream M);"),
         "test.proto:6:1: test.S.A: a method that replies with a stream needs a call type; \
          add `option (gorums.rpc) = true;` to call one node, or `option (gorums.quorumcall) = true;` to call all; \
+         if you cannot edit the file, set `rpc` or `quorumcall` to `.test.S.A`; \
          if the service is ordinary gRPC, set `grpc_service` to `test.S` instead"
     );
     assert_eq!(
         mistake("rpc A(M) returns (stream M) { option (gorums.unicast) = true; }"),
         "test.proto:6:1: test.S.A: a unicast cannot reply with a stream; \
-         add `option (gorums.quorumcall) = true;`, or remove `stream`"
+         add `option (gorums.quorumcall) = true;`, or remove `stream`; \
+         if you cannot edit the file, set `grpc_service` to `test.S` to leave the service out"
     );
 }
 
@@ -167,7 +170,8 @@ fn another_name_that_is_none() {
         .expect_err("the setting is wrong");
     assert_eq!(
         error.to_string(),
-        "test.proto:6:1: test.S.A: its name in Rust would be `fn`, which is not a name; rename it"
+        "test.proto:6:1: test.S.A: its name in Rust would be `fn`, which is not a name; rename it, \
+         or set `method_name` of `test.S.A` to give it another name in Rust only"
     );
 }
 
@@ -184,7 +188,8 @@ fn two_methods_with_one_name_in_rust() {
 fn a_method_without_a_name_in_rust() {
     assert_eq!(
         mistake("rpc __(M) returns (M);"),
-        "test.proto:6:1: test.S.__: its name in Rust would be ``, which is not a name; rename it"
+        "test.proto:6:1: test.S.__: its name in Rust would be ``, which is not a name; rename it, \
+         or set `method_name` of `test.S.__` to give it another name in Rust only"
     );
 }
 
@@ -192,7 +197,8 @@ fn a_method_without_a_name_in_rust() {
 fn a_service_without_a_name_in_rust() {
     assert_eq!(
         only(Project::with_items("service _ {}").mistakes()),
-        "test.proto:5:1: test._: its name in Rust would be ``, which is not a name; rename it"
+        "test.proto:5:1: test._: its name in Rust would be ``, which is not a name; rename it, \
+         or set `service_name` of `test._` to give it another name in Rust only"
     );
 }
 

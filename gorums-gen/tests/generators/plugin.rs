@@ -57,7 +57,7 @@ impl Request {
         plugin::run(&self.encode_to_vec()).warnings
     }
 
-    fn error(&self) -> String {
+    pub(crate) fn error(&self) -> String {
         let response = self.run();
         assert!(response.file.is_empty(), "either files or an error");
         response.error.expect("an error")
@@ -136,8 +136,8 @@ fn what_is_taken_for_an_ordinary_service_is_a_warning() {
         warnings(""),
         [
             "test.proto:2:1: test.Uploads: it takes a stream of requests and has no option of gorums.proto, so it \
-          counts as an ordinary gRPC service; set `grpc_service` to `test.Uploads` if it is one, or else add \
-          `option (gorums.rpc) = true;`"
+          counts as an ordinary gRPC service; set `grpc_service` to `test.Uploads` if it is one, or else set `rpc` or \
+          `quorumcall` to `.test.Uploads`, or add `option (gorums.rpc) = true;`"
         ]
     );
     assert_eq!(warnings("grpc_service=test.Uploads"), [""; 0]);

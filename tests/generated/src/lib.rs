@@ -25,6 +25,11 @@ impl gorums::ServiceError for own::tail::Compacted {
     const NAME: &str = "tail.Compacted";
 }
 
+/// A file without gorums options, converted by a setting.
+pub mod converted {
+    include!(concat!(env!("OUT_DIR"), "/unedited/all.rs"));
+}
+
 /// Files of editions 2023 and 2024.
 pub mod editions {
     include!(concat!(env!("OUT_DIR"), "/editions/all.rs"));

@@ -6,4 +6,5 @@ mod macros;
 mod mocks;
 mod services;
 mod tail;
+mod unedited;
 mod uploads;

@@ -1,0 +1,68 @@
+//! The options of a method in a `.proto` file.
+//!
+//! prost-types drops the options that it does not know, and with them the call types. prost-reflect keeps them.
+
+use prost_reflect::{MethodDescriptor, ServiceDescriptor};
+
+use crate::model::CallType;
+
+/// An option of `gorums.proto`, with its field number.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MethodOption(&'static str, u32);
+
+pub(crate) const CONCURRENT: MethodOption = MethodOption("gorums.concurrent", 50101);
+pub(crate) const PARALLEL: MethodOption = MethodOption("gorums.parallel", 58317);
+/// Another name for the default call type, in some versions of Gorums for Go.
+const REMOTECALL: MethodOption = MethodOption("gorums.remotecall", 50103);
+
+const CALL_TYPES: [(MethodOption, CallType); 4] = [
+    (MethodOption("gorums.rpc", 50001), CallType::Rpc),
+    (MethodOption("gorums.unicast", 50002), CallType::Unicast),
+    (MethodOption("gorums.multicast", 50003), CallType::Multicast),
+    (MethodOption("gorums.quorumcall", 50004), CallType::QuorumCall),
+];
+
+impl MethodOption {
+    pub(crate) fn is_set(self, method: &MethodDescriptor) -> bool {
+        self.value(method) == Some(true)
+    }
+
+    fn value(self, method: &MethodDescriptor) -> Option<bool> {
+        let Self(name, number) = self;
+        let options = method.options();
+        let mut extensions = options.extensions();
+        extensions.find(|(option, _)| option.full_name() == name && option.number() == number)?.1.as_bool()
+    }
+}
+
+/// Whether a method has an option of `gorums.proto`.
+pub(crate) fn is_marked(method: &MethodDescriptor) -> bool {
+    method.options().extensions().any(|(extension, _)| extension.full_name().starts_with("gorums."))
+}
+
+pub(crate) fn has_marked_method(service: &ServiceDescriptor) -> bool {
+    service.methods().any(|method| is_marked(&method))
+}
+
+/// The call types that the options choose. More than one is a mistake.
+pub(crate) fn call_types(method: &MethodDescriptor) -> Vec<CallType> {
+    let chosen = CALL_TYPES.into_iter().filter(|(option, _)| option.is_set(method));
+    chosen.map(|(_, call_type)| call_type).collect()
+}
+
+/// Whether the options win over a setting for this call type: they choose a call type, or set this one to `false`.
+pub(crate) fn overrides(method: &MethodDescriptor, call_type: CallType) -> bool {
+    REMOTECALL.is_set(method)
+        || CALL_TYPES
+            .into_iter()
+            .any(|(option, other)| option.value(method).is_some_and(|is_set| is_set || other == call_type))
+}
+
+/// What `idempotency_level` says, if the method has that option.
+pub(crate) fn is_idempotent(options: &prost_types::MethodOptions) -> Option<bool> {
+    use prost_types::method_options::IdempotencyLevel;
+    options.idempotency_level.map(|_| match options.idempotency_level() {
+        IdempotencyLevel::Idempotent | IdempotencyLevel::NoSideEffects => true,
+        IdempotencyLevel::IdempotencyUnknown => false,
+    })
+}

@@ -1,0 +1,68 @@
+//! The names of the items that share a module: messages, enums, and what is generated for services.
+
+use std::collections::BTreeMap;
+
+use super::Mistake;
+use crate::emit::{self, Options};
+use crate::model::Service;
+
+/// Completes the advice to rename a service with what the front end offers instead.
+pub(super) type RenameHelp = fn(&Service, &str) -> String;
+
+/// The names that are taken in the module of a package.
+#[derive(Debug)]
+pub(crate) struct Namespace {
+    /// For each name, how error messages describe its owner.
+    owners: BTreeMap<String, String>,
+    options: Options,
+    rename_help: RenameHelp,
+}
+
+impl Namespace {
+    /// Starts with `types`, the names and descriptions of the messages and enums.
+    pub(crate) fn new(types: &BTreeMap<String, String>, options: Options, rename_help: RenameHelp) -> Self {
+        Self { owners: types.clone(), options, rename_help }
+    }
+
+    /// The mistakes that inserting the service would cause.
+    pub(crate) fn clashes(&self, service: &Service) -> Vec<Mistake> {
+        let mistake =
+            |problem, help| Mistake::of_service(service, problem, (self.rename_help)(service, help));
+        let type_parameter = (service.ident == "T").then(|| {
+            mistake("the generated code needs the name `T` for itself".to_owned(), "rename the service")
+        });
+        let items = self.names(service).into_iter().filter_map(|name| {
+            let owner = self.owners.get(&name)?;
+            Some(mistake(
+                format!("the generated item `{name}` would clash with {owner}"),
+                "rename one of the two",
+            ))
+        });
+        type_parameter.into_iter().chain(items).collect()
+    }
+
+    /// Takes those names of the service that are free.
+    pub(crate) fn insert(&mut self, service: &Service) {
+        for name in self.names(service) {
+            self.owners.entry(name).or_insert_with(|| owner(service));
+        }
+    }
+
+    /// Frees the names that the service has taken.
+    #[cfg(feature = "protobuf")]
+    pub(crate) fn remove(&mut self, service: &Service) {
+        for name in self.names(service) {
+            if self.owners.get(&name) == Some(&owner(service)) {
+                self.owners.remove(&name);
+            }
+        }
+    }
+
+    fn names(&self, service: &Service) -> Vec<String> {
+        emit::item_names(service, self.options).iter().map(ToString::to_string).collect()
+    }
+}
+
+fn owner(service: &Service) -> String {
+    format!("an item of the service `{}`", service.full_name())
+}
