@@ -13,8 +13,7 @@ use crate::arguments::Arguments;
 use crate::errors::Errors;
 
 /// The two services for the first condition, if there is one. Other mistakes are left to the parser.
-pub(crate) fn split(arguments: &TokenStream, item: &TokenStream) -> syn::Result<Option<TokenStream>> {
-    let Ok(item) = syn::parse2::<ItemTrait>(item.clone()) else { return Ok(None) };
+pub(crate) fn split(arguments: &TokenStream, item: &ItemTrait) -> syn::Result<Option<TokenStream>> {
     let first = item.items.iter().find_map(|item| match item {
         TraitItem::Fn(method) => method.attrs.iter().find_map(parts),
         _ => None,
@@ -22,7 +21,7 @@ pub(crate) fn split(arguments: &TokenStream, item: &TokenStream) -> syn::Result<
     let Some((condition, _)) = first else { return Ok(None) };
     let runtime = Arguments::parse(arguments.clone(), &mut Errors::default()).runtime;
     let text = condition.to_string();
-    let (with, without) = (assume(item.clone(), &text, true)?, assume(item, &text, false)?);
+    let (with, without) = (assume(item.clone(), &text, true)?, assume(item.clone(), &text, false)?);
     Ok(Some(quote! {
         #[cfg(#condition)] #[#runtime::service(#arguments)] #with
         #[cfg(not(#condition))] #[#runtime::service(#arguments)] #without

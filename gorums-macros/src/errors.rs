@@ -2,10 +2,15 @@
 
 use std::fmt::Display;
 
+use proc_macro2::TokenStream;
 use quote::ToTokens;
 
 #[derive(Default)]
-pub(crate) struct Errors(Option<syn::Error>);
+pub(crate) struct Errors {
+    all: Vec<syn::Error>,
+    /// How many of them have been turned into code.
+    emitted: usize,
+}
 
 impl Errors {
     /// Adds an error that points at these tokens.
@@ -14,10 +19,7 @@ impl Errors {
     }
 
     pub(crate) fn push(&mut self, error: syn::Error) {
-        match &mut self.0 {
-            Some(all) => all.combine(error),
-            None => self.0 = Some(error),
-        }
+        self.all.extend(error);
     }
 
     /// The value of a result, whose error is added.
@@ -25,14 +27,20 @@ impl Errors {
         result.map_err(|error| self.push(error)).ok()
     }
 
-    /// All errors, or the value if there is none.
-    pub(crate) fn or<T>(self, value: T) -> syn::Result<T> {
-        self.0.map_or(Ok(value), Err)
+    /// Runs `read`, and also returns whether it has added no error.
+    pub(crate) fn watch<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> (T, bool) {
+        let before = self.all.len();
+        let value = read(self);
+        (value, self.all.len() == before)
     }
 
-    /// All errors, and this one.
-    pub(crate) fn and<T>(mut self, error: syn::Error) -> syn::Result<T> {
-        self.push(error.clone());
-        Err(self.0.unwrap_or(error))
+    pub(crate) fn all(&self) -> &[syn::Error] {
+        &self.all
+    }
+
+    /// A `compile_error!` for each error that has not been emitted yet.
+    pub(crate) fn emit(&mut self) -> TokenStream {
+        let start = std::mem::replace(&mut self.emitted, self.all.len());
+        self.all[start..].iter().map(syn::Error::to_compile_error).collect()
     }
 }

@@ -10,7 +10,9 @@ mod conditions;
 mod errors;
 mod generics;
 mod parse;
+mod recovery;
 mod signature;
+mod syntax;
 mod type_check;
 
 #[cfg(test)]
@@ -26,33 +28,56 @@ use quote::quote;
 
 use self::errors::Errors;
 use self::parse::Parsed;
+use self::recovery::Outline;
 
 /// `gorums::service` re-exports this macro, and describes it.
 #[proc_macro_attribute]
 pub fn service(arguments: proc_macro::TokenStream, item: proc_macro::TokenStream) -> proc_macro::TokenStream {
-    let testing = cfg!(feature = "testing");
-    expand(arguments.into(), item.into(), testing).unwrap_or_else(syn::Error::into_compile_error).into()
+    let mut errors = Errors::default();
+    let code = expand(arguments.into(), item.into(), cfg!(feature = "testing"), &mut errors);
+    let errors = errors.emit();
+    quote!(#errors #code).into()
 }
 
-/// The generated code, or all errors. `testing` says whether the runtime was built with the feature for mocks.
-fn expand(arguments: TokenStream, item: TokenStream, testing: bool) -> syn::Result<TokenStream> {
-    if let Some(services) = conditions::split(&arguments, &item)? {
-        return Ok(services);
+/// Generates as much of the service as its errors allow, so that the code that uses it gets no errors of its own.
+///
+/// `testing` says whether the runtime was built with the feature for mocks.
+fn expand(
+    arguments: TokenStream,
+    item: TokenStream,
+    testing: bool,
+    errors: &mut Errors,
+) -> Option<TokenStream> {
+    let item = syntax::parse_trait(item, errors)?;
+    if let Some(services) = errors.keep(conditions::split(&arguments, &item))? {
+        return Some(services);
     }
-    let Parsed { mut service, declaration, codecs, type_checks, builtin } = parse::service(arguments, item)?;
+    let Parsed { mut service, mut declaration, codecs, type_checks, builtin } =
+        parse::service(arguments, item, errors)?;
     let no_mock = if testing { None } else { service.mock.take().as_ref().map(needs_testing) };
     let options = Options::default();
     let types = message_names(&service, &declaration);
-    let mistakes = validate::package(std::slice::from_ref(&service), &types, options);
-    let mut errors = Errors::default();
-    for mistake in mistakes {
-        errors.push(syn::Error::new(mistake.span, mistake.message()));
+    let mistakes = |service: &Service| validate::package(std::slice::from_ref(service), &types, options);
+    // A misspelled call type can make a name clash, so clashes are reported last.
+    if errors.all().is_empty() {
+        for mistake in mistakes(&service) {
+            errors.push(syn::Error::new(mistake.span, mistake.message()));
+        }
+    }
+    recovery::remove_ambiguous_methods(&mut service);
+    let unknown = recovery::unknown_type(&service.ident);
+    for mistake in mistakes(&service) {
+        // If the name of the service itself clashes, nothing can be generated.
+        let method = service.methods.iter_mut().find(|method| method.place == mistake.place)?;
+        let signature = declaration.signatures.get_mut(&method.proto_name)?;
+        *signature = recovery::placeholder(method, &Outline::of_model(method, signature), &unknown);
     }
     let mut code = emit::declared_service(&service, options, &codecs, &declaration);
     code.extend(type_checks);
-    let mut code = builtin.apply(&service, errors.or(code)?)?;
+    let mut code = errors.keep(builtin.apply(&service, code))?;
     code.extend(no_mock);
-    Ok(code)
+    code.extend(recovery::module_with_errors(&service.ident, &errors.emit()));
+    Some(code)
 }
 
 /// An error in place of a mock, where the mock would be compiled.

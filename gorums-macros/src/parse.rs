@@ -8,12 +8,14 @@ use quote::{ToTokens, quote};
 use syn::ext::IdentExt;
 use syn::{ItemTrait, TraitItem, TraitItemFn};
 
-use crate::arguments::{Arguments, is_proto_name};
+use crate::arguments::{Arguments, CodecChoice, is_proto_name};
 use crate::attributes;
 use crate::builtin::Builtin;
 use crate::errors::Errors;
 use crate::generics;
-use crate::signature::{Output, Signature};
+use crate::recovery;
+use crate::signature::{self, Output, Signature};
+use crate::syntax;
 use crate::type_check;
 
 /// A service, and code that checks the types that the user wrote.
@@ -25,41 +27,45 @@ pub(crate) struct Parsed {
     pub(crate) builtin: Builtin,
 }
 
-pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<Parsed> {
-    let mut errors = Errors::default();
-    let arguments = Arguments::parse(arguments, &mut errors);
-    let mut item: ItemTrait = match syn::parse2(item) {
-        Ok(item) => item,
-        Err(error) => return errors.and(error),
-    };
-    let builtin = Builtin::take(&mut item);
-    plain_trait(&item, &mut errors);
-    let mut declaration = generics::declaration(&item, &mut errors);
-    let common = attributes::of_service(&item.attrs, &mut errors);
-    let mut methods = Vec::new();
-    let mut codecs = Vec::new();
-    let mut signatures = Vec::new();
-    for item in &item.items {
-        match item {
-            TraitItem::Fn(function) => {
-                let attributes = attributes::of_method(&function.attrs, &mut errors);
-                let is_parallel = attributes.parallel;
-                if let Some((method, signature, codec)) =
-                    method(function, attributes, &arguments, &mut errors)
-                {
-                    declaration.parallel.extend(is_parallel.then(|| method.proto_name.clone()));
-                    let declared =
-                        declared(function, &method, &signature, codec.as_ref(), &declaration.generics);
-                    declaration.signatures.insert(method.proto_name.clone(), declared);
-                    methods.push(method);
-                    codecs.push(codec);
-                    signatures.push(signature);
-                }
-            }
-            other => errors.at(other, "a service has only methods; move this out of the trait"),
-        }
+/// A method with a mistake becomes a [placeholder](recovery::placeholder). Returns `None` if the trait's type parameters
+/// have a mistake, because any method may depend on them.
+pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut Errors) -> Option<Parsed> {
+    let unknown = recovery::unknown_type(&item.ident);
+    let (mut arguments, has_valid_arguments) = errors.watch(|errors| Arguments::parse(arguments, errors));
+    if !has_valid_arguments {
+        // The default codec might reject every message.
+        arguments.codec = CodecChoice::Type(unknown.clone());
     }
-    let name = wire_name(&item.ident, &mut errors);
+    let builtin = Builtin::take(&mut item);
+    plain_trait(&item, errors);
+    let (mut declaration, has_valid_generics) = errors.watch(|errors| generics::declaration(&item, errors));
+    let common = attributes::of_service(&item.attrs, errors);
+    let (mut methods, mut codecs, mut signatures) = (Vec::new(), Vec::new(), Vec::new());
+    for item in &item.items {
+        let TraitItem::Fn(function) = item else {
+            errors.at(item, "a service has only methods; move this out of the trait");
+            continue;
+        };
+        let ((attributes, signature), is_valid) = errors.watch(|errors| read(function, errors));
+        let mut method = method(function, &attributes, errors);
+        let mut codec = None;
+        let declared = if let Some(signature) = signature.filter(|_| is_valid) {
+            (method.request, method.response) =
+                (signature.request.clone(), signature.response.to_token_stream());
+            codec = custom_codec(&attributes, &arguments);
+            let declared = declared(function, &method, &signature, codec.as_ref(), &declaration.generics);
+            signatures.push(signature);
+            declared
+        } else {
+            recovery::placeholder(&mut method, &signature::outline(&function.sig), &unknown)
+        };
+        declaration.parallel.extend(attributes.parallel.then(|| method.proto_name.clone()));
+        // Of two methods with the same name, the first is generated.
+        declaration.signatures.entry(method.proto_name.clone()).or_insert(declared);
+        methods.push(method);
+        codecs.push(codec);
+    }
+    let name = wire_name(&item.ident, errors);
     let type_checks = type_check::all(&arguments.runtime, &declaration.generics, &signatures);
     let service = Service {
         proto_name: name.clone(),
@@ -76,7 +82,7 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
     };
     let codecs = service.methods.iter().zip(codecs);
     let codecs = codecs.filter_map(|(method, codec)| Some((service.wire_name(method), codec?))).collect();
-    errors.or(Parsed { service, declaration, codecs, type_checks, builtin })
+    has_valid_generics.then_some(Parsed { service, declaration, codecs, type_checks, builtin })
 }
 
 /// Rejects what a trait may have and a service may not.
@@ -89,19 +95,22 @@ fn plain_trait(item: &ItemTrait, errors: &mut Errors) {
     }
 }
 
-/// Also returns the type of the method's codec, unless that is the built-in codec of the service.
-fn method(
-    function: &TraitItemFn,
-    attributes: attributes::OfMethod,
-    service: &Arguments,
-    errors: &mut Errors,
-) -> Option<(Method, Signature, Option<TokenStream>)> {
-    let codec = attributes.codec.as_ref().unwrap_or(&service.codec);
-    let is_custom = codec.builtin() != Some(service.codec.builtin().unwrap_or_default());
-    let signature = Signature::parse(function, attributes.call_type, codec, errors)?;
+/// Reads the attributes and the signature of a method.
+fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::OfMethod, Option<Signature>) {
+    let (attributes, are_valid) = errors.watch(|errors| attributes::of_method(&function.attrs, errors));
+    // The rules for a signature depend on the call type.
+    if !are_valid || syntax::is_unfinished(function) {
+        return (attributes, None);
+    }
+    let signature = Signature::parse(function, attributes.call_type, errors);
+    (attributes, signature)
+}
+
+/// The method without its types.
+fn method(function: &TraitItemFn, attributes: &attributes::OfMethod, errors: &mut Errors) -> Method {
     let ident = function.sig.ident.clone();
     let written_name = ident.to_string();
-    let proto_name = attributes.name.unwrap_or_else(|| {
+    let proto_name = attributes.name.clone().unwrap_or_else(|| {
         let name = ident.unraw().to_string();
         let camel = name.to_upper_camel_case();
         // `_1` has no letters to put in upper case.
@@ -110,21 +119,27 @@ fn method(
     if !is_proto_name(&proto_name) {
         errors.at(&ident, "protobuf does not allow this name; choose another with `name = \"..\"`");
     }
-    let method = Method {
-        place: written_name.clone(),
+    Method {
+        place: format!("fn {written_name}"),
         rename_help: format!("rename it; to keep its name on the wire, add `name = \"{proto_name}\"`"),
         written_name,
         proto_name,
         call_type: attributes.call_type,
         idempotent: attributes.idempotent,
         concurrent: attributes.concurrent,
-        docs: attributes.common.docs,
-        deprecated: attributes.common.deprecated,
-        request: signature.request.clone(),
-        response: signature.response.to_token_stream(),
+        docs: attributes.common.docs.clone(),
+        deprecated: attributes.common.deprecated.clone(),
+        request: TokenStream::new(),
+        response: TokenStream::new(),
         ident,
-    };
-    Some((method, signature, is_custom.then(|| codec.to_type(&service.runtime))))
+    }
+}
+
+/// The type of a method's codec, unless that is the built-in codec of the service.
+fn custom_codec(method: &attributes::OfMethod, service: &Arguments) -> Option<TokenStream> {
+    let codec = method.codec.as_ref().unwrap_or(&service.codec);
+    let is_custom = codec.builtin() != Some(service.codec.builtin().unwrap_or_default());
+    is_custom.then(|| codec.to_type(&service.runtime))
 }
 
 /// The signature of a method in the model.

@@ -6,12 +6,13 @@ mod types;
 use gorums_gen::model::CallType;
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, format_ident, quote_spanned};
+use syn::ext::IdentExt;
 use syn::{FnArg, Pat, PatType, Signature as Syntax, TraitItemFn, Type};
 
 pub(crate) use self::output::Output;
 use self::types::{check_message, is_named, last_segment, type_arguments, ungrouped};
-use crate::arguments::CodecChoice;
 use crate::errors::Errors;
+use crate::recovery::Outline;
 
 /// The arguments travel as a tuple, and the standard library implements its traits for tuples up to this length.
 const MAX_ARGUMENTS: usize = 12;
@@ -35,12 +36,7 @@ pub(crate) struct Signature {
 
 impl Signature {
     /// `None`, and at least one error, if it is not that of a method of this call type.
-    pub(crate) fn parse(
-        function: &TraitItemFn,
-        call_type: CallType,
-        codec: &CodecChoice,
-        errors: &mut Errors,
-    ) -> Option<Self> {
+    pub(crate) fn parse(function: &TraitItemFn, call_type: CallType, errors: &mut Errors) -> Option<Self> {
         let syntax = &function.sig;
         if is_rewritten(syntax) {
             let help =
@@ -50,23 +46,19 @@ impl Signature {
         }
         qualifiers(syntax, errors);
         check_receiver(syntax, errors);
-        let typed = syntax.inputs.iter().filter_map(|input| match input {
-            FnArg::Typed(input) => Some(input),
-            FnArg::Receiver(_) => None,
-        });
-        let mut inputs: Vec<_> = typed.collect();
+        let mut inputs = parameters(syntax);
         for input in &inputs {
             check_pattern(input, function.default.is_some(), errors);
         }
         let has_context = inputs.first().is_some_and(|first| names_context(&first.ty));
         let context = has_context.then(|| context(inputs.remove(0), errors));
-        let updates = call_type.is_streaming().then(|| updates(syntax, &mut inputs, codec, errors));
+        let updates = call_type.is_streaming().then(|| updates(syntax, &mut inputs, errors));
         let arguments = if call_type.is_upload() {
-            uploaded(syntax, &inputs, codec, errors)
+            uploaded(syntax, &inputs, errors)
         } else {
-            arguments(&inputs, has_context, codec, errors)
+            arguments(&inputs, has_context, errors)
         };
-        let (output, reply) = output::parse(syntax, call_type, codec, errors)?;
+        let (output, reply) = output::parse(syntax, call_type, errors)?;
         let (response, updates) = match updates {
             Some(parsed) => parsed.map(|(response, updates)| (response, Some(updates)))?,
             None => (reply, None),
@@ -81,6 +73,27 @@ impl Signature {
         let requests = inputs.first().filter(|_| call_type.is_upload()).map(|input| (*input.ty).clone());
         Some(Self { call_type, context, arguments, request, response, requests, updates, output })
     }
+}
+
+/// Counts the parameters of a method whose signature may have mistakes.
+pub(crate) fn outline(syntax: &Syntax) -> Outline {
+    let inputs = parameters(syntax);
+    let has_context = inputs.iter().any(|input| names_context(&input.ty));
+    let has_updates = inputs.iter().any(|input| is_named(&input.ty, "Updates"));
+    Outline {
+        has_context,
+        arguments: inputs.len() - usize::from(has_context) - usize::from(has_updates),
+        has_updates,
+    }
+}
+
+/// The parameters other than `self`.
+fn parameters(syntax: &Syntax) -> Vec<&PatType> {
+    let typed = syntax.inputs.iter().filter_map(|input| match input {
+        FnArg::Typed(input) => Some(input),
+        FnArg::Receiver(_) => None,
+    });
+    typed.collect()
 }
 
 /// Rejects what a function may have and a method of a service may not.
@@ -144,12 +157,7 @@ fn context(input: &PatType, errors: &mut Errors) -> Type {
 }
 
 /// The parameters that the caller passes.
-fn arguments(
-    inputs: &[&PatType],
-    has_context: bool,
-    codec: &CodecChoice,
-    errors: &mut Errors,
-) -> Option<Vec<(Ident, Type)>> {
+fn arguments(inputs: &[&PatType], has_context: bool, errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
     if let Some(surplus) = inputs.get(MAX_ARGUMENTS) {
         errors.at(surplus, format!("a method has at most {MAX_ARGUMENTS} arguments; put some into a struct"));
     }
@@ -162,11 +170,11 @@ fn arguments(
             return None;
         }
         let name = match &*input.pat {
-            _ if is_alone => request_name(),
+            pattern if is_alone => only_name(pattern),
             Pat::Ident(pattern) => pattern.ident.clone(),
             _ => format_ident!("argument_{}", index + 1, span = Span::mixed_site()),
         };
-        Some((name, check_message(&input.ty, "request", codec, errors)?))
+        Some((name, check_message(&input.ty, "request", errors)?))
     });
     // In two steps, so that every argument is checked.
     checked.collect::<Vec<_>>().into_iter().collect()
@@ -189,17 +197,18 @@ fn misplaced(ty: &Type) -> Option<&'static str> {
     }
 }
 
-fn request_name() -> Ident {
-    Ident::new("request", Span::call_site())
+/// The name of a method's only argument. One that is not snake case would cause a warning in the generated code.
+fn only_name(pattern: &Pat) -> Ident {
+    let is_snake_case =
+        |name: &str| !name.trim_matches('_').contains("__") && !name.contains(char::is_uppercase);
+    match pattern {
+        Pat::Ident(binding) if is_snake_case(&binding.ident.unraw().to_string()) => binding.ident.clone(),
+        _ => Ident::new("request", Span::call_site()),
+    }
 }
 
 /// `requests: Requests<Request>`, the only argument of an upload.
-fn uploaded(
-    syntax: &Syntax,
-    inputs: &[&PatType],
-    codec: &CodecChoice,
-    errors: &mut Errors,
-) -> Option<Vec<(Ident, Type)>> {
+fn uploaded(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
     if inputs.is_empty() {
         return missing(syntax, "the stream of requests", "requests: Requests<Chunk>", errors);
     }
@@ -215,16 +224,11 @@ fn uploaded(
         errors.at(&input.ty, "an upload takes a stream of requests; write `requests: Requests<Chunk>`");
         return None;
     };
-    Some(vec![(request_name(), check_message(&request, "request", codec, errors)?)])
+    Some(vec![(only_name(&input.pat), check_message(&request, "request", errors)?)])
 }
 
 /// Takes `updates: Updates<Response>` off the parameters. Returns the type of the replies, and the whole.
-fn updates(
-    syntax: &Syntax,
-    inputs: &mut Vec<&PatType>,
-    codec: &CodecChoice,
-    errors: &mut Errors,
-) -> Option<(Type, Type)> {
+fn updates(syntax: &Syntax, inputs: &mut Vec<&PatType>, errors: &mut Errors) -> Option<(Type, Type)> {
     let Some(position) = inputs.iter().rposition(|input| is_named(&input.ty, "Updates")) else {
         return missing(syntax, "the sender of the replies", "updates: Updates<ReadResponse>", errors);
     };
@@ -236,7 +240,7 @@ fn updates(
         errors.at(&input.ty, "the type of the replies is missing; write `updates: Updates<ReadResponse>`");
         return None;
     };
-    Some((check_message(&response, "reply", codec, errors)?, (*input.ty).clone()))
+    Some((check_message(&response, "reply", errors)?, (*input.ty).clone()))
 }
 
 /// The `T` of `Name<T>`.

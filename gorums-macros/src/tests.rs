@@ -1,19 +1,28 @@
 //! The macro without a compiler around it.
 
+mod editor;
+
 use gorums_gen::emit::{self, Options};
 use proc_macro2::TokenStream;
 use quote::quote;
 
+use crate::errors::Errors;
 use crate::{arguments, parse};
 
-fn expand(arguments: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
-    crate::expand(arguments, item, true)
+/// The generated code, and one text for each mistake.
+fn expand_with_errors(arguments: TokenStream, item: TokenStream) -> (Option<TokenStream>, Vec<String>) {
+    let mut errors = Errors::default();
+    let code = crate::expand(arguments, item, true, &mut errors);
+    (code, errors.all().iter().map(ToString::to_string).collect())
 }
 
-/// What is wrong with the service, one text for each mistake.
+fn expand(arguments: TokenStream, item: TokenStream) -> Result<TokenStream, Vec<String>> {
+    let (code, errors) = expand_with_errors(arguments, item);
+    code.filter(|_| errors.is_empty()).ok_or(errors)
+}
+
 fn errors(arguments: TokenStream, item: TokenStream) -> Vec<String> {
-    let error = expand(arguments, item).expect_err("there is a mistake");
-    error.into_iter().map(|error| error.to_string()).collect()
+    expand(arguments, item).expect_err("there is a mistake")
 }
 
 fn formatted(code: TokenStream) -> String {
@@ -63,7 +72,7 @@ fn a_trait_gives_the_tokens_of_the_proto() {
     let of_proto = include_str!("../../gorums-gen/tests/golden/storage.rs");
 
     let (arguments, item) = storage();
-    let parsed = parse::service(arguments, item).unwrap();
+    let parsed = parse::service(arguments, syn::parse2(item).unwrap(), &mut Errors::default()).unwrap();
     let of_trait = formatted(emit::service(&parsed.service, Options::default()));
 
     // Behind the messages, which a trait does not have.
@@ -238,7 +247,9 @@ fn a_mock_whose_feature_is_off_says_so_where_it_would_be() {
     let item = quote!(
         trait Nothing {}
     );
-    let code = |arguments| crate::expand(arguments, item.clone(), false).unwrap().to_string();
+    let code = |arguments| {
+        crate::expand(arguments, item.clone(), false, &mut Errors::default()).unwrap().to_string()
+    };
     let with_mock = code(quote!(mock(feature = "mocks")));
     let error = with_mock.strip_prefix(&code(quote!())).expect("all else is the same");
     assert!(error.contains("# [cfg (feature = \"mocks\")] :: core :: compile_error !"), "{error}");

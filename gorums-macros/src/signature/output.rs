@@ -5,7 +5,6 @@ use quote::ToTokens;
 use syn::{ReturnType, Type, parse_quote};
 
 use super::types::{check_message, is_named, is_unit, last_segment, owned_name, type_arguments, unnamed};
-use crate::arguments::CodecChoice;
 use crate::errors::Errors;
 
 /// What is written behind the arrow.
@@ -22,7 +21,6 @@ pub(crate) enum Output {
 pub(super) fn parse(
     syntax: &syn::Signature,
     call_type: CallType,
-    codec: &CodecChoice,
     errors: &mut Errors,
 ) -> Option<(Output, Type)> {
     let (streaming, name) = (call_type.is_streaming(), call_type.with_article());
@@ -58,7 +56,7 @@ pub(super) fn parse(
     let is_plain = is_named(output, "Result") && matches!(others, [error] if is_named(error, "Status"));
     let output = if is_plain { Output::Plain(output.clone()) } else { Output::Own(output.clone()) };
     if !streaming {
-        return Some((output, check_message(reply, "reply", codec, errors)?));
+        return Some((output, check_message(reply, "reply", errors)?));
     }
     if !is_unit(reply) {
         errors.at(reply, "the replies go through `Updates`; return a `Result<(), Status>`");

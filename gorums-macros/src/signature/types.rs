@@ -1,35 +1,31 @@
 //! The types in a signature: which of them can be messages, and how they are taken apart.
 
-use gorums_gen::model::Codec;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{GenericArgument, PathArguments, PathSegment, Type};
 
-use crate::arguments::CodecChoice;
 use crate::errors::Errors;
 
-/// Messages are owned, and have a name, or are made of what has, unless prost encodes them.
-pub(super) fn check_message(ty: &Type, what: &str, codec: &CodecChoice, errors: &mut Errors) -> Option<Type> {
-    let (allows_tuples, ty) = (codec.builtin() != Some(Codec::Prost), ungrouped(ty));
+/// Checks that a message is owned, and is a named type, or a tuple or array of such types.
+///
+/// Whether the codec can encode it is left to the compiler, whose error has the codec's advice.
+pub(super) fn check_message(ty: &Type, what: &str, errors: &mut Errors) -> Option<Type> {
+    let ty = ungrouped(ty);
     match ty {
         Type::Reference(_) => {
             errors.at(ty, format!("a {what} must own its data; write `{}`", owned_name(ty)));
         }
-        Type::Path(_) | Type::Tuple(_) | Type::Array(_)
-            if allows_tuples || matches!(ty, Type::Path(_)) || is_unit(ty) =>
-        {
-            match unnamed(ty.to_token_stream()) {
-                None => return Some(ty.clone()),
-                Some(Unnamed::SelfType) => errors.at(ty, format!("a {what} has no `Self`; name the type")),
-                Some(Unnamed::Lifetime) => {
-                    let help = "must own its data; use types without lifetimes, such as `String` for `&str`";
-                    errors.at(ty, format!("a {what} {help}"));
-                }
-                Some(Unnamed::Opaque) => {
-                    errors.at(ty, format!("a {what} is a message; name its type in full"));
-                }
+        Type::Path(_) | Type::Tuple(_) | Type::Array(_) => match unnamed(ty.to_token_stream()) {
+            None => return Some(ty.clone()),
+            Some(Unnamed::SelfType) => errors.at(ty, format!("a {what} has no `Self`; name the type")),
+            Some(Unnamed::Lifetime) => {
+                let help = "must own its data; use types without lifetimes, such as `String` for `&str`";
+                errors.at(ty, format!("a {what} {help}"));
             }
-        }
+            Some(Unnamed::Opaque) => {
+                errors.at(ty, format!("a {what} is a message; name its type in full"));
+            }
+        },
         _ => errors.at(ty, format!("a {what} is a message; name its type")),
     }
     None

@@ -113,3 +113,32 @@ mod attributes {
         assert_eq!(ConditionalMock::default().readOld.calls(), 0);
     }
 }
+
+/// A method's only argument keeps its name, even one that the generated code uses itself.
+#[deny(non_snake_case)]
+mod only_arguments {
+    use gorums::{Configuration, ServerContext, Status, Updates};
+
+    #[gorums::service(mock)]
+    trait Names {
+        async fn a(&self, _: &ServerContext, ctx: u64) -> Result<u64, Status>;
+        async fn b(&self, inner: u64) -> Result<u64, Status>;
+        async fn c(&self, methods: u64) -> Result<u64, Status>;
+        async fn d(&self, notSnakeCase: u64) -> Result<u64, Status>;
+        #[rpc(stream)]
+        async fn e(&self, updates: u64, _: Updates<u64>) -> Result<(), Status>;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reach_their_handlers() {
+        let mock = NamesMock::default();
+        for method in [&mock.a, &mock.b, &mock.c, &mock.d] {
+            method.answers(|number| Ok(number + 1));
+        }
+        let nodes = Configuration::builder().local_node(1, NamesServer::new(mock)).connect_lazy().unwrap();
+        let node = &nodes.nodes()[0];
+        for call in [node.a(1), node.b(1), node.c(1), node.d(1)] {
+            assert_eq!(call.await.unwrap(), 2);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Keeps the rest of a service usable while a part of it has a mistake.
+//!
+//! What cannot be read gets the *unknown type*: a path that does not resolve, into a module that holds only the macro's errors.
+//! Neither rustc nor rust-analyzer checks an unresolved type any further, so a method with a mistake can still be implemented
+//! and called. Recent versions of rustc do not report a name that is missing from such a module; older ones add one error.
+
+use std::collections::HashSet;
+
+use gorums_gen::model::{self, CallType, Method, Service, Target};
+use gorums_gen::validate::reserved::PRELUDE;
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::{format_ident, quote};
+
+/// The parameters of a method, without their types.
+pub(crate) struct Outline {
+    pub(crate) has_context: bool,
+    /// How many the caller passes.
+    pub(crate) arguments: usize,
+    pub(crate) has_updates: bool,
+}
+
+impl Outline {
+    pub(crate) fn of_model(method: &Method, signature: &model::Signature) -> Self {
+        let has_updates = method.call_type.is_streaming();
+        Self { has_context: signature.has_context, arguments: signature.arguments.len(), has_updates }
+    }
+}
+
+/// The path of a service's unknown type.
+pub(crate) fn unknown_type(service: &Ident) -> TokenStream {
+    let module = module_name(service);
+    quote!(#module::Unknown)
+}
+
+/// The module of the unknown type, unless there are no errors.
+pub(crate) fn module_with_errors(service: &Ident, errors: &TokenStream) -> Option<TokenStream> {
+    let module = module_name(service);
+    (!errors.is_empty()).then(|| quote!(#[allow(non_snake_case)] mod #module { #errors }))
+}
+
+/// Turns a method with a mistake into one with as many parameters, all of the unknown type, and returns its signature.
+///
+/// It has a default body, because a new method is not implemented yet.
+pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &TokenStream) -> model::Signature {
+    method.call_type = match (method.call_type.target(), outline.has_updates) {
+        (Target::Node, false) => CallType::Rpc,
+        (Target::Node, true) => CallType::StreamingRpc,
+        (_, false) => CallType::QuorumCall,
+        (_, true) => CallType::StreamingQuorumCall,
+    };
+    (method.request, method.response) = (unknown.clone(), unknown.clone());
+    let mut signature = model::Signature::plain(method);
+    signature.has_context = outline.has_context;
+    let names =
+        (1..=outline.arguments).map(|number| format_ident!("argument_{number}", span = Span::mixed_site()));
+    signature.arguments = names.map(|name| (name, unknown.clone())).collect();
+    signature.output = Some(unknown.clone());
+    let count = usize::from(outline.has_context) + outline.arguments + usize::from(outline.has_updates);
+    let types = std::iter::repeat_n(unknown, count);
+    signature.default = Some((quote!(&self #(, _: #types)*), quote!({ loop {} })));
+    signature
+}
+
+/// Removes the methods whose names would cause errors elsewhere: duplicates, and those that would make a call such as
+/// `configuration.clone()` ambiguous.
+pub(crate) fn remove_ambiguous_methods(service: &mut Service) {
+    let (mut constants, mut wire_names) = (HashSet::new(), HashSet::new());
+    service.methods.retain(|method| {
+        wire_names.insert(method.proto_name.clone())
+            && constants.insert(method.const_ident())
+            && !PRELUDE.contains(&method.plain_name().as_str())
+    });
+}
+
+fn module_name(service: &Ident) -> Ident {
+    format_ident!("__{}Errors", service, span = Span::call_site())
+}

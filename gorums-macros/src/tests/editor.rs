@@ -1,0 +1,88 @@
+//! What an editor gets from the macro: the names of arguments, and a service whose other methods survive a mistake.
+
+use proc_macro2::TokenStream;
+use quote::quote;
+
+use super::{expand, expand_with_errors, formatted};
+
+/// The declarations of the methods in the generated traits, without white space.
+fn declarations(code: TokenStream, name: &str) -> Vec<String> {
+    let code = formatted(code).split_whitespace().collect::<String>().replace(",)", ")");
+    let start = format!("fn{name}(&self,");
+    let rests = code.split(&start).skip(1);
+    rests.map(|rest| rest.split_once("->").unwrap().0.to_owned()).collect()
+}
+
+#[test]
+fn the_only_argument_keeps_its_name_if_that_is_snake_case() {
+    for (pattern, name) in [
+        ("key", "key"),
+        ("mut key", "key"),
+        ("_key", "_key"),
+        ("r#type", "r#type"),
+        ("_", "request"),
+        ("M { a }", "request"),
+        ("theKey", "request"),
+        ("the__key", "request"),
+    ] {
+        let pattern: TokenStream = pattern.parse().unwrap();
+        let item = quote! {
+            trait Store {
+                #[quorumcall]
+                async fn get(&self, #pattern: M) -> Result<M, Status> {}
+                #[quorumcall(upload)]
+                async fn load(&self, #pattern: Requests<M>) -> Result<M, Status> {}
+            }
+        };
+        let code = expand(quote!(), item).unwrap();
+        for method in ["get", "load"] {
+            // The service's own trait has the parameters of a default body as they were written.
+            let declarations = declarations(code.clone(), method);
+            let [_, configuration, node] = declarations.as_slice() else { panic!("{declarations:?}") };
+            assert!(configuration.starts_with(&format!("{name}:")), "{configuration}");
+            assert!(node.starts_with(&format!("{name}:")), "{node}");
+        }
+    }
+}
+
+#[test]
+fn every_prefix_of_a_new_method_leaves_the_other_methods_in_place() {
+    let typed = "#[quorumcall] async fn put (&self) -> Result < u64 , Status >";
+    let words: Vec<_> = typed.split(' ').collect();
+    // An editor closes parentheses as soon as they are opened.
+    let parameters = ["&", "&self, key", "&self, key:", "&self, key: Vec<", "&self, key: String"];
+    let prefixes = (2..=words.len()).map(|count| words[..count].join(" "));
+    let others = ["asy", "#", "async fn put(&self) -> Result<(), Status> { let }", "async fn put(&self);"];
+    let with_parameters = parameters.map(|list| format!("async fn put({list});"));
+    for unfinished in prefixes.chain(with_parameters).chain(others.map(str::to_owned)) {
+        let tokens: TokenStream = unfinished.parse().unwrap();
+        let item = quote! {
+            trait Store {
+                #[quorumcall]
+                async fn before(&self, key: String) -> Result<u64, Status>;
+                #tokens
+                #[quorumcall]
+                async fn after(&self, key: String) -> Result<u64, Status>;
+            }
+        };
+        let (code, errors) = expand_with_errors(quote!(), item);
+        assert_eq!(errors.len(), 1, "{unfinished}: {errors:?}");
+        for method in ["before", "after"] {
+            assert_eq!(declarations(code.clone().unwrap(), method), ["key:String)"; 3], "{unfinished}");
+        }
+    }
+}
+
+#[test]
+fn a_syntax_error_does_not_hide_methods_with_a_condition() {
+    let item = quote! {
+        trait Store {
+            async fn
+            #[cfg(unix)]
+            async fn get(&self) -> Result<u64, Status>;
+        }
+    };
+    let (code, errors) = expand_with_errors(quote!(), item);
+    assert_eq!(errors.len(), 1);
+    assert_eq!(formatted(code.unwrap()).matches("async fn get(").count(), 1);
+}
