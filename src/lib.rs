@@ -47,8 +47,10 @@ pub use gorums_core::codegen;
 /// protobuf package.
 ///
 /// `mod storage { gorums::include_proto!("storage.v1"); }` includes the package `storage.v1`. A file without a
-/// package is included by its own name: `"storage"` for `storage.proto`. Keywords of Rust need `r#`: write
-/// `"game.r#match"` for the package `game.match`.
+/// package is included by its own name: `"storage"` for `storage.proto`.
+///
+/// The argument is the name of the generated file, so write the package in snake case: `"my_co.kv_store"` for
+/// `MyCo.KvStore`. Rust keywords need `r#`: `"game.r#match"` for `game.match`.
 #[macro_export]
 macro_rules! include_proto {
     ($package:tt) => {
