@@ -50,7 +50,7 @@ pub use self::postcard::{Postcard, postcard};
     message = "`{Self}` cannot be a message of this service, because it is not a protobuf message",
     label = "not a protobuf message",
     note = "on a struct of yours, write `#[derive(Clone, PartialEq, prost::Message)]`, and a `#[prost(..)]` on each field",
-    note = "put an `Option`, a `Vec`, a map or an enum into a field of such a struct",
+    note = "put an `Option`, a `Vec`, an array, a tuple, a map or an enum into a field of such a struct",
     note = "or send any of these as a serde type: write `#[gorums::service(codec = \"cbor\")]`, and turn on the feature `cbor`",
     note = "in place of tonic's `Request<T>` or `Response<T>`, write `T`"
 )]

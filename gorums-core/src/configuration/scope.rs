@@ -93,8 +93,8 @@ impl QuorumTarget<Decided> for QuorumConfiguration {
 #[diagnostic::on_unimplemented(
     message = "this client trait has the calls on a `Node`, not on `{Self}`",
     label = "this calls one node",
-    note = "to call all nodes, mark the method `#[quorumcall]`, or `option (gorums.quorumcall) = true;` in a .proto file; \
-            for a one-way method, write `multicast`",
+    note = "to call all nodes, mark the method `#[quorumcall]`, or for a .proto file, use `option (gorums.quorumcall) = true;` or \
+            the `quorumcall` setting; for a one-way method, write `multicast`",
     note = "if the method is already marked, import the service's other client trait, whose name has `Client` in place of `NodeClient`",
     note = "to call one node, take it first: `configuration.node(1)`, or one of `configuration.nodes()`"
 )]
