@@ -183,7 +183,7 @@ impl Dialler {
         // A node that answers pings but refuses the stream is treated like one that is down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
             self.redial_state.record_answer(Instant::now(), has_answered);
-            self.last_refusal = None;
+            (self.last_refusal, self.outdated_refusals) = (None, 0);
         }
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {

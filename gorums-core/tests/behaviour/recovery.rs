@@ -1,13 +1,14 @@
 //! G12: what gorums has learned during a fault does not outlive it. The simulation `recovery` draws many more faults.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use gorums_core::membership::{Members, View};
 use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{
-    Backoff, CallOptions, Configuration, MetadataMap, NodeState, QuorumError, Server, Stage, Status,
+    Backoff, CallOptions, Configuration, MetadataMap, Next, NodeState, QuorumError, Server, ServerCall,
+    Stage, Status,
 };
 use tokio::runtime::Builder;
 use tokio::sync::watch;
@@ -152,6 +153,33 @@ async fn a_renewed_token_ends_the_back_off_and_a_wrong_one_costs_one_dial() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn routine_rotations_fail_no_call() {
+    let (tokens, sender) = (watch::Sender::new(token(0)), Arc::new(OnceLock::new()));
+    let seen = sender.clone();
+    let server = move |_| {
+        let seen = seen.clone();
+        Server::builder().add_service(Test::new(1)).interceptor(move |call: ServerCall, next: Next| {
+            seen.get_or_init(|| call.context().sender().unwrap());
+            next.run(call)
+        })
+    };
+    let mut cluster = Cluster::in_memory(1, server).await;
+    cluster.faults(1).set_link(40 * MS, GIGABIT);
+    let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
+    echo(&nodes, 0).await.unwrap();
+    for number in 1..=10 {
+        tokens.send_replace(token(number));
+        sleep(60 * SECOND).await;
+        // The stream's token expires, and the next call arrives during the redial.
+        cluster.server(1).unwrap().disconnect(*sender.get().unwrap());
+        while nodes.nodes()[0].state() == NodeState::Connected {
+            sleep(MS).await;
+        }
+        echo(&nodes, 0).await.unwrap_or_else(|error| panic!("rotation {number}: {error}"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn renewals_that_are_refused_cause_a_burst_and_then_a_dial_a_second() {
     const SECONDS: u64 = 30;
     let rare = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
@@ -241,7 +269,7 @@ async fn a_login_loop_gets_in_soon_if_nodes_learn_of_tokens_late() {
             Server::builder().add_service(Test::new(1)).on_connect(move |client| {
                 let issued =
                     client.metadata().get("token").unwrap().to_str().unwrap().parse::<u32>().unwrap();
-                let is_known = start.elapsed() >= issued * MS + 90 * MS;
+                let is_known = start.elapsed() >= issued * MS + 60 * MS;
                 async move { is_known.then_some(()).ok_or_else(|| Status::unauthenticated("unknown token")) }
             })
         };
@@ -250,7 +278,7 @@ async fn a_login_loop_gets_in_soon_if_nodes_learn_of_tokens_late() {
         let nodes =
             cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(seed)).unwrap();
         while nodes.quorum_call(&ECHO, text("x")).majority().await.is_err() {
-            assert!(start.elapsed() < 2 * SECOND, "seed {seed}");
+            assert!(start.elapsed() < SECOND, "seed {seed}");
             sleep(10 * MS).await;
             tokens.send_replace(token(start.elapsed().as_millis() as u64));
         }
