@@ -49,6 +49,10 @@ impl Queue {
         // An uncancellable request takes any room that is left, even if the node lags or other calls are in line.
         if is_uncancellable && outcome != Detach::Accepted && self.backlog.work.try_detach(place) {
             self.backlog.stop_waiting(place);
+            // A blocked call has already recorded its event.
+            if outcome == Detach::Dropped {
+                self.backlog.update(event, now);
+            }
             return Detach::Accepted;
         }
         match outcome {
