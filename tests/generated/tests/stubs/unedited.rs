@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use generated::converted::unedited::{
     Account, AccountClient, AccountNodeClient, AccountServer, Amount, account_client, account_server,
 };
+use gorums::call::scatter;
 use gorums::{Code, Configuration, Requests, Server, ServerBuilder, ServerContext, Status, Updates};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Streaming};
@@ -136,4 +137,22 @@ async fn tonic_serves_the_bidirectional_stream_on_the_same_port() {
 async fn the_gorums_handlers_alone_answer_all_other_grpc_calls() {
     let mut client = call_both_ways(|server, _| server.plain_grpc_like_tonic()).await;
     assert_eq!(client.mirror(stream::iter([units(5)])).await.unwrap_err().code(), Code::Unimplemented);
+}
+
+#[tokio::test]
+async fn a_converted_request_stream_can_be_scattered() {
+    let ledgers = [(); 3].map(|()| Arc::new(Ledger::default()));
+    let mut addresses = Vec::new();
+    for ledger in &ledgers {
+        let builder = Server::builder().add_service(AccountServer::from_arc(Arc::clone(ledger)));
+        let server = builder.bind("127.0.0.1:0").await.unwrap();
+        addresses.push(server.local_addr().to_string());
+        tokio::spawn(server.serve());
+    }
+    let nodes = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
+
+    let stripes = stream::iter([[1, 2, 3], [9, 8, 7]]).map(|stripe| stripe.map(units).to_vec());
+    assert_eq!(nodes.deposit_all(scatter(stripes)).no_timeout().all().await.unwrap(), units(10));
+    let expected = [[1, 9], [2, 8], [3, 7]].map(|deposits| deposits.map(units));
+    assert_eq!(ledgers.map(|ledger| ledger.deposits()), expected);
 }
