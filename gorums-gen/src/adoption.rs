@@ -140,7 +140,8 @@ impl Planner<'_> {
                     format!("the service is left to ordinary gRPC, so set `grpc_service` to `{service}`")
                 }
                 Reason::Bidirectional => format!(
-                    "they are left to ordinary gRPC, so set `mixed_service` to `{service}` and `{setting}` to `.{service}`"
+                    "they are left to ordinary gRPC, so set `mixed_service` to `{service}` and `{setting}` to `.{service}` \
+                     (broader paths of any call type do not apply to a mixed service)"
                 ),
                 _ => format!("give `{setting}` more specific paths"),
             };

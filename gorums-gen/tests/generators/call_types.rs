@@ -85,7 +85,8 @@ fn a_path_for_everything_converts_all_but_bidirectional_streams() {
             "test.proto:11:3: test.Chat: `quorumcall` skips the methods with streams in both directions: `Talk`; the service \
              is left to ordinary gRPC, so set `grpc_service` to `test.Chat` to silence this warning",
             "test.proto:5:1: test.Store: `quorumcall` skips the methods with streams in both directions: `Sync`; they are \
-             left to ordinary gRPC, so set `mixed_service` to `test.Store` and `quorumcall` to `.test.Store` to silence \
+             left to ordinary gRPC, so set `mixed_service` to `test.Store` and `quorumcall` to `.test.Store` \
+             (broader paths of any call type do not apply to a mixed service) to silence \
              this warning",
         ]
     );
