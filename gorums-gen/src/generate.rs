@@ -14,11 +14,12 @@ use prost_build::{Config, Module, ServiceGenerator};
 use prost_reflect::DescriptorPool;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
-use crate::descriptor::{self, Context};
+use crate::descriptor;
 use crate::editions;
 use crate::emit;
 use crate::error::{Error, ErrorKind};
 use crate::json_names;
+use crate::reader::Context;
 use crate::resolver::GO_FEATURES_NAME;
 use crate::services::Services;
 use crate::settings::Settings;

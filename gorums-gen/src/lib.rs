@@ -116,6 +116,8 @@ mod paths;
 #[cfg(feature = "protobuf")]
 pub mod plugin;
 #[cfg(feature = "protobuf")]
+mod reader;
+#[cfg(feature = "protobuf")]
 mod resolver;
 #[cfg(feature = "protobuf")]
 mod services;

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashSet};
 
 use crate::clashes::{self, Draft, Version};
-use crate::descriptor::{self, Context, Report};
+use crate::descriptor;
 use crate::error::{Error, ErrorKind};
 use crate::model::Service;
+use crate::reader::{Context, Report};
 use crate::validate::{self, Mistake};
 
 /// The services that get gorums code.
