@@ -78,7 +78,7 @@ impl UnsentWork {
     fn fail(self, node: &Node, waited: Duration) {
         match self {
             Self::Request(unsent) | Self::Uncancellable(unsent) => {
-                node.channel().fail(unsent.id, left_behind(waited))
+                node.channel().fail(unsent.id, left_behind(waited));
             }
             Self::Upload(id) => {
                 node.channel().fail(id, Fault { sent: true, ..left_behind(waited) });

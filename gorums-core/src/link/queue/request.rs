@@ -130,6 +130,7 @@ pub(crate) struct LocalRequest {
 
 /// A request that waits to be written.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(crate) struct Outgoing {
     pub(crate) id: MessageId,
     pub(crate) body: Body,
