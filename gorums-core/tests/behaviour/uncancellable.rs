@@ -54,7 +54,7 @@ async fn each_way_to_fail_reaches_the_live_nodes() {
     // The default does not change.
     assert!(!nodes.quorum_call(&ECHO, number(8)).all().await.unwrap_err().is_ambiguous());
     sleep(SECOND).await;
-    assert_eq!(numbers(&services[0]), Vec::from_iter(0..8));
+    assert_eq!(numbers(&services[0]), (0..8).collect::<Vec<_>>());
     assert_eq!((missed(&nodes), nodes.pending()), (vec![0, 8, 8], 0));
 }
 
@@ -74,7 +74,7 @@ async fn dropping_the_call_cancels_nothing_and_keeps_the_order() {
         drop(call(9).uncancellable().all());
         ordinary.all().await.unwrap();
         call(5).all().await.unwrap();
-        assert_eq!(numbers(service), Vec::from_iter(0..6));
+        assert_eq!(numbers(service), (0..6).collect::<Vec<_>>());
         assert_eq!((service.seen.cancelled.load(SeqCst), missed(&nodes)), (0, vec![0]));
     }
 }
@@ -191,7 +191,7 @@ async fn a_request_that_fits_reaches_a_node_that_lags_or_holds_other_calls_up() 
     cluster.faults(3).set_both(Traffic::Forward);
     sleep(SECOND).await;
     let small: Vec<_> = numbers(&services[2]).into_iter().filter(|number| *number > 0).collect();
-    assert_eq!(small, Vec::from_iter(1..=sent + 2));
+    assert_eq!(small, (1..=sent + 2).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,7 +211,7 @@ async fn a_failing_call_waits_for_room_in_the_backlog() {
         }
     }
     sleep(SECOND).await;
-    assert_eq!((numbers(&services[0]), missed(&nodes)), (Vec::from_iter(0..CALLS), vec![0, CALLS]));
+    assert_eq!((numbers(&services[0]), missed(&nodes)), ((0..CALLS).collect::<Vec<_>>(), vec![0, CALLS]));
 }
 
 #[tokio::test(start_paused = true)]
