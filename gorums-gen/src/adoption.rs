@@ -15,7 +15,7 @@ use crate::model::CallType;
 use crate::settings::{Scope, Settings, path_matches};
 use crate::validate::Mistake;
 
-/// What becomes of a service, before its names are checked.
+/// The roles and diagnostics for a service, before its names are checked.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// The role of each method, or `None` if the whole service is left to gRPC.
@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     pub(crate) warnings: Vec<Mistake>,
 }
 
-/// What becomes of a method.
+/// Whether a method gets gorums code, and how its call type is chosen.
 #[derive(Debug)]
 pub(crate) enum Role {
     /// It is left to gRPC.

@@ -12,7 +12,7 @@ use crate::model::{CallType, Codec, Declaration, Method, Service};
 use crate::settings::{Settings, path_matches};
 use crate::validate::{Mistake, call_type};
 
-/// What the descriptors alone do not tell.
+/// The descriptors and generator settings with which services are read.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) pool: &'a DescriptorPool,
@@ -57,7 +57,7 @@ impl Context<'_> {
         draft
     }
 
-    /// What the file and the settings say about a service beyond its model.
+    /// Returns the service's declaration, which lists its parallel methods.
     pub(crate) fn declaration(&self, service: &Service) -> Declaration {
         let is_parallel = |method: &MethodDescriptor| {
             options::PARALLEL.is_set(method) || any_matches(&self.settings.parallel, method.full_name())

@@ -2,7 +2,7 @@
 //! defaults, and the nodes run in this process. The shards are ready, so the time of an erasure code is not included.
 //!
 //! `cargo run --release -p gorums-bench --example scatter`
-#![allow(clippy::print_stdout, clippy::cast_precision_loss)]
+#![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "it prints rounded rates")]
 
 use std::future::ready;
 use std::time::{Duration, Instant};

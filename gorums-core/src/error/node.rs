@@ -178,7 +178,7 @@ impl Fault {
             || self.exceeded_limit() == Some(TimeLimit::OtherAttempts)
     }
 
-    /// What happened, without the node or the source.
+    /// A short description of the fault, without its node or source.
     pub(crate) fn description(&self) -> &dyn fmt::Display {
         match (self.is_abandoned(), self.sent) {
             (true, false) => &"not asked, as the call had ended already",

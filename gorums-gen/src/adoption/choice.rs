@@ -8,7 +8,7 @@ use crate::descriptor::{EMPTY, options};
 use crate::model::CallType;
 use crate::settings::{CallTypeSetting, Scope, Settings};
 
-/// What the settings make of a method.
+/// The result of matching the call type settings against a method.
 #[derive(Debug, Default)]
 pub(super) struct Choice<'a> {
     /// The call type of the most specific setting that can apply.

@@ -58,7 +58,7 @@ pub(crate) fn overrides(method: &MethodDescriptor, call_type: CallType) -> bool 
             .any(|(option, other)| option.value(method).is_some_and(|is_set| is_set || other == call_type))
 }
 
-/// What `idempotency_level` says, if the method has that option.
+/// Whether `idempotency_level` marks the method as idempotent, or `None` if that option is not set.
 pub(crate) fn is_idempotent(options: &prost_types::MethodOptions) -> Option<bool> {
     use prost_types::method_options::IdempotencyLevel;
     options.idempotency_level.map(|_| match options.idempotency_level() {

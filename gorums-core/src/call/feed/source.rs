@@ -14,7 +14,7 @@ use crate::id::MessageId;
 use crate::link::uploads::Chunk;
 use crate::wire::{self, signal};
 
-/// What one item of an upload's source sends. Users cannot name this type.
+/// The chunks for one item of an upload's source. This type is not exported.
 pub enum Step<T> {
     /// The same chunk for all nodes.
     Shared(T),
