@@ -184,6 +184,7 @@ impl Dialler {
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
             self.redial_state.record_answer(Instant::now(), has_answered);
             (self.last_refusal, self.outdated_refusals) = (None, 0);
+            self.renewal_bucket.refund();
         }
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {

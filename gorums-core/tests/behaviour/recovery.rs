@@ -237,6 +237,24 @@ async fn each_token_of_a_burst_is_tried_and_the_bucket_refills() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn accepted_renewals_do_not_drain_the_bucket() {
+    for order_key in [0, 1] {
+        let (mut cluster, _) = demanding_a_token().await;
+        let tokens = watch::Sender::new(token(1));
+        let configure = |builder: gorums_core::ConfigurationBuilder| builder.jitter_seed(1);
+        let nodes = cluster.configure(|plain| configure(plain).metadata_from(tokens.subscribe())).unwrap();
+        for round in 0..2 * BURST {
+            tokens.send_replace(token(1));
+            (1..=3).for_each(|id| cluster.faults(id).reset());
+            sleep(500 * MS).await;
+            echo(&nodes, order_key).await.unwrap_err();
+            tokens.send_replace(token(2));
+            echo(&nodes, order_key).await.unwrap_or_else(|error| panic!("{order_key}, {round}: {error}"));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_error_says_if_the_latest_token_was_not_tried() {
     for order_key in [0, 1] {
         let (mut cluster, checks) = demanding_a_token().await;

@@ -41,6 +41,11 @@ impl RenewalBucket {
         Ok(())
     }
 
+    /// Returns one dial to the bucket, because only rejected renewals count towards the limit.
+    pub(crate) fn refund(&mut self) {
+        self.used = self.used.saturating_sub(1);
+    }
+
     /// Starts the interval anew. After a rejected renewal, that gives the node a whole interval, however long the dial took.
     pub(crate) fn postpone_refill(&mut self, now: Instant) {
         self.next_refill_at = Some(now + RENEWAL_INTERVAL);
