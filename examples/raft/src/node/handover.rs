@@ -22,6 +22,13 @@ impl Node {
     /// [`Error::NotLeader`]; and [`Error::Invalid`] if the other one does not vote, does not answer, or has not caught up: the
     /// leader would stop writing for it in vain.
     pub async fn transfer(&self, to: Id) -> Result<(), Error> {
+        // A learner hands over automatically, and two transfers in one term would compete. If it has begun, its successor takes this one.
+        let is_voter = self.inner.raft.voter_ids().any(|voter| voter == self.id());
+        let _permit = if is_voter { None } else { self.inner.change_permits.for_request().await };
+        self.start_transfer(to).await
+    }
+
+    async fn start_transfer(&self, to: Id) -> Result<(), Error> {
         self.check_ready(to).await?;
         if to == self.id() {
             return Ok(());
@@ -65,7 +72,7 @@ impl Node {
             if self.is_learner() {
                 // A handover in the middle of a change would leave the outcome of its request unknown.
                 let permit = self.inner.change_permits.exclusive().await;
-                if self.is_learner() {
+                if self.is_learner() && !self.is_handing_over() {
                     self.hand_over().await;
                 }
                 drop(permit);
@@ -74,6 +81,12 @@ impl Node {
                 return;
             }
         }
+    }
+
+    /// Whether a transfer has started, and may still take effect.
+    pub(super) fn is_handing_over(&self) -> bool {
+        let until = *self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
+        until.is_some_and(|until| Instant::now() <= until)
     }
 
     /// Whether the latest membership is committed, and lists this node as a learner.
@@ -88,7 +101,7 @@ impl Node {
     async fn offer_leadership(&self) {
         while let Some(successor) = self.find_successor().await {
             tracing::info!("handing leadership over to node {successor}");
-            if self.transfer(successor).await.is_err() {
+            if self.start_transfer(successor).await.is_err() {
                 return;
             }
             while self.is_connected(successor) {

@@ -1,7 +1,5 @@
 //! How a node is.
 
-use std::sync::PoisonError;
-
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, LogIdOptionExt, RaftMetrics, ServerState};
 use tokio::time::Instant;
@@ -57,13 +55,12 @@ impl Node {
         let raft = self.inner.raft.metrics();
         let metrics = raft.borrow_watched();
         let timeout = self.inner.options.election_timeout;
-        let handing_over = self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let has_lease = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < timeout)
             && promised_until(&metrics, &self.inner.peers.promises).is_some_and(|until| now < until);
         leads(&metrics)
             && metrics.membership_config.membership().get_node(&metrics.id).is_some()
-            && handing_over.is_none_or(|until| until < now)
+            && !self.is_handing_over()
             && (has_lease || is_alone(&metrics))
     }
 
