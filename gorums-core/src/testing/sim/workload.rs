@@ -111,7 +111,8 @@ impl<M: Model> Workload<M> {
     /// succeeded at some client. The nodes then return while the clients are still active. The run fails if progress takes longer than
     /// [`recovery_time`](Self::recovery_time).
     ///
-    /// If several clients only read, one of them stays idle until writes succeed, so that it still sends its next read to the old leader.
+    /// If several clients only read, one of them stays idle until the outage has shown that writes succeed, so that it still sends
+    /// its next read to the old leader.
     ///
     /// In every tenth seed, the last outage first lasts for half of the recovery time (at most 5 minutes), and only later operations
     /// count. This catches a service that keeps working until a lease expires.
