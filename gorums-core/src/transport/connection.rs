@@ -124,6 +124,11 @@ impl ServerConnection {
         })))
     }
 
+    /// See [`Parts::set_eager`].
+    pub(crate) fn set_eager(&mut self, is_eager: bool) {
+        self.parts.set_eager(is_eager);
+    }
+
     /// Pings the client as a gorums peer from now on, and no longer as an ordinary gRPC client.
     pub(crate) fn treat_as_node(&mut self, options: &TransportOptions) {
         self.keepalive.set_peer((options.keepalive_interval, options.keepalive_timeout), None);

@@ -48,6 +48,7 @@ impl<T> From<Poll<T>> for Part<T> {
 pub(crate) struct Parts<const N: usize> {
     shared: Arc<WakeState>,
     wakers: [Waker; N],
+    max_rounds: usize,
 }
 
 struct WakeState {
@@ -61,7 +62,12 @@ impl<const N: usize> Parts<N> {
         const { assert!(N <= 8, "no bits for more parts") }
         let shared = Arc::new(WakeState { due: AtomicUsize::new((1 << N) - 1), task: Mutex::default() });
         let waker = |part: usize| Arc::new(PartWaker { shared: shared.clone(), bit: 1 << part }).into();
-        Self { wakers: std::array::from_fn(waker), shared }
+        Self { wakers: std::array::from_fn(waker), shared, max_rounds: MAX_ROUNDS }
+    }
+
+    /// Sets whether a part that is woken during a poll runs again immediately, which is the default, or after the task has yielded.
+    pub(crate) fn set_eager(&mut self, is_eager: bool) {
+        self.max_rounds = if is_eager { MAX_ROUNDS } else { 1 };
     }
 
     /// Makes a part due.
@@ -78,7 +84,7 @@ impl<const N: usize> Parts<N> {
     ) -> Poll<T> {
         register_waker(&mut self.shared.task.lock(), cx.waker());
         let mut later = 0;
-        for _ in 0..MAX_ROUNDS {
+        for _ in 0..self.max_rounds {
             let due = self.shared.due.swap(POLLING, SeqCst);
             for part in 0..N {
                 if due & 1 << part == 0 {
@@ -211,6 +217,18 @@ mod tests {
         });
         assert_eq!(polled, [0, 1, 2, 0, 1, 2]);
         assert_eq!(task.times_woken(), 0);
+    }
+
+    #[test]
+    fn without_eager_polling_a_part_woken_during_a_poll_waits_for_the_next() {
+        let mut task = Task::new();
+        task.parts.set_eager(false);
+        let polled = task.poll(|_, _| {
+            task.parts.wake(1);
+            Part::Waits
+        });
+        assert_eq!((polled, task.times_woken()), (vec![0, 1, 2], 1));
+        assert_eq!((task.poll(|_, _| Part::Waits), task.times_woken()), (vec![1], 0));
     }
 
     #[test]

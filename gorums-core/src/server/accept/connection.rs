@@ -120,7 +120,7 @@ async fn run(
     let (mut goaway_sent, mut is_node) = (false, false);
     // Closes a gorums peer's connection at the drain timeout, even if shutdown waits longer for gRPC clients.
     let mut drained: Option<BoxFuture<'_, ()>> = None;
-    let parts = Parts::<3>::new();
+    let mut parts = Parts::<3>::new();
     loop {
         let accepted = poll_fn(|cx| {
             parts.poll(cx, |part, cx| match part {
@@ -160,6 +160,9 @@ async fn run(
             drained = like_tonic.map(|_| draining().boxed());
             parts.wake(STOPPING);
         }
+        // A node stream batches its replies, but each gRPC call replies from its own task. Yielding lets those replies share a write.
+        parts.set_eager(is_node);
+        connection.set_eager(is_node);
         accept_stream(acceptor, opened, &origin, &streams);
         if !streams.is_empty() {
             idle.set(self::idle(&streams, idle_timeout));
