@@ -1,7 +1,6 @@
 //! Finds the running handlers of a stream by the ids of their requests, so that their callers can cancel them.
 
 use std::collections::hash_map::Entry;
-use std::sync::OnceLock;
 
 use foldhash::HashMap;
 use smallvec::SmallVec;
@@ -14,8 +13,8 @@ use crate::util::sync::Mutex;
 pub(crate) struct Cancellations {
     /// A call that retries uses the same id again, and the handler of the failed attempt may not have ended yet.
     attempts: Mutex<HashMap<MessageId, SmallVec<[Attempt; 1]>>>,
-    /// The parent of all tokens. It is made when it is first needed, which for most plain gRPC calls is never.
-    stream_ended: OnceLock<CancellationToken>,
+    /// The parent of all tokens.
+    stream_ended: CancellationToken,
 }
 
 struct Attempt {
@@ -53,7 +52,7 @@ impl Cancellations {
 
     /// The token that tells the handler of a request that its caller has gone.
     pub(crate) fn token(&self, id: MessageId, turn: u64) -> CancellationToken {
-        find_or_insert(self.attempts.lock().entry(id).or_default(), turn).token(self.stream_ended())
+        find_or_insert(self.attempts.lock().entry(id).or_default(), turn).token(&self.stream_ended)
     }
 
     pub(crate) fn remove(&self, id: MessageId, turn: u64) -> EndedAttempt {
@@ -82,8 +81,8 @@ impl Cancellations {
         let mut all = self.attempts.lock();
         let Some([first, others @ ..]) = all.get_mut(&id).map(SmallVec::as_mut_slice) else { return };
         // Most calls have one attempt, and then this allocates no list.
-        let first = first.token(self.stream_ended());
-        let others: Vec<_> = others.iter_mut().map(|attempt| attempt.token(self.stream_ended())).collect();
+        let first = first.token(&self.stream_ended);
+        let others: Vec<_> = others.iter_mut().map(|attempt| attempt.token(&self.stream_ended)).collect();
         drop(all);
         first.cancel();
         others.iter().for_each(CancellationToken::cancel);
@@ -96,11 +95,7 @@ impl Cancellations {
 
     /// Cancels all requests, also those that ask for their token later.
     pub(crate) fn cancel_all(&self) {
-        self.stream_ended().cancel();
-    }
-
-    fn stream_ended(&self) -> &CancellationToken {
-        self.stream_ended.get_or_init(CancellationToken::new)
+        self.stream_ended.cancel();
     }
 }
 
