@@ -26,12 +26,12 @@ use generated::mirror_server;
 
 const MIN_RATIO: f64 = 0.9;
 /// Rounds are short, so that a change in the speed of the machine hits all servers alike.
-const ROUND: Duration = Duration::from_millis(50);
+const ROUND: Duration = Duration::from_millis(20);
 
 #[derive(Parser)]
 struct Args {
     /// How often each server is measured under each load. The table shows medians.
-    #[arg(long, default_value_t = 101, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 401, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 }
 
