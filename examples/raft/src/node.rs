@@ -379,14 +379,12 @@ impl Node {
     }
 
     async fn engine_failed(&self) -> String {
-        let mut metrics = self.inner.raft.metrics();
-        loop {
-            if let Err(fatal) = &metrics.borrow_watched().running_state {
-                return fatal.to_string();
-            }
-            if metrics.changed().await.is_err() {
-                return "it was shut down".to_owned();
-            }
+        // The engine closes this channel when it stops. The full metrics would wake the caller's thread several times per write.
+        let mut changes = self.inner.raft.server_metrics();
+        while changes.changed().await.is_ok() {}
+        match &self.inner.raft.metrics().borrow_watched().running_state {
+            Err(fatal) => fatal.to_string(),
+            Ok(()) => "it was shut down".to_owned(),
         }
     }
 }
