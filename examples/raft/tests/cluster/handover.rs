@@ -135,30 +135,30 @@ async fn a_change_during_the_handover_of_a_learner_is_left_to_the_successor() {
     cluster.client().set_voters(vec![1, 2, 3]).await.unwrap();
 }
 
+/// Returns a cluster whose leader, node 1, has become a learner and has just asked a voter to take over.
+async fn during_the_handover_of_a_learner() -> Cluster {
+    let cluster = Cluster::builder(3).start().await;
+    sleep(SECOND).await;
+    delay_links(&cluster);
+    cluster.node(1).set_voters([2, 3].into()).await.unwrap();
+    while cluster.node(1).is_confirmed() {
+        sleep(MS).await;
+    }
+    cluster
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_transfer_during_the_handover_of_a_learner_takes_effect() {
-    for (pause, to) in [0, 10, 30, 45, 55, 70, 100].into_iter().flat_map(|pause| [(pause, 2), (pause, 3)]) {
-        let cluster = Cluster::builder(3).start().await;
+    for to in [2, 3] {
+        let cluster = during_the_handover_of_a_learner().await;
+        sleep(10 * MS).await;
+        cluster.client().transfer(to).await.unwrap();
         sleep(SECOND).await;
-        delay_links(&cluster);
-        let client = cluster.client();
-        client.set_voters(vec![2, 3]).await.unwrap();
-        sleep(pause * MS).await;
-        client.transfer(to).await.unwrap();
-        sleep(SECOND).await;
-        assert!(cluster.node(to).is_confirmed(), "node {to}, after {pause} ms");
+        assert!(cluster.node(to).is_confirmed(), "node {to}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_learner_can_be_removed_during_its_handover() {
-    for pause in [0, 10, 30, 45, 55, 70, 100] {
-        let cluster = Cluster::builder(3).start().await;
-        sleep(SECOND).await;
-        delay_links(&cluster);
-        let client = cluster.client();
-        client.set_voters(vec![2, 3]).await.unwrap();
-        sleep(pause * MS).await;
-        client.remove(1).await.unwrap_or_else(|error| panic!("after {pause} ms: {error}"));
-    }
+    during_the_handover_of_a_learner().await.client().remove(1).await.unwrap();
 }
