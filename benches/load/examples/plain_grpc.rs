@@ -1,5 +1,5 @@
 //! Measures a tonic client against a tonic server, and against a gorums server that answers plain gRPC: on its own port, and
-//! mounted in tonic. All share one process and use loopback. Fails if a gorums server gets under 0.9 of tonic's calls a second.
+//! mounted in tonic. All share one process and use loopback. Fails if a gorums server gets under 0.9 of tonic's calls per second.
 //!
 //! `cargo run --release -p gorums-bench --example plain_grpc`
 #![allow(clippy::print_stdout)]
@@ -67,18 +67,22 @@ async fn main() -> Result<()> {
     println!(
         "| in flight | bytes | handler awaits | tonic, calls/s | own port | mounted |\n|---|---|---|---|---|---|"
     );
-    for (in_flight, bytes, awaits) in [(1, 16, false), (64, 16, false), (64, 16, true), (8, 64 << 10, false)]
-    {
+    let mut runs = Vec::new();
+    for load @ (_, _, awaits) in [(1, 16, false), (64, 16, false), (64, 16, true), (8, 64 << 10, false)] {
         let connect = async |address| Endpoint::from_shared(format!("http://{address}"))?.connect().await;
-        let channels = try_join_all(serve(Node { awaits }).await?.map(connect)).await?;
-        let (payload, mut rounds) = (Bytes::from(vec![7; bytes]), Vec::new());
-        for round in 0..usize::from(args.rounds) {
-            let mut rates = [0.0; 3];
+        runs.push((load, try_join_all(serve(Node { awaits }).await?.map(connect)).await?, Vec::new()));
+    }
+    // The loads take turns too. Otherwise, a period in which the machine is slow could skew all rounds of one load.
+    for round in 0..usize::from(args.rounds) {
+        for ((in_flight, bytes, _), channels, rounds) in &mut runs {
+            let (payload, mut rates) = (Bytes::from(vec![7; *bytes]), [0.0; 3]);
             for server in (round..round + 3).map(|server| server % 3) {
-                rates[server] = calls_per_second(&channels[server], in_flight, &payload).await?;
+                rates[server] = calls_per_second(&channels[server], *in_flight, &payload).await?;
             }
             rounds.push([rates[0], rates[1] / rates[0], rates[2] / rates[0]]);
         }
+    }
+    for ((in_flight, bytes, awaits), _, mut rounds) in runs {
         let [tonic, own, mounted] = [0, 1, 2].map(|column| {
             rounds.sort_by(|a, b| a[column].total_cmp(&b[column]));
             rounds[rounds.len() / 2][column]
