@@ -72,7 +72,7 @@ impl Node {
             if self.is_learner() {
                 // A handover in the middle of a change would leave the outcome of its request unknown.
                 let permit = self.inner.change_permits.exclusive().await;
-                if self.is_learner() && !self.is_handing_over() {
+                if self.is_learner() && !self.is_handing_over(Instant::now()) {
                     self.hand_over().await;
                 }
                 drop(permit);
@@ -84,9 +84,9 @@ impl Node {
     }
 
     /// Whether a transfer has started, and may still take effect.
-    pub(super) fn is_handing_over(&self) -> bool {
+    pub(super) fn is_handing_over(&self, now: Instant) -> bool {
         let until = *self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
-        until.is_some_and(|until| Instant::now() <= until)
+        until.is_some_and(|until| now <= until)
     }
 
     /// Whether the latest membership is committed, and lists this node as a learner.

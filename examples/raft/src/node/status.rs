@@ -60,7 +60,7 @@ impl Node {
             && promised_until(&metrics, &self.inner.peers.promises).is_some_and(|until| now < until);
         leads(&metrics)
             && metrics.membership_config.membership().get_node(&metrics.id).is_some()
-            && !self.is_handing_over()
+            && !self.is_handing_over(now)
             && (has_lease || is_alone(&metrics))
     }
 
