@@ -19,39 +19,39 @@ use crate::{
     ServerBuilder, StreamingCall, SystemBuilder, SystemError, Undecided, Unicast,
 };
 
-/// The future of a call with a rule.
+/// The future returned by a call with a rule.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type DecideFuture<Req, Resp, R> = QuorumFuture<Req, Resp, R>;
 
-/// The future of a call with a quorum function.
+/// The future returned by a call with a quorum function.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type QuorumFunctionFuture<Req, Resp, F> = QuorumFuture<Req, Resp, FunctionRule<Resp, F>>;
 
-/// The future of a call already sent.
+/// A future for an in-flight call.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type Reach<Resp> = QuorumFuture<(), Resp>;
 
-/// The future of a call already sent, with a rule.
+/// A future for an in-flight call with a rule.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type Decide<Resp, R> = QuorumFuture<(), Resp, R>;
 
-/// The future of a call already sent, with a quorum function.
+/// A future for an in-flight call with a quorum function.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type ReachWith<Resp, F> = QuorumFuture<(), Resp, FunctionRule<Resp, F>>;
 
-/// The future of a staged call.
+/// The future returned by a staged call.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type StagedFuture<Req, Resp> = QuorumFuture<Req, Resp>;
 
-/// The future of a staged call with a rule.
+/// The future returned by a staged call with a rule.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type StagedDecideFuture<Req, Resp, R> = QuorumFuture<Req, Resp, R>;
 
-/// The future of a staged call with a quorum function.
+/// The future returned by a staged call with a quorum function.
 #[deprecated(note = "use `QuorumFuture`")]
 pub type StagedFunctionFuture<Req, Resp, F> = QuorumFuture<Req, Resp, FunctionRule<Resp, F>>;
 
-/// A quorum call with stages.
+/// A staged quorum call.
 #[deprecated(note = "use `QuorumCall`")]
 pub type StagedCall<Req, Resp, Q = Undecided> = QuorumCall<Req, Resp, Q>;
 

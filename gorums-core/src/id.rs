@@ -8,8 +8,8 @@ use crate::util::ordered::sort_key;
 
 /// The id of a node, unique among the nodes known to a process. Never 0.
 ///
-/// A server assigns client ids starting at 2^20. With the `cbor` or `postcard` feature, an id can be part of a serde
-/// message, where it is a `u32`.
+/// A server assigns client ids starting at 2^20. With the `cbor` or `postcard` feature, serde serializes an id as a
+/// `u32`.
 ///
 /// ```
 /// use gorums::NodeId;
@@ -96,7 +96,7 @@ impl<'de> serde::Deserialize<'de> for NodeId {
     }
 }
 
-/// The error for a node id that is not a number from 1 to 2^32 - 1.
+/// The error returned when a node id is not a number from 1 to 2^32 - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a node id is a number from 1 to 4294967295")]
 pub struct InvalidNodeId;
@@ -133,7 +133,7 @@ mod sealed {
     impl<T: Sealed> Sealed for &T {}
 }
 
-/// The end of a stream that started a call.
+/// Which end of a stream started a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Initiator {
     /// The end that dialled.

@@ -50,7 +50,7 @@ impl CallType {
 
 /// Describes a method with request type `Req` and reply type `Resp`. For a one-way method, `Resp` is `()`.
 ///
-/// Generated code has a constant of this type for each method.
+/// Generated code defines a constant of this type for each method.
 pub struct Method<Req: 'static, Resp: 'static> {
     pub(crate) facts: MethodFacts,
     pub(crate) request: Format<Req>,
@@ -166,7 +166,7 @@ impl<Req, Resp> Method<Req, Resp> {
         self.facts.call_type
     }
 
-    /// Whether a request may be sent again, even if it may have been handled already.
+    /// Whether a request can be resent even if it may already have been handled.
     pub const fn is_idempotent(&self) -> bool {
         self.facts.idempotent
     }
@@ -189,7 +189,7 @@ impl_debug! {
 
 /// Describes a method that takes a stream of `Req` and replies once with `Resp`.
 ///
-/// Generated code has a constant of this type for each such method.
+/// Generated code defines a constant of this type for each upload method.
 pub struct UploadMethod<Req: 'static, Resp: 'static> {
     /// The call that starts the handler.
     pub(crate) opening: Method<(), Resp>,

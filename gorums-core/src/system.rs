@@ -86,7 +86,7 @@ impl System {
         listeners.into_iter().map(system).collect()
     }
 
-    /// The id of this member.
+    /// This member's id.
     pub fn id(&self) -> NodeId {
         self.parts.id
     }
@@ -118,12 +118,12 @@ impl System {
         self.parts.server.set_committee(committee)
     }
 
-    /// This member's server, which provides its counters, for example.
+    /// Returns this member's server handle, for example to read its counters.
     pub fn server(&self) -> &ServerHandle {
         &self.parts.server
     }
 
-    /// The members that are connected to this one, and this member itself, ordered by id. See
+    /// Returns this member and those connected to it, ordered by id. See
     /// [`ServerHandle::peers`].
     pub fn peers(&self) -> Configuration {
         self.parts.server.peers()
@@ -134,13 +134,13 @@ impl System {
         self.parts.server.clients()
     }
 
-    /// A stream that yields the current peers, and then the new set after each change. See
+    /// Returns a stream that yields the peers, initially and after each change. See
     /// [`ServerHandle::peer_changes`].
     pub fn peer_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
         self.parts.server.peer_changes()
     }
 
-    /// A stream that yields the current clients, and then the new set after each change. See
+    /// Returns a stream that yields the clients, initially and after each change. See
     /// [`ServerHandle::client_changes`].
     pub fn client_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
         self.parts.server.client_changes()

@@ -46,8 +46,8 @@ pub const FEATURE_CREDIT: &str = "credit";
 
 /// The `backlog` feature: requests use separate flow-control credit, so those waiting for their turn do not block other
 /// messages. Each end starts with 4 MiB. A request costs its length, including the prefix, and the last one may
-/// overdraw the credit. The receiver releases the transport window immediately, and the credit once the request stops
-/// waiting. It also reports why requests are waiting, with [`LOAD`].
+/// overdraw the credit. The receiver releases the transport window immediately, and returns the credit once the request
+/// stops waiting. It also reports why requests are waiting, with [`LOAD`].
 pub const FEATURE_BACKLOG: &str = "backlog";
 
 /// The method name for the message that grants credit for requests, as a varint. Its sequence number is 0.
@@ -89,7 +89,7 @@ pub const GO_AWAY: &str = "gorums.GoAway";
 /// stream.
 pub const PROBE: &str = "gorums.Probe";
 
-/// The header with the value `1` that a server sends when it accepts a stream.
+/// The header that a server sets to `1` when it accepts a stream.
 pub const ACCEPTED: &str = "gorums-accepted";
 
 /// The Gorums for Go equivalent of [`CLIENT`]: `<name>.<number>`.
@@ -108,7 +108,8 @@ pub const SERVER_ID: &str = "gorums-server-id";
 /// The header with the server's cluster id: the expected id in a request, and the actual id in a response.
 pub const CLUSTER_ID: &str = "gorums-cluster-id";
 
-/// The header sent with [`ORDER_KEY`] to identify the client by the name in the [`CLIENT`] header of its main stream.
+/// The header sent with [`ORDER_KEY`] to identify the client. It repeats the name from the main stream's [`CLIENT`]
+/// header.
 pub const MAIN_STREAM: &str = "gorums-main-stream";
 
 /// The header with which a client opens an additional stream for requests with the given order key.

@@ -233,7 +233,7 @@ impl Node {
         self.channel().endpoint().state()
     }
 
-    /// A stream that yields the current state of the connection, and then the new state after each change, until the
+    /// Returns a stream that yields the current connection state, then each new state, until the
     /// node is closed. A slow reader gets the newest state, and may miss intermediate ones. The stream does not keep
     /// the connection open.
     pub fn states(&self) -> impl Stream<Item = NodeState> + Send + Unpin + use<> {

@@ -154,7 +154,7 @@ impl ServerBuilder {
         self
     }
 
-    /// Adds an interceptor around the handlers of all services, including services that are added later. The
+    /// Adds an interceptor around the handlers of all services, including those added later. The
     /// first interceptor added is the outermost.
     #[must_use]
     pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {
@@ -240,7 +240,7 @@ impl ServerBuilder {
     /// that must finish. An [interceptor](crate::Interceptor) is dropped only if it has not yet called `next.run`.
     /// Interceptors that wrap a dropped handler or interceptor receive an error and run to completion, so put a timeout
     /// on anything they await after `next.run`. One-way handlers are never dropped, and idempotent handlers survive a
-    /// disconnect.
+    /// disconnect unless they stream replies.
     #[must_use]
     pub fn drop_abandoned_handlers(mut self, enabled: bool) -> Self {
         self.methods = self.methods.drop_abandoned_handlers(enabled);
@@ -264,9 +264,9 @@ impl ServerBuilder {
     }
 
     /// Sets the maximum number of concurrent streams per connection. A gorums client uses one per
-    /// [order key](crate::CallOptions::order_key), and each call to a plain gRPC service (`grpc` feature) uses one. The
-    /// default is 16, or 1,024 if the server has such services or sets `plain_grpc`. With `plain_grpc_like_tonic`, it
-    /// is 65,536.
+    /// [order key](crate::CallOptions::order_key), and each plain gRPC call (`grpc` feature) uses one. The default is
+    /// 16, or 1,024 if the server has plain gRPC services or sets `plain_grpc`. With `plain_grpc_like_tonic`, it is
+    /// 65,536.
     #[must_use]
     pub fn max_streams(mut self, streams: u32) -> Self {
         self.options.max_streams = Some(streams);
@@ -303,7 +303,7 @@ impl ServerBuilder {
     /// Limits the total memory used by all peers' messages, in bytes. There is no limit by default. This counts
     /// requests from arrival until their handlers return, unread uploads, and unsent replies, by their encoded size.
     ///
-    /// A peer may hold only as much memory as remains free, so at most half the limit. Beyond that, its requests
+    /// A peer may hold only as much memory as remains free, which caps it at half the limit. Beyond that, its requests
     /// fail with `RESOURCE_EXHAUSTED`, and their handlers do not run. If replies or partial messages use up the rest,
     /// the largest consumer is disconnected. Leave headroom: each stream counts as 32 KiB, and an upload may run 16 MiB
     /// ahead of its handler.
@@ -364,10 +364,10 @@ impl ServerBuilder {
     /// with backoff.
     ///
     /// Hooks run in the order they were added, and all must accept the client. The
-    /// [handshake timeout](Self::handshake_timeout) limits their total running time. There is no overhead if no hook is
-    /// set.
+    /// [handshake timeout](Self::handshake_timeout) limits their total running time. Without hooks, there is no
+    /// overhead.
     ///
-    /// Hooks also run for each call to a plain gRPC service (`grpc` feature). This includes Kubernetes probes, which
+    /// Hooks also run for each plain gRPC call (`grpc` feature). This includes Kubernetes probes, which
     /// send no metadata. Use `ConnectRequest::grpc_path` to identify these calls.
     ///
     /// # Cancel safety

@@ -67,8 +67,7 @@ impl ServerHandle {
     /// Returns the connected members of this server's [system](crate::ServerBuilder::membership), ordered by id. This
     /// includes the server itself while it is serving. Calls to the members use the connections they opened.
     ///
-    /// The returned configuration does not change when peers connect or leave. Call this again to get the
-    /// current peers.
+    /// The returned configuration is a snapshot. Call this again to get the current peers.
     pub fn peers(&self) -> Configuration {
         self.shared.registry.connected(Group::Peers)
     }
@@ -78,13 +77,13 @@ impl ServerHandle {
         self.shared.registry.connected(Group::Clients)
     }
 
-    /// A stream that yields the current peers, and then the new set after each change. A slow reader gets the
-    /// newest set, and may miss some in between.
+    /// Returns a stream that yields the peers, initially and after each change. A slow reader gets the
+    /// newest set, and may miss intermediate ones.
     pub fn peer_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
         self.shared.registry.changes(Group::Peers)
     }
 
-    /// A stream that yields the current clients, and then the new set after each change.
+    /// Returns a stream that yields the clients, initially and after each change.
     pub fn client_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
         self.shared.registry.changes(Group::Clients)
     }

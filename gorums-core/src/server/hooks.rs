@@ -51,13 +51,13 @@ impl ConnectRequest {
         self.address
     }
 
-    /// The metadata that the client sent for the connection.
+    /// Returns the client's connection metadata.
     pub fn metadata(&self) -> &MetadataMap {
         &self.metadata
     }
 
-    /// Returns the node id the client claims. Returns `None` if it claims a non-member id and its certificate names no
-    /// node.
+    /// Returns the node id the client claims. Returns `None` if it claims none, or if it claims a non-member id and its
+    /// certificate names no node.
     ///
     /// With mutual TLS, a claim to be a member has been checked against the client's certificate. Without it, the id is
     /// unverified.
@@ -73,8 +73,8 @@ impl ConnectRequest {
         self.certificates.as_ref()
     }
 
-    /// The path of the call, such as `/grpc.health.v1.Health/Check`, if the client calls a plain
-    /// [gRPC service](crate::ServerBuilder::add_grpc_service); `None` for a node stream.
+    /// Returns the path of a [plain gRPC](crate::ServerBuilder::add_grpc_service) call, such as
+    /// `/grpc.health.v1.Health/Check`, or `None` for a node stream.
     #[cfg(feature = "grpc")]
     pub fn grpc_path(&self) -> Option<&str> {
         self.grpc_path.as_deref()

@@ -73,7 +73,7 @@ pub struct MountedServer {
 }
 
 impl MountedServer {
-    /// The request path used by all gorums clients, for `axum::Router::route_service`.
+    /// The request path used by all gorums clients. Pass it to `axum::Router::route_service`.
     pub const PATH: &'static str = wire::NODE_STREAM;
 
     pub(crate) fn new<S>(bound: &BoundServer<S>, stop: Option<DropGuard>) -> Self {
@@ -140,7 +140,7 @@ where
 
 impl_debug! { MountedServer }
 
-/// The gorums service `S` as a gRPC service for tonic, from [`MountedServer::plain_service`].
+/// A tonic service that exposes the gorums service `S`. Created by [`MountedServer::plain_service`].
 pub struct PlainService<S>(MountedServer, PhantomData<fn() -> S>);
 
 impl<S> Clone for PlainService<S> {

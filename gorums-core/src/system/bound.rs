@@ -66,7 +66,7 @@ impl Drop for SystemParts {
     }
 }
 
-/// A member of a system that is listening but not yet serving. It can already make calls; incoming calls wait until it
+/// A system member that is listening but not yet serving. It can already make calls; incoming calls wait until it
 /// starts serving.
 ///
 /// ```
@@ -97,7 +97,7 @@ pub struct BoundSystem {
 }
 
 impl BoundSystem {
-    /// The id of this member.
+    /// This member's id.
     pub fn id(&self) -> NodeId {
         self.parts.id
     }

@@ -69,8 +69,7 @@ impl SystemBuilder {
         self
     }
 
-    /// Adds members by `host:port` address. They get consecutive ids after the highest so far, or from 1 if there is
-    /// none.
+    /// Adds members by `host:port` address. They get consecutive ids, starting after the highest existing id, or at 1.
     pub fn nodes<A: ToString>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         NodeSpec::append(&mut self.members, addresses);
         self
@@ -147,8 +146,8 @@ impl SystemBuilder {
         self.over_tcp(incoming)
     }
 
-    /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use it to pick a free port first,
-    /// or for an inherited listener.
+    /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free port
+    /// first, or to serve on an inherited listener.
     ///
     /// # Errors
     ///

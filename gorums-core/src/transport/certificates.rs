@@ -85,7 +85,8 @@ impl PeerCertificates {
         self.0.uris.iter().map(String::as_str)
     }
 
-    /// The nodes that the peer may be: its certificate names them, by URIs `gorums://node/<id>`, unless
+    /// Returns the peer's authenticated node ids. They come from its pinned key, from `verified_as`, or from its
+    /// certificate's `gorums://node/<id>` URIs, unless
     #[cfg_attr(
         feature = "_tls",
         doc = "[`ServerTls::identify`](crate::ServerTls::identify) or [`ClientTls::identify`](crate::ClientTls::identify) says otherwise."

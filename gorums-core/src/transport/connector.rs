@@ -26,7 +26,7 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// Any byte stream.
+/// A type-erased byte stream.
 pub type BoxedIo = Box<dyn Io>;
 
 /// Opens byte streams to nodes: over TCP by default, or over any other network.

@@ -128,7 +128,7 @@ impl Messages {
         }
     }
 
-    /// How many bytes were skipped since this was last called.
+    /// Returns the number of bytes skipped since the last call.
     pub fn take_skipped(&mut self) -> usize {
         std::mem::take(&mut self.skipped)
     }

@@ -29,10 +29,10 @@ pub(crate) enum Timeout {
 /// Set them for all calls with [`ConfigurationBuilder::call_options`](crate::ConfigurationBuilder::call_options), or
 /// for the quorum calls and multicasts on a configuration with
 /// [`Configuration::with_options`](crate::Configuration::with_options). For a single call, use its `options` method or
-/// its setters, which have the same names as the ones here.
+/// its identically named setters.
 ///
-/// Per-call options override the configuration's options, which in turn override the builder's. An option that is not
-/// set anywhere uses the default documented on its method.
+/// Per-call options override the configuration's options, which in turn override the builder's. Unset options use the
+/// defaults documented on their methods.
 ///
 /// ```
 /// use std::time::Duration;
@@ -296,7 +296,7 @@ macro_rules! single_reply_options {
         /// - Requests that outlive the call count against the [`queue_limit`](crate::ConfigurationBuilder::queue_limit). If a node's
         ///   backlog is full, an awaited call waits for room as a successful call does. A dropped call cannot wait, so that node
         ///   misses the request.
-        /// - Each request that is not acknowledged counts as [missed](crate::NodeStats::missed). A node known to be
+        /// - Each unacknowledged request counts as [missed](crate::NodeStats::missed). A node known to be
         ///   down gets no request, unless you add [`wait_for_ready`](Self::wait_for_ready).
         ///
         /// # Errors

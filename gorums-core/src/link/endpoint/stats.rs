@@ -57,14 +57,13 @@ pub struct NodeStats {
     /// The round-trip time of the last keepalive ping, which involves no handler. Busy connections are not pinged.
     /// `None` before the first answer, and for a node in this process.
     pub ping: Option<Duration>,
-    /// Calls to this node that were rejected due to [overload](NodeErrorKind::Overloaded).
+    /// Calls to this node rejected due to [overload](NodeErrorKind::Overloaded).
     pub refused: u64,
     /// The queueing delay reported by the node: the longest across all methods and order keys. Zero if the node is not
     /// [overloaded](NodeErrorKind::Overloaded) or sends no reports.
     pub wait: Duration,
-    /// The per-stream flow-control window in bytes: the largest that the node has granted to the stream whose window
-    /// grew most recently. `None` before the first request, or without
-    /// [lean frames](crate::ServerBuilder::lean_frames).
+    /// The peak flow-control window granted by the node, in bytes, for whichever stream's window grew most recently.
+    /// `None` before the first request, or without [lean frames](crate::ServerBuilder::lean_frames).
     pub window: Option<u64>,
 }
 

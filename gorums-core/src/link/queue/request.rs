@@ -35,7 +35,8 @@ pub enum Overflow {
     Fail,
     /// The new message is dropped and counted, and the call succeeds.
     DropNewest,
-    /// The oldest waiting one-way message is dropped and counted, and the new message takes its place.
+    /// Queued one-way messages are dropped and counted, oldest first, to make room. If the new message still does not
+    /// fit, it is dropped too.
     DropOldest,
 }
 

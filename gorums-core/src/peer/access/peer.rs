@@ -94,8 +94,8 @@ impl PeerLimits {
         Self { requests: Some(requests.max(1)), ..self }
     }
 
-    /// Limits how fast the peer's messages are read, including uploads and replies. A faster peer has to wait, as on a slow
-    /// link. Its streams take turns, so bulk data does not hold up other order keys.
+    /// Limits how fast the peer's messages are read, including uploads and replies. A faster peer is throttled, as on a
+    /// slow link. Its streams take turns, so bulk data does not hold up other order keys.
     pub fn bytes_per_second(self, bytes: u64) -> Self {
         Self { bytes: Some(bytes.max(1)), ..self }
     }

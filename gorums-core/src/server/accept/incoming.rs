@@ -120,7 +120,7 @@ impl TryFrom<TcpListener> for TcpIncoming {
 impl TryFrom<std::net::TcpListener> for TcpIncoming {
     type Error = io::Error;
 
-    /// Fails outside of a Tokio runtime.
+    /// Fails outside a Tokio runtime.
     fn try_from(listener: std::net::TcpListener) -> io::Result<Self> {
         // Tokio would panic.
         Handle::try_current().map_err(io::Error::other)?;

@@ -102,7 +102,7 @@ impl ServerBuilder {
     /// Values set with [`idle_timeout`](Self::idle_timeout), [`keepalive`](Self::keepalive),
     /// [`max_streams`](Self::max_streams), [`max_concurrent_requests`](Self::max_concurrent_requests),
     /// [`max_message_size`](Self::max_message_size), [`drop_abandoned_handlers`](Self::drop_abandoned_handlers) or
-    /// [`drain_timeout`](Self::drain_timeout) take precedence, whichever you call first. Set limits if you do not trust
+    /// [`drain_timeout`](Self::drain_timeout) take precedence, regardless of call order. Set limits if you do not trust
     /// your clients: each can now hold connections and memory indefinitely.
     ///
     /// A proxy may carry gorums clients and gRPC clients over the same connection. Once a gorums client has used that

@@ -42,7 +42,7 @@ impl Health {
     /// The name of the server as a whole: the empty string.
     pub const SERVER: &'static str = "";
 
-    /// Reports everything as serving.
+    /// Creates a `Health` that reports everything as serving.
     pub fn new() -> Self {
         Self::default()
     }

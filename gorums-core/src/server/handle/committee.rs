@@ -44,8 +44,8 @@ impl ServerHandle {
         Ok(())
     }
 
-    /// The configuration of this server's [`System`](crate::System), with the members of the current
-    /// [committee](Self::set_committee), connected or not. Empty if the system is gone or never existed.
+    /// Returns the configuration of this server's [`System`](crate::System), which contains every member of the current
+    /// [committee](Self::set_committee), connected or not. Empty if the system was dropped or never existed.
     pub fn members(&self) -> Configuration {
         let nobody = || Configuration::from_nodes(self.shared.pool.clone(), Vec::new());
         self.shared.registry.configuration().unwrap_or_else(nobody)

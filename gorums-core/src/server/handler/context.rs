@@ -28,8 +28,8 @@ use crate::util::task::Task;
 
 /// The context of a request: its sender, deadline and metadata.
 ///
-/// Each sender's requests start in the order they were sent. A handler starts once the previous one has returned or
-/// called [`release`](Self::release).
+/// Requests with the same sender and order key start in the order sent. By default, a handler starts once the previous
+/// one has returned or called [`release`](Self::release).
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -89,9 +89,9 @@ impl ServerContext {
     ///
     /// In a handler that awaits, call this as soon as ordering no longer matters.
     ///
-    /// If a handler calls its own caller, and the caller has to send another request before it can answer, the handler
-    /// has to release its turn first. Otherwise, the call fails at its deadline, with an error that mentions this
-    /// method. If a handler calls the local node in-process, it gets this error immediately.
+    /// If a handler calls its own caller, and the caller must send another request before it can answer, the handler
+    /// must release its turn first. Otherwise, the call fails at its deadline, with an error that mentions this method.
+    /// If a handler calls the local node in-process, it gets this error immediately.
     ///
     /// ```
     /// # fn append_to_log(_: u64) {}
@@ -117,7 +117,7 @@ impl ServerContext {
         self.turn_is_held = true;
     }
 
-    /// Returns the sender's network address, or `None` for an in-process call.
+    /// Returns the sender's network address, or `None` for an in-process call or a transport without addresses.
     pub fn peer_addr(&self) -> Option<SocketAddr> {
         self.session().peer.address
     }
@@ -144,12 +144,12 @@ impl ServerContext {
         self.session().peer.node.as_ref().filter(knows)
     }
 
-    /// The members of this system that are connected to this process, and this process itself, ordered by id.
+    /// Returns this process and the system members connected to it, ordered by id.
     pub fn peers(&self) -> Configuration {
         self.connected(Group::Peers)
     }
 
-    /// The clients of this process that offer services, ordered by id.
+    /// Returns the clients that offer services, ordered by id.
     pub fn clients(&self) -> Configuration {
         self.connected(Group::Clients)
     }
@@ -161,7 +161,7 @@ impl ServerContext {
         }
     }
 
-    /// The metadata of this request.
+    /// Returns the request metadata.
     ///
     /// A Go caller can send entries that HTTP does not allow, such as a value with a line break. These are dropped, and
     /// a warning is logged.
@@ -222,7 +222,7 @@ impl ServerContext {
     /// end by itself. Its call then fails with [`ConnectionLost`](crate::NodeErrorKind::ConnectionLost), whatever the
     /// handler returns. Other handlers have until the [drain timeout](crate::ServerBuilder::drain_timeout) to finish.
     ///
-    /// The handler keeps running unless it reacts, for example with `tokio::select!`.
+    /// By default, the handler keeps running unless it reacts, for example with `tokio::select!`.
     ///
     /// ```
     /// # async fn search() -> u64 { 7 }
@@ -254,7 +254,7 @@ impl ServerContext {
     /// The work stays in the request's trace: its calls inherit the trace context, and it runs in the current span, which stays
     /// open until the work ends.
     ///
-    /// The returned future resolves to the result of the work, or to `None` if the limit expired or the server was shut
+    /// The returned future resolves to the work's result, or to `None` if the limit expired or the server was shut
     /// down first. Dropping this future does not stop the work.
     ///
     /// # Panics
@@ -301,7 +301,8 @@ impl Drop for ServerContext {
     }
 }
 
-/// A request's turn in the dispatch order. No other request from the same sender starts until it is released.
+/// A request's turn in the dispatch order. No other request with the same sender and order key starts until it is
+/// released.
 ///
 /// An interceptor gets it from [`ServerCall::turn`](crate::ServerCall::turn):
 ///

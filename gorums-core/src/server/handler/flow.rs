@@ -19,7 +19,7 @@ use crate::wire::signal::{Signal, cost};
 /// How long a handler waits for credit during a shutdown.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The requests of an upload, in the order in which they were sent.
+/// An upload's requests, in the order they were sent.
 ///
 /// ```
 /// use gorums::{Requests, Status};

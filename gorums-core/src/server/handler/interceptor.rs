@@ -60,7 +60,7 @@ use crate::server::handler::context::{ServerContext, Turn};
 /// requests for unknown methods.
 ///
 /// The reply to a one-way or streaming call is empty: its result only indicates how the handler ended. Interceptors do
-/// not see the updates of a streaming call.
+/// not see upload chunks or a streaming call's updates.
 ///
 /// # Panics
 ///
@@ -119,7 +119,7 @@ impl ServerCall {
         self.method.name()
     }
 
-    /// The call type of the method.
+    /// The method's call type.
     pub fn call_type(&self) -> CallType {
         self.context.request().info.call_type
     }

@@ -37,9 +37,10 @@ use crate::transport::PeerCertificates;
 /// streaming calls and uploads until you [`ban`](crate::ServerHandle::ban) or [`disconnect`](crate::ServerHandle::disconnect) it.
 ///
 /// **Without mutual TLS, this does not stop attackers:** any caller can claim to be a member, so it only prevents
-/// mistakes. With mutual TLS, the caller's certificate must name a member with a `gorums://node/<id>` URI, or its key
-/// must be pinned for one. A server that answers when this process dials a member counts as that member, so also call
-/// `require_node_id` on the client's TLS settings.
+/// mistakes. With mutual TLS, the caller's certificate must identify a member through a `gorums://node/<id>` URI or
+/// `ServerTls::identify`, or its key must be pinned for one. A custom transport or host server can instead vouch for
+/// the caller with `verified_as`. A server that answers when this process dials a member counts as that member, so also
+/// call `ClientTls::require_node_id` or `ClientTls::identify`.
 #[derive(Clone, Copy, Debug)]
 pub struct MembersOnly<S>(pub S);
 

@@ -54,7 +54,7 @@ pub trait Service: Sized {
 /// # Ok(()) }
 /// ```
 ///
-/// If two services have the same method, the service that was added last handles it.
+/// If two services have the same method, the one added last handles it.
 #[derive(Default)]
 pub struct Methods {
     pub(crate) table: Vec<Handler>,
@@ -84,7 +84,7 @@ impl Methods {
         self
     }
 
-    /// Adds an interceptor around the handlers of all services, including services that are added later. The
+    /// Adds an interceptor around the handlers of all services, including those added later. The
     /// first interceptor added is the outermost.
     #[must_use]
     pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {

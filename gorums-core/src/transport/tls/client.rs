@@ -27,9 +27,10 @@ use crate::transport::{BoxedIo, PeerCertificates, TransportError};
 
 /// A client's TLS settings: which servers it trusts, and its own certificate.
 ///
-/// A server's certificate must be issued by the given CA, and be valid for the host in the node's address or for the
-/// [name](Self::server_name) you set. If its subject alternative names include `gorums://node/<id>` URIs, one must
-/// match the node being dialled. For other naming schemes, such as SPIFFE IDs, see [`identify`](Self::identify).
+/// A server's certificate must be issued by the given CA. By default, it must also be valid for the host in the node's
+/// address or for the [name](Self::server_name) you set. If its subject alternative names include `gorums://node/<id>`
+/// URIs, one must match the node being dialled. For other naming schemes, such as SPIFFE IDs, see
+/// [`identify`](Self::identify).
 ///
 /// Clones share their certificates. If you [reload](Self::reload) or replace them through one clone, all clones use
 /// them for new connections, even in existing configurations.
@@ -132,8 +133,8 @@ impl ClientTls {
         Ok(self)
     }
 
-    /// Requires a server's certificate to name the dialled node with a `gorums://node/<id>` URI. By default,
-    /// certificates without a node id are also accepted.
+    /// Requires a server's certificate to name the dialled node with a `gorums://node/<id>` URI or through `identify`.
+    /// By default, certificates without a node id are also accepted.
     #[must_use]
     pub fn require_node_id(mut self) -> Self {
         self.names.require_node_id = true;
@@ -197,7 +198,7 @@ impl ClientTls {
     ///
     /// Fails if there are no files or the new ones are unusable; the old certificates then stay in use. A working
     /// certificate is never replaced by one that is not currently valid, does not allow client authentication, or has
-    /// lost its node id or intermediate CA.
+    /// lost its `gorums://node/<id>` URI or intermediate CA. This check does not use `identify`.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { ca, identity } = self.setup()?.material();
         if !ca.is_file() && !identity.is_some_and(|identity| identity.has_files()) {
@@ -210,7 +211,7 @@ impl ClientTls {
     ///
     /// # Errors
     ///
-    /// Fails if the new CA cannot be used. The old one then stays in use.
+    /// Fails if the new CA is unusable. The old one then stays in use.
     pub fn replace_ca_pem(&self, ca: impl AsRef<[u8]>) -> Result<(), TlsError> {
         self.setup()?.change(|material| material.ca = Source::bytes("CA", ca))
     }

@@ -30,8 +30,8 @@ impl PrivateKey {
         server::new_config(Arc::new(AnyKey), self.resolver.clone())
     }
 
-    /// Secures connections with [`server_config`](Self::server_config), for tonic's `serve_with_incoming`. Handshakes run
-    /// concurrently. A connection is dropped if its handshake fails, or takes over 5 s.
+    /// Secures connections with [`server_config`](Self::server_config), for use with tonic's `serve_with_incoming`.
+    /// Handshakes run concurrently. A connection is dropped if its handshake fails, or takes over 5 s.
     pub fn tls_incoming<S, I>(&self, incoming: S) -> impl Stream<Item = io::Result<TlsStream<I>>> + use<S, I>
     where
         S: Stream<Item = io::Result<I>>,

@@ -12,7 +12,7 @@ use crate::util::sync::Mutex;
 
 /// The nodes' public keys, for mutual TLS without a CA or host names. Clones share the keys.
 ///
-/// A [`Committee`](crate::Committee) pins its keys for you. Use this type if something else keeps track of the addresses,
+/// A [`Committee`](crate::Committee) pins its keys for you. Use this type if something else tracks the addresses,
 /// or if a client outside the committee should identify itself with a key. Each node needs the same id here as in your configurations.
 ///
 /// ```

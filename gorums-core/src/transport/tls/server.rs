@@ -98,8 +98,9 @@ impl ServerTls {
     /// Enables mutual TLS: clients must present a certificate issued by a CA in the given PEM. A non-CA certificate
     /// vouches only for itself.
     ///
-    /// The server then accepts a client as a given member of the [system](crate::ServerBuilder::membership) only if the
-    /// certificate's subject alternative names include that node's `gorums://node/<id>` URI.
+    /// The server then accepts a client as a given member of the [system](crate::ServerBuilder::membership) only if its
+    /// certificate identifies that node, through a `gorums://node/<id>` URI in its subject alternative names or through
+    /// `identify`.
     pub fn client_ca_pem(self, ca: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         self.with_client_ca(Source::bytes("client CA", ca))
     }
@@ -109,9 +110,9 @@ impl ServerTls {
         self.with_client_ca(Source::file(ca))
     }
 
-    /// Sets a function that determines a client's node id from its verified certificate, instead of the URI. It returns
-    /// `None` for a client that is not a node. It has no effect with pinned keys, or if client certificates are not
-    /// required.
+    /// Sets a function that maps a client's verified certificate to its node id, replacing the `gorums://node/<id>`
+    /// URI. It returns `None` for a client that is not a node. It has no effect with pinned keys, or for clients
+    /// without a certificate.
     ///
     /// The function is called once per connection, and should not block.
     #[must_use]
@@ -131,7 +132,8 @@ impl ServerTls {
     ///
     /// Fails if there are no files or the new ones are unusable; the old certificates then stay in use. A working
     /// certificate is never replaced by one that is not currently valid, does not allow server authentication, or has
-    /// lost its node id, its intermediate CA, or all of its host names and IP addresses.
+    /// lost its `gorums://node/<id>` URI, its intermediate CA, or all of its host names and IP addresses. This check
+    /// does not use `identify`.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { identity, client_ca } = self.setup()?.material();
         if !identity.has_files() && !client_ca.is_some_and(|ca| ca.is_file()) {
@@ -153,7 +155,7 @@ impl ServerTls {
     ///
     /// # Errors
     ///
-    /// Fails if the new CA cannot be used. The old one then stays in use.
+    /// Fails if the new CA is unusable. The old one then stays in use.
     pub fn replace_client_ca_pem(&self, ca: impl AsRef<[u8]>) -> Result<(), TlsError> {
         self.setup()?.change(|material| material.client_ca = Some(Source::bytes("client CA", ca)))
     }

@@ -13,14 +13,14 @@ use crate::link::backoff::Backoff;
 /// taken effect, or its method is idempotent. A node that has replied is retried only if
 /// [`map_reply`](crate::QuorumCall::map_reply) turns its reply into a transient error, and the method is idempotent.
 ///
-/// A failure that can still be retried does not count against the quorum. The call ends at its deadline, even if there
-/// are attempts left. Its error then reports each node's last failure. If any attempt may have taken effect, the error
-/// is [ambiguous](NodeError::is_ambiguous), whatever happened to the last one.
+/// A failure that can still be retried does not count against the quorum. The call ends at its deadline, even if
+/// attempts remain. Its error then reports each node's last failure. If any attempt may have taken effect, the error is
+/// [ambiguous](NodeError::is_ambiguous), regardless of the last attempt's outcome.
 ///
 /// [`Backoff`] sets the delays between attempts. They grow exponentially, with full jitter, so that callers that failed
 /// together do not retry together.
 ///
-/// While a node is [overloaded](crate::NodeErrorKind::Overloaded), retries are limited to a budget of one per ten calls
+/// While a node is [overloaded](crate::NodeErrorKind::Overloaded), the retry budget is one per ten calls
 /// to the method, and up to ten unused retries can accumulate. When the budget is exhausted, failures are final.
 ///
 /// Only RPCs and quorum calls are retried; one-way calls, streaming calls and uploads are not.
