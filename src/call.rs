@@ -13,7 +13,7 @@
 //! | `#[unicast]` | | [`Unicast`] |
 //!
 //! To combine replies, use a rule from the [`quorum`](crate::quorum) module, or write a [`QuorumFunction`]. To read them as they arrive, use
-//! [`Replies`]. If each node needs several steps, [`Each`] waits for a quorum of async functions.
+//! [`Replies`]. If each node needs several steps, [`Each`] runs an async function per node and waits for a quorum.
 
 #[doc(no_inline)]
 pub use crate::{CallOptions, MetadataMap, Multicast, QuorumCall, Replies, Retry, Rpc, Versioned};

@@ -11,10 +11,10 @@
 //! ```
 //!
 //! A handler gets request details from a [`ServerContext`]. It sends a stream of replies through [`Updates`], and reads an upload
-//! from [`Requests`]. The next request from the same sender waits until the handler returns or releases its [`Turn`].
+//! from [`Requests`]. By default, the next request with the same sender and order key waits until the handler returns or releases its [`Turn`].
 //!
-//! A [`System`] is a server together with a configuration of all members, which a [`Committee`] can replace. [`MembersOnly`] keeps other
-//! callers out of a service, and [`PeerLimits`] bounds what each peer can use.
+//! A [`System`] is a server together with a configuration of all members. A [`Committee`] can replace the member list.
+//! [`MembersOnly`] restricts a service to members, and [`PeerLimits`] bounds each peer's resource use.
 
 #[doc(no_inline)]
 pub use crate::{Server, ServerBuilder, ServerContext, ServerHandle, System, SystemBuilder};

@@ -23,7 +23,7 @@
 //! # fn main() {}
 //! ```
 //!
-//! In the crate, which also depends on `prost` (and on `prost-types`, for well-known types):
+//! Add `prost` to your dependencies (and `prost-types` for well-known types), then include the code:
 //!
 //! ```text
 //! #[allow(missing_docs)] // messages are documented only if the .proto has comments
@@ -49,19 +49,19 @@
 //!
 //! # Call types without editing the file
 //!
-//! Each method option has an equivalent setting, for files that you cannot edit: `quorumcall`, `rpc`, `multicast`, `unicast`,
+//! If you cannot edit a file, use settings instead of method options: `quorumcall`, `rpc`, `multicast`, `unicast`,
 //! `idempotent`, `concurrent` and `parallel`. Each takes a path, and may be given several times. The four call types follow
 //! these rules:
 //!
 //! - **An option in the file overrides a setting**, and `grpc_service` overrides both.
-//! - **The most specific path wins:** `.shop.Store.Get`, then `Store.Get`, `Get`, `.shop.Store`, `.shop` and `.`. The same
-//!   path with two call types is an error.
+//! - **The most specific path wins:** `.shop.Store.Get`, then `Store.Get`, `Get`, `.shop.Store`, `.shop` and `.`. Giving
+//!   one path two call types is an error.
 //! - **A path for a service or package skips the methods to which its setting cannot apply**, with one warning per service.
-//!   No setting applies to a bidirectional stream. One-way settings apply only to unary methods that return
+//!   No call type applies to a bidirectional stream. One-way settings apply only to unary methods that return
 //!   `google.protobuf.Empty`. A skipped method gets the next matching setting, if there is one. A path that names such a
 //!   method is an error, with one exception: like the option, `multicast` accepts a stream of requests, and sends each as a call.
 //! - **A name clash produces a warning.** A method such as `Close` stays an rpc, and is omitted if that clashes too.
-//!   The same goes for all methods of a service if a message or another service has the name of a generated item.
+//!   If a generated item clashes with a message or another service, all of the service's methods fall back this way.
 //!   `method_name` and `service_name` resolve such clashes.
 //! - **In a `mixed_service`, a path must name the service or the method**, because a converted method bypasses tonic's
 //!   interceptors. A method whose name would clash is not converted.
@@ -75,19 +75,19 @@
 //! A service that neither `grpc_service` nor `mixed_service` names becomes a gorums service, with three exceptions.
 //! Here, a call type setting counts as a gorums option.
 //!
-//! - **The service has gorums options, but one method streams its replies and has no option.** The generator leaves that method
-//!   out of the gorums service, and warns you. If you also generate tonic's code, tonic's version of the service has all methods.
-//! - **The service has streaming methods and no gorums options.** The generator leaves the service to tonic, and warns you. But if
+//! - **The service has gorums options, but one method streams its replies and has no option.** The generator omits that method
+//!   from the gorums service, with a warning. tonic's version of the service, if you generate it, has all methods.
+//! - **The service has streaming methods and no gorums options.** It remains a plain gRPC service, with a warning. But if
 //!   the service streams only replies, and there is no gorums option anywhere in the file, the generator assumes that you have
 //!   forgotten an option, and reports an error. Give the streaming method the `rpc` or `quorumcall` option or setting, or pass
-//!   the name of the service to `grpc_service`.
-//! - **The service has no gorums options, and comes from an imported file.** You may be unable to change such a file. So if the
-//!   service is not valid as a gorums service, the generator leaves it to tonic instead of reporting an error.
+//!   the service's name to `grpc_service`.
+//! - **The service has no gorums options, and comes from an imported file.** If it is not a valid gorums service, it remains
+//!   a plain gRPC service. This is not an error, because you may be unable to edit the file.
 //!
 //! # Features
 //!
 //! - `protobuf` (default): everything that reads protobuf. Without it, the crate has only the model, its checks and the
-//!   emitter, for `gorums-macros`.
+//!   emitter, which `gorums-macros` uses.
 
 pub mod emit;
 pub mod model;

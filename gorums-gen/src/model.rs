@@ -38,17 +38,17 @@ pub struct Service {
 /// A method of a [`Service`].
 #[derive(Debug, Clone)]
 pub struct Method {
-    /// The name in Rust: `read_qc`, or raw: `r#type`.
+    /// The name in Rust, such as `read_qc` or `r#type`.
     pub ident: Ident,
     /// The name on the wire, without the service: `ReadQC`.
     pub proto_name: String,
     /// The name as written in the source.
     pub written_name: String,
-    /// The front end's advice for when the name is unavailable.
+    /// The advice to show if the name clashes.
     pub rename_help: String,
     /// How the method is called.
     pub call_type: CallType,
-    /// Whether a node may safely get the same request twice.
+    /// Whether a node can safely handle the same request twice.
     pub idempotent: bool,
     /// Whether other requests may start while its handler runs.
     pub concurrent: bool,
@@ -56,9 +56,9 @@ pub struct Method {
     pub docs: Vec<String>,
     /// The whole `#[deprecated]` attribute.
     pub deprecated: Option<TokenStream>,
-    /// The type of the request.
+    /// The request type.
     pub request: TokenStream,
-    /// The type of the reply; ignored for one-way calls.
+    /// The reply type; ignored for one-way calls.
     pub response: TokenStream,
     /// How diagnostics refer to this method, including its source location if known.
     pub place: String,
@@ -138,7 +138,7 @@ impl Service {
         self.derived("Methods")
     }
 
-    /// The fake node: `StorageMock`.
+    /// The mock type: `StorageMock`.
     pub fn mock_ident(&self) -> Ident {
         self.derived("Mock")
     }

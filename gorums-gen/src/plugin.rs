@@ -15,7 +15,7 @@
 //! | `idempotent=PATH` | allows gorums to resend requests to these methods |
 //! | `messages=false` | generates only the services, as `<package>.gorums.rs`; include this file where the messages are |
 //! | `insert_include` | generates only the services, and inserts an `include!` for them into the output of `protoc-gen-prost` |
-//! | `flat_output_dir=true`, `flat_output_dir=false`, `default_package_filename=FILE` | places and names the files as `protoc-gen-prost` does with this option |
+//! | `flat_output_dir=true`, `flat_output_dir=false`, `default_package_filename=FILE` | places and names the files as `protoc-gen-prost` does with the same option |
 //! | `client=false`, `server=false` | omits the clients or the servers |
 //! | `mocks=true` | also generates mocks for unit tests, under `#[cfg(test)]`; `mocks_if=feature = "mocks"` sets another condition |
 //! | `out_dir=some/folder` | writes to a subdirectory of the output directory |
@@ -40,7 +40,7 @@
 //! The options correspond to the setters of [`Builder`](crate::Builder), whose documentation explains the path syntax.
 //!
 //! Files are named as in a build script: `<package>.rs`, or after the `.proto` file if it has no package. Each ends
-//! with the `module` insertion point, for other plugins.
+//! with the `module` insertion point, which other plugins can use.
 //!
 //! Generate each package in one run, because a second one would overwrite its file. Use `strategy: all` with `buf`,
 //! which otherwise runs once per directory. The plugin warns if the imports show that a run is missing part of a

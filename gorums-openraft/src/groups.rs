@@ -35,10 +35,11 @@ use crate::network::Network;
 /// The Raft groups of one process. They share one connection to each peer, and one gorums service. Clones share the
 /// same groups.
 ///
-/// Give each `Raft` its [`network`](Self::network), [`insert`](Self::insert) it, and serve the [`service`](Self::service).
+/// Create each `Raft` with a [`network`](Self::network) and [`insert`](Self::insert) it, then add the
+/// [`service`](Self::service) to your server.
 ///
-/// A group whose disk stalls occupies up to eight handlers on a lane, and a server runs up to 1,024. If more than a
-/// hundred groups may stall concurrently, raise
+/// A group whose disk stalls occupies up to eight handlers on a lane, and a server runs up to 1,024 per stream by
+/// default. If over a hundred groups may stall concurrently, raise
 /// [`max_concurrent_requests`](gorums::ServerBuilder::max_concurrent_requests) to eight per group.
 pub struct Groups<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> {
     address: Arc<Address<C>>,
@@ -54,7 +55,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         Self::with_connections(address, |builder| builder)
     }
 
-    /// Like `new`, with options for all connections, such as TLS. Admission control is always off, because it could
+    /// Like `new`, but sets connection options, such as TLS. Admission control is always off, because it could
     /// reject heartbeats. A peer that is down is dialled at least twice per second, unless you set `backoff`.
     ///
     /// If a peer's certificate names a node, as in `gorums://node/2`, that number must be the peer's Raft id.
@@ -66,7 +67,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         Self { address: Arc::new(address), connections, replicas: Arc::new(Replicas::new()) }
     }
 
-    /// Returns a group's network, for `Raft::new`. The group must have the same id in all processes.
+    /// Returns a group's network to pass to `Raft::new`. The group must have the same id in all processes.
     pub fn network(&self, group: GroupId) -> Network<C, GroupTransport<C, SM::SnapshotData>> {
         let (address, connections) = (self.address.clone(), self.connections.clone());
         // The replicas own their networks.
@@ -89,7 +90,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         self.insert_with(group, raft, ())
     }
 
-    /// Like `insert`, for snapshots received into a [destination](SnapshotData::Destination).
+    /// Like `insert`, but receives snapshots into a [destination](SnapshotData::Destination).
     pub fn insert_with(
         &self,
         group: GroupId,
@@ -110,8 +111,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         self.replicas.remove(group).map(|replica| replica.raft.clone())
     }
 
-    /// The service that peers call, for [`add_service`](gorums::ServerBuilder::add_service). It also serves groups that are
-    /// inserted later. It trusts every caller that the server admits.
+    /// Returns the service that peers call. Pass it to [`add_service`](gorums::ServerBuilder::add_service). It also serves
+    /// groups inserted later, and trusts every caller that the server admits.
     pub fn service(&self) -> impl Service + Send + use<C, SM> {
         RaftService(self.replicas.clone())
     }

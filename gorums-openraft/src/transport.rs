@@ -24,7 +24,7 @@ use crate::version::AppendReply;
 ///
 /// Any of the futures may be dropped before it completes.
 pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
-    /// The snapshot data of the state machine.
+    /// The state machine's snapshot data.
     type SnapshotData: Send + 'static;
 
     /// An entry's approximate size on the wire, in bytes.
@@ -44,14 +44,14 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
         call: Call,
     ) -> impl Future<Output = Result<AppendReply<C>, RPCError<C>>> + Send;
 
-    /// Asks for a vote.
+    /// Requests a vote.
     fn vote(
         &self,
         request: VoteRequest<C>,
         call: Call,
     ) -> impl Future<Output = Result<VoteResponse<C>, RPCError<C>>> + Send;
 
-    /// Asks whether the peer would vote.
+    /// Asks whether the peer would grant its vote.
     fn pre_vote(
         &self,
         request: VoteRequest<C>,
@@ -75,7 +75,7 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
     ) -> impl Future<Output = Result<SnapshotResponse<C>, RPCError<C>>> + Send;
 }
 
-/// The lane and the timeout of one message.
+/// A message's lane and timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Call {
@@ -86,7 +86,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The order key and the timeout, as gorums call options.
+    /// Returns the order key and timeout as gorums call options.
     pub fn options(self) -> CallOptions {
         CallOptions::new().order_key(self.lane.order_key()).timeout(self.timeout)
     }
@@ -111,7 +111,8 @@ impl Lane {
     }
 }
 
-/// Converts a call error. openraft retries a transient error immediately, and backs off after any other.
+/// Converts a call error for openraft, which retries immediately after a transient error other than `Unavailable`, and
+/// otherwise backs off.
 pub fn rpc_error<C: RaftTypeConfig>(error: &NodeError) -> RPCError<C> {
     if error.class() == ErrorClass::Transient && !matches!(error.kind(), NodeErrorKind::Unavailable) {
         NetworkError::new(error).into()

@@ -76,8 +76,8 @@ impl Builder {
     /// because a converted method bypasses tonic's interceptors. The [`grpc_generator`](Self::grpc_generator) gets the
     /// whole service, so existing servers and clients keep working.
     ///
-    /// This overrides `grpc_service(".")`. In any other case where both match a service, `grpc_service` wins, with a
-    /// warning.
+    /// Any path other than `.` overrides `grpc_service(".")`. Otherwise, if both match a service, `grpc_service` wins,
+    /// with a warning.
     pub fn mixed_service(mut self, path: impl Into<String>) -> Self {
         self.settings.mixed_services.push(path.into());
         self
@@ -99,7 +99,7 @@ impl Builder {
         self
     }
 
-    /// Sets a prost configuration, for settings that this builder does not expose.
+    /// Sets a prost configuration. Use it for settings that this builder does not expose.
     ///
     /// This builder's settings override it, whether they are set before or after this call. Its service generator is
     /// replaced, and its `protoc` settings have no effect. Code without a package goes to the file named in the

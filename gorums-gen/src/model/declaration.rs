@@ -7,12 +7,12 @@ use quote::quote;
 
 use super::Method;
 
-/// Details of a trait or `.proto` file that its [`Service`](super::Service) does not hold. A file sets only
+/// Details of a trait or `.proto` file that its [`Service`](super::Service) does not hold. A `.proto` file sets only
 /// [`parallel`](Self::parallel).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Declaration {
-    /// The type parameters of the trait.
+    /// The trait's type parameters.
     pub generics: Generics,
     /// The bounds on implementations, besides `Send + Sync + 'static`.
     pub supertraits: Vec<TokenStream>,
@@ -43,9 +43,9 @@ pub struct Signature {
     pub arguments: Vec<(Ident, TokenStream)>,
     /// The return type, if it is an alias or has a custom error type.
     pub output: Option<TokenStream>,
-    /// The default implementation: its parameters as they were written, with `&self`, and its block.
+    /// The default implementation: its parameters as written, including `&self`, and its body.
     pub default: Option<(TokenStream, TokenStream)>,
-    /// The type parameters of the trait that a call of this method needs.
+    /// The trait's type parameters that are needed to call this method.
     pub generics: Generics,
 }
 
@@ -61,13 +61,13 @@ impl Generics {
         self.parameters.iter().map(|(name, _)| name).collect()
     }
 
-    /// `<K, V>`, or nothing.
+    /// Returns `<K, V>`, or `None` without parameters.
     pub fn list(&self) -> Option<TokenStream> {
         let names = self.names();
         (!names.is_empty()).then(|| quote!(<#(#names),*>))
     }
 
-    /// `where K: Key, V: Value`, or nothing.
+    /// Returns `where K: Key, V: Value`, or `None` without bounds.
     pub fn where_clause(&self) -> Option<TokenStream> {
         let predicates = &self.predicates;
         (!predicates.is_empty()).then(|| quote!(where #(#predicates),*))

@@ -5,7 +5,7 @@ use crate::model::CallType;
 /// Returns the call type selected by the options, and any problems, each with advice. If there are problems, the call
 /// type is a best guess, so that checking can continue.
 ///
-/// Streaming: `rpc M(stream Request)` for the client, `returns (stream Response)` for the server.
+/// `client_streaming` means `rpc M(stream Request)`, and `server_streaming` means `returns (stream Response)`.
 pub fn call_type(
     chosen: &[CallType],
     client_streaming: bool,

@@ -51,7 +51,7 @@ pub const NODE: &[&str] = &[
     "with_order_key",
 ];
 
-/// Methods of the traits that every file has in scope.
+/// Methods of the prelude traits.
 pub const PRELUDE: &[&str] = &["clone", "eq", "into", "into_iter", "ne", "to_owned", "to_string", "try_into"];
 
 /// Whose method the name is, if calls on the target cannot have it.

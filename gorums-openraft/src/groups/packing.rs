@@ -26,7 +26,7 @@ use super::wire::Chunk;
 /// How deep values may be nested in `MessagePack`. ciborium has the same limit, which protects the stack.
 const MAX_DEPTH: usize = 256;
 
-/// The error for a value that cannot be sent to other nodes. See [`check_command`].
+/// An error returned when a value cannot be sent to other nodes. See [`check_command`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{name}` cannot be sent, because no encoding can write it and read it back: {}", .reason.replace(char::is_control, " "))]
 pub struct Unsendable {

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures_util::future::ready;
 use futures_util::stream::{self, Stream, TryStreamExt};
 
-/// The snapshot data of a state machine, as a stream of bytes.
+/// Converts snapshot data to and from a byte stream.
 ///
-/// It is implemented for in-memory data. Implement it for a file, say, to send snapshots in constant memory.
+/// It is implemented for in-memory data. Implement it for a file-backed type to send snapshots in constant memory.
 pub trait SnapshotData: Send + Sized + 'static {
     /// Where a group receives snapshots, such as a directory: see [`insert_with`](crate::Groups::insert_with).
     type Destination: Send + Sync + 'static;

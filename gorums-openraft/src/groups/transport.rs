@@ -27,7 +27,7 @@ use crate::version::AppendReply;
 /// Large enough that the cost of a message does not matter, and small enough that other lanes get their turn.
 const CHUNK_SIZE: usize = 256 << 10;
 
-/// The transport used by [`Groups`](crate::Groups), for snapshot data `D`.
+/// The transport used by [`Groups`](crate::Groups). `D` is the snapshot data type.
 #[derive(Debug)]
 pub struct GroupTransport<C: RaftTypeConfig, D> {
     route: Route,
