@@ -178,7 +178,7 @@ impl Configuration {
     /// New calls fail. In-flight calls have until the [drain timeout](ConfigurationBuilder::drain_timeout) to finish,
     /// after which they fail with [`NodeErrorKind::Closed`](crate::NodeErrorKind::Closed). The future resolves when
     /// every task has exited. Dropping the last configuration and node does the same in the background. The connector,
-    /// the local node's services and any callback services are dropped with the last task, even if you keep the
+    /// the local node's services and any callback services are dropped when the last task exits, even if you keep the
     /// configuration.
     ///
     /// This does not close a server's peers and clients; they close with the server.

@@ -38,8 +38,8 @@
 //! ```
 //!
 //! A [`QuorumSystem`] defines which sets of nodes are quorums: a number of nodes ([`Quorum`](crate::Quorum)),
-//! [`Byzantine`], [`Weighted`], copies in [`Zones`], the rows and columns of a [`Grid`], or [`Quorums`] that you list
-//! explicitly. [`ReadWrite`] and [`disjoint_quorums`] check that quorums intersect.
+//! [`Byzantine`], [`Weighted`], replicas spread across [`Zones`], the rows and columns of a [`Grid`], or [`Quorums`]
+//! that you list explicitly. [`ReadWrite`] and [`disjoint_quorums`] check that quorums intersect.
 //!
 //! You can combine systems with [`QuorumSystem::and`] and [`QuorumSystem::or`], and rules with
 //! [`QuorumRule::and`], [`QuorumRule::or`] and [`QuorumRule::map`].

@@ -35,7 +35,7 @@ use crate::util::cooperation::cooperate;
 /// In a streaming call, each update raises the level by one, even if its node has replied before.
 ///
 /// Nothing runs in the background: each method processes the replies that have arrived when you call it. Dropping the
-/// `Correctable` cancels the call.
+/// `Correctable` cancels the call, unless it is uncancellable.
 #[must_use = "dropping it cancels the call"]
 pub struct Correctable<Resp> {
     /// The source of further replies; `None` once the call has failed.
@@ -77,8 +77,7 @@ impl<Resp> Correctable<Resp> {
     ///
     /// # Errors
     ///
-    /// Fails if the deadline passes or every node answers or fails before `level` is reached, or if `level` exceeds the
-    /// call's final level.
+    /// Fails if the deadline passes first, or if `level` becomes unreachable or exceeds the call's final level.
     ///
     /// # Cancel safety
     ///
@@ -98,7 +97,7 @@ impl<Resp> Correctable<Resp> {
     ///
     /// # Errors
     ///
-    /// Fails if the deadline passes, or every node answers or fails, before the final level is reached.
+    /// Fails if the deadline passes first, or if the final level becomes unreachable.
     ///
     /// # Cancel safety
     ///

@@ -117,7 +117,7 @@ impl<'a, T, E> Each<'a, T, E> {
         self
     }
 
-    /// Limits the stragglers running per node, across all calls; 1,024 by default. Lower it if each holds a lot of
+    /// Limits the number of stragglers per node, across all calls; 1,024 by default. Lower it if each holds a lot of
     /// memory.
     ///
     /// At the limit, calls wait for capacity as long as the node is nearly keeping up. Otherwise the node is treated as

@@ -38,11 +38,11 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 /// # Errors
 ///
 /// - [`Incomplete`](crate::QuorumErrorKind::Incomplete) as soon as the rule can no longer decide, or when every
-///   node has answered and the rule still needs more. If the cause is not just that too many nodes failed, the
-///   error has a [reason](QuorumError::reason).
+///   node has answered and the rule still needs more. The error includes any [reason](QuorumError::reason) the rule
+///   gives, except `TooFewLeft`.
 /// - [`DeadlineExceeded`](crate::QuorumErrorKind::DeadlineExceeded) at the deadline.
-/// - [`Cancelled`](crate::QuorumErrorKind::Cancelled) if a handler made the call, and the handler's own caller
-///   went away.
+/// - [`Cancelled`](crate::QuorumErrorKind::Cancelled) if a handler made the call, and the handler's request was
+///   cancelled.
 ///
 /// # Cancel safety
 ///
@@ -103,7 +103,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping this future cancels the call, just like dropping the call itself.
+    /// Dropping this future is equivalent to dropping the call.
     #[doc(alias = "hinted handoff")]
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Replies<Resp>), QuorumError> {
         let value = poll_fn(|cx| self.poll_output(cx, Flight::poll_succeed_with_stragglers)).await?;
@@ -168,9 +168,9 @@ impl<Resp, R: QuorumRule<Resp>> QuorumRule<()> for UntypedRule<'_, Resp, R> {
 }
 
 impl<Req, Resp: Versioned + Clone> QuorumFuture<Req, Resp, NewestReply<Resp>> {
-    /// Returns the newest value once a majority holds it. After that, no reader gets an older value: the register is
-    /// *atomic*. Without the write-back, if a writer failed halfway, one reader may see its value and the next reader
-    /// may miss it.
+    /// Returns the newest value once a majority holds it. After that, no majority read returns an older value: the
+    /// register is *atomic*. Without the write-back, if a writer failed halfway, one reader may see its value and the
+    /// next reader may miss it.
     ///
     /// If the replies do not already show that a majority holds the value, this calls `write`, which must write it to a
     /// majority.

@@ -233,8 +233,8 @@ impl<Req> Unicast<Req> {
     ///
     /// # Errors
     ///
-    /// Fails if the message cannot be queued because the queue is full or the node is down or closed. A later
-    /// connection failure is not reported.
+    /// Fails if the message cannot be queued because, for example, the queue is full or the node is down or closed. A
+    /// later connection failure is not reported.
     pub fn send(mut self) -> Result<(), NodeError> {
         let description = self.description.with_eager_send();
         description
@@ -365,8 +365,8 @@ impl<Req> Multicast<Req> {
     ///
     /// # Errors
     ///
-    /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for enough nodes. It is still sent wherever
-    /// it was queued. A later connection failure is not reported.
+    /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for enough nodes. Any queued copies are
+    /// still sent. A later connection failure is not reported.
     pub fn send(mut self) -> Result<(), QuorumError> {
         self.description.with_eager_send().send(self.default_quorum)
     }

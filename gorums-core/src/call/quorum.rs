@@ -37,11 +37,11 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 ///
 /// A call on a [`QuorumConfiguration`](crate::QuorumConfiguration) needs no terminal: `nodes.all().write(7).await`.
 ///
-/// To read a value, use [`newest`](Self::newest): the other terminals return the first reply, which may be stale.
+/// To read a value, use [`newest`](Self::newest): the counting terminals return the first reply, which may be stale.
 ///
 /// Nothing is sent until you await a terminal such as [`majority`](Self::majority) or call [`send`](Self::send). Once
 /// the quorum is reached, the call stops waiting for the other nodes. They still receive and handle the request, unless
-/// its deadline passes first.
+/// they are lagging or its deadline passes first.
 ///
 /// A failed call is cancelled, so a call that cannot reach its quorum might not be sent to any node. If the remaining
 /// nodes must receive the request anyway, make the call [`uncancellable`](Self::uncancellable).
@@ -119,7 +119,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
         self.decide(FirstReply::new(quorum, Vec::new()))
     }
 
-    /// Waits until a quorum rule has decided, and returns its output. Use a common rule from the
+    /// Waits until a quorum rule has decided, and returns its output. Use a rule from the
     /// [`quorum`](crate::quorum) module, or write your own.
     ///
     /// ```
@@ -167,7 +167,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     ///   later. Later stages are sent only while the call is polled.
     /// - *Delivery*: when the quorum is reached, unsent requests are withdrawn. Nodes that have already received the
     ///   request handle it, and their late replies still count towards their latency.
-    /// - *Retries*: the call moves on to the next node instead. Failed nodes are retried only if the `Retry` uses
+    /// - *Retries*: after a failure, the call tries the next node. Failed nodes are retried only if the `Retry` uses
     ///   [rounds](crate::Retry::rounds).
     ///
     /// If the call fails, its error lists the nodes that were never contacted as [`NodeErrorKind::Cancelled`]. These
@@ -183,7 +183,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     ///
     /// If you stop reading at a quorum, call [`Replies::detach`]: dropping the replies cancels the call on the slower nodes.
     ///
-    /// Calls from the same task reach each node in the order they were sent.
+    /// Calls with the same order key from one task reach each node in the order they were sent.
     ///
     /// A request stays in memory until it has been sent to every node. Such requests may use up to 16 times the
     /// [queue limit](crate::ConfigurationBuilder::queue_limit) per node, or 256 MiB by default. Beyond that, calls fail

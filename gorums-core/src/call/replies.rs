@@ -48,7 +48,7 @@ type PollResult =
 /// node that failed. At the deadline, each node that has not answered yields
 /// [`NodeErrorKind::DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded), and the stream ends.
 ///
-/// You do not have to read all of a quorum call's replies: you can apply a terminal such as
+/// While reading a quorum call's replies, you can apply a terminal such as
 /// [`majority`](Self::majority) at any time. It counts the replies you have already read, and returns the first unread
 /// one.
 ///
@@ -122,7 +122,7 @@ impl<Resp> Replies<Resp> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the call.
+    /// Dropping the future cancels the call, unless it is uncancellable.
     pub async fn first_n(mut self, count: usize) -> Vec<(NodeId, Resp)> {
         let mut successes = Vec::with_capacity(count.min(self.size()));
         while successes.len() < count {
@@ -140,7 +140,7 @@ impl<Resp> Replies<Resp> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the call.
+    /// Dropping the future cancels the call, unless it is uncancellable.
     pub async fn into_map(mut self) -> BTreeMap<NodeId, Result<Resp, NodeError>> {
         let mut replies = BTreeMap::new();
         while let Some(reply) = self.next().await {
@@ -164,7 +164,7 @@ impl<Resp> Replies<Resp> {
 
     terminals!(());
 
-    /// Waits for successful replies from more than half of the nodes, and returns the newest of them. See
+    /// Waits for successful replies from more than half of the nodes, and returns the newest. See
     /// [`QuorumCall::newest`](crate::QuorumCall::newest).
     pub fn newest(self) -> QuorumFuture<(), Resp, NewestReply<Resp>>
     where

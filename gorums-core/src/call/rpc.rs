@@ -37,7 +37,7 @@ use crate::observe::CallOutcome;
 /// # Ok(()) }
 /// ```
 ///
-/// An `Rpc` is an ordinary future, so it works with tools such as `join_all`, `FuturesUnordered`, `select!` and
+/// An `Rpc` is an ordinary future, so it works with `join_all`, `FuturesUnordered`, `select!` and
 /// `tokio::spawn`:
 ///
 /// ```
@@ -80,8 +80,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
     single_reply_options!();
     call_interceptors!();
 
-    /// Sends the request now. Calls from the same task reach the node in the order they were sent. Requests queued for
-    /// a node are subject to a [limit](crate::ConfigurationBuilder::queue_limit).
+    /// Sends the request now. Calls with the same order key from one task reach the node in the order they were sent.
+    /// Requests queued for a node are subject to a [limit](crate::ConfigurationBuilder::queue_limit).
     pub fn send(self) -> RpcFuture<Resp> {
         match self.call {
             Lazy::Described(mut description) => RpcFuture::new(description.with_eager_send()),
@@ -142,7 +142,7 @@ impl<Req: fmt::Debug, Resp> fmt::Debug for Rpc<Req, Resp> {
 }
 
 /// The future for an RPC that has been sent. Like an [`Rpc`], it resolves to the node's reply or an error. Dropping it
-/// cancels the call.
+/// cancels the call, unless it is uncancellable.
 #[must_use = "dropping it gives the call up"]
 pub struct RpcFuture<Resp> {
     replies: Replies<Resp>,

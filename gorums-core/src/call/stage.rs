@@ -39,7 +39,7 @@ use crate::util::ordered::sort_by_key;
 /// # Ok(()) }
 /// ```
 ///
-/// The first stage is a minimal quorum for the call's rule, so it contains no redundant nodes. Unless you set the
+/// By default, the first stage is a minimal quorum for the call's rule, with no redundant nodes. Unless you set the
 /// [order](Self::in_order), nodes are ranked by [`Node::latency`](crate::Node::latency):
 ///
 /// 1. unmeasured nodes, so that each one gets tried and measured
@@ -54,9 +54,9 @@ use crate::util::ordered::sort_by_key;
 ///
 /// # Latency probes
 ///
-/// To detect that an unused node has become faster, a call occasionally acts as a trial, or *latency probe*: it
-/// contacts the other nodes without a delay, but still returns at its quorum. This happens once four calls have skipped
-/// a node, and at most every 10 s. An [`in_order`](Self::in_order) stage never probes.
+/// To detect that an unused node has become faster, a call occasionally acts as a *latency probe*: it
+/// contacts the other nodes without a delay, but still waits only for a quorum. This happens once four calls have
+/// skipped a node, and at most every 10 s. An [`in_order`](Self::in_order) stage never probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(alias("hedged", "hedge"))]
 pub struct Stage {

@@ -33,7 +33,7 @@ use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 
-/// The requests of an upload: any [`Stream`] of `Req`, or of `Result<Req, E>`.
+/// An upload's requests: any [`Stream`] of `Req`, or of `Result<Req, E>`.
 ///
 /// An error aborts the upload: handlers see an error instead of the end of the stream, and the call fails with a
 /// `CANCELLED` status.
@@ -157,7 +157,7 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
     /// By default, a node that has kept up may stall, or run at less than half the others' rate, for 2 s. Once dropped,
     /// it must keep up with an upload to regain this allowance. If the stream has an exact
     /// [`size_hint`](Stream::size_hint), the upload stops waiting when it would otherwise miss its deadline. Other
-    /// uploads lose at most a third of their timeout to waiting, unless you set this option.
+    /// uploads are delayed by at most a third of their timeout, unless you set this option.
     ///
     /// With [`replies`](Self::replies), or a rule that [cannot identify](QuorumRule::would_decide) its quorums, a node
     /// is dropped only if you set this option. It is then dropped as soon as any other node has waited that long.

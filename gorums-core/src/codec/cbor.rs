@@ -13,10 +13,10 @@ use crate::codec::custom::{Codec, CodecError};
 use crate::codec::limited;
 use crate::codec::untyped::Untyped;
 
-/// A [`Codec`] for serde types that sends the names of fields and variants, as CBOR.
+/// A [`Codec`] that encodes serde types as CBOR, including field and variant names.
 ///
-/// New versions of a type can therefore add, remove and reorder them, and attributes such as `flatten`, `untagged` and
-/// `skip_serializing_if` work. Types with a text form, such as addresses, are sent as text, as in JSON.
+/// New versions of a type can therefore add, remove and reorder fields and variants, and attributes such as `flatten`,
+/// `untagged` and `skip_serializing_if` work. Types with a text form, such as addresses, are sent as text, as in JSON.
 ///
 /// CBOR has only one null. `Some(None)` and `Some(())` would arrive as `None`, so encoding them fails.
 ///

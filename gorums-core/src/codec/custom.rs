@@ -46,7 +46,7 @@ pub trait Codec<T> {
     /// codec.
     const IS_PROTOBUF: bool = false;
 
-    /// Encodes a message. A request is encoded once, however many nodes receive it. An error fails only its own call.
+    /// Encodes a message. A request shared by several nodes is encoded only once. An error fails only its own call.
     fn encode(message: &T) -> Result<Vec<u8>, CodecError>;
 
     /// Decodes one whole message. The bytes come from a peer, so do not trust the lengths or the nesting in them.
@@ -74,7 +74,7 @@ pub trait Codec<T> {
 /// An error returned by a [`Codec`]. gorums adds the names of the method, the message type and the codec.
 pub type CodecError = Box<dyn Error + Send + Sync>;
 
-/// The default [`Codec`]: protobuf, with [prost](https://docs.rs/prost). You can wrap it in another codec.
+/// The default [`Codec`], which encodes protobuf with [prost](https://docs.rs/prost). You can wrap it in another codec.
 #[derive(Clone, Copy, Debug)]
 pub struct Prost;
 

@@ -32,7 +32,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
         Ok(checked::encode::<Self, _, _, _>(message, |message| postcard::to_allocvec(message))?)
     }
 
-    /// Fails if bytes are left over: they belong to another type, or another version of it.
+    /// Fails if bytes are left over, which indicates a different type or version.
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
         let message = limited::decode::<Self, _>(&mut deserializer, bytes.len(), &Untyped::default())?;

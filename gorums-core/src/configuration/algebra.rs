@@ -81,15 +81,15 @@ impl Configuration {
         self.filter_by_id(&ids.into_iter().map(|id| id.number()).collect(), true)
     }
 
-    /// Returns all nodes except those that `error` reports as failed. A node is kept if the call stopped waiting for
-    /// it, never contacted it, or excluded it.
+    /// Returns all nodes except those that `error` reports as failed or timed out. A node is kept if the call stopped
+    /// waiting for it early, never contacted it, or excluded it.
     #[must_use]
     pub fn without_errors(&self, error: &QuorumError) -> Self {
         use NodeErrorKind::{Cancelled, Filtered, Skipped};
         self.without_kinds(error, |kind| !matches!(kind, Cancelled | Skipped | Filtered))
     }
 
-    /// Returns all nodes except those that `error` lists with a kind for which `leave_out` returns true.
+    /// Returns a configuration without the nodes in `error` whose error kind matches the `leave_out` predicate.
     #[must_use]
     pub fn without_kinds(&self, error: &QuorumError, leave_out: impl Fn(&NodeErrorKind) -> bool) -> Self {
         let failed = error.nodes().iter().filter(|error| leave_out(error.kind()));

@@ -92,7 +92,8 @@ impl ConfigurationBuilder {
     /// Adds the members of a committee. If it has keys, the connections use TLS, and each server must prove that it
     /// holds its key.
     ///
-    /// The client itself is anonymous, unless you pass `ClientTls::pinned` to `tls`. The committee then replaces its pinned keys.
+    /// The client itself is anonymous, unless you pass `ClientTls::pinned` to `tls`. The committee's keys then replace
+    /// the pinned ones.
     pub fn committee(mut self, committee: &Committee) -> Self {
         #[cfg(feature = "_tls")]
         if committee.has_keys() && self.options.security.is_plain() {
@@ -131,8 +132,8 @@ impl ConfigurationBuilder {
     /// such request is always accepted, regardless of size.
     ///
     /// The limit covers unawaited one-way messages, and requests to slower nodes from calls that have already
-    /// succeeded. Requests from calls in progress are always accepted. gorums keeps one copy of such a request, plus
-    /// one per node for messages of up to 4 KiB.
+    /// succeeded. Requests from calls in progress are always accepted, except that `send()` is capped at 16 times the
+    /// limit. gorums keeps one copy of such a request, plus one per node for messages of up to 4 KiB.
     ///
     /// When the limit is reached,
     ///
@@ -209,7 +210,7 @@ impl ConfigurationBuilder {
         self.metadata_from(watch::channel(metadata).1)
     }
 
-    /// Reads the [metadata](Self::metadata) from a channel, for tokens that need renewal. Each new stream sends the
+    /// Reads the [metadata](Self::metadata) from a channel, so you can renew tokens. Each new stream sends the
     /// latest value. Open streams are unaffected, and their handlers still see the original value. A node that has
     /// rejected a stream is redialled as soon as the value changes, and calls wait for that attempt.
     ///

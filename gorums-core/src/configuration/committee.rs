@@ -39,7 +39,7 @@ pub struct Committee {
 }
 
 impl Committee {
-    /// Creates a committee from the id, address and public key of each member. A member keeps its id from one committee
+    /// Creates a committee from each member's id, address and public key. A member keeps its id from one committee
     /// to the next.
     ///
     /// # Errors
@@ -130,12 +130,12 @@ impl Committee {
         self.address(id).is_some()
     }
 
-    /// The address of a member.
+    /// A member's address.
     pub fn address(&self, id: impl AsNodeId) -> Option<&str> {
         self.addresses.get(&NodeId::new(id.number())?).map(String::as_str)
     }
 
-    /// The public key of a member.
+    /// A member's public key.
     #[cfg(feature = "_tls")]
     pub fn key(&self, id: impl AsNodeId) -> Option<&PublicKey> {
         self.keys.as_ref()?.key(NodeId::new(id.number())?)

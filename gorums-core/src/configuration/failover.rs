@@ -17,8 +17,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
     ///
     /// The other nodes are tried fastest first, in the order described for [`Stage`](crate::Stage). The deadline covers
     /// the whole call. A failover sends no [latency probes](crate::Stage#latency-probes), so a node that was slow keeps its low
-    /// rank until other calls measure it again. Nodes that failed to answer a failover are tried after the others, with
-    /// the most recent one last. A node regains its rank when it replies to a failover or reconnects. Replies to other
+    /// rank until other calls measure it again. Nodes that failed to answer a failover are tried after the others,
+    /// oldest failure first. A node regains its rank when it replies to a failover or reconnects. Replies to other
     /// calls also restore it, unless a staged call has probed these nodes.
     ///
     /// A reply counts as an answer. So does a [`Permanent`](crate::ErrorClass::Permanent) status such as `NOT_FOUND`,

@@ -39,11 +39,11 @@ pub struct ConfigurationStats {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// The id of the node.
+    /// The node's id.
     pub id: NodeId,
     /// The node's address, as given.
     pub address: String,
-    /// The state of the connection.
+    /// The connection state.
     pub state: NodeState,
     /// The node's counters.
     pub stats: NodeStats,

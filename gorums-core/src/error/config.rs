@@ -28,7 +28,7 @@ pub enum ConfigError {
     /// Node id 0 was given.
     #[error("node id 0 (for {address}) is not allowed: ids start at 1")]
     ZeroId {
-        /// The address of the node with this id.
+        /// The node's address.
         address: String,
     },
     /// Two nodes have the same id.
@@ -36,9 +36,9 @@ pub enum ConfigError {
     DuplicateId {
         /// The id.
         id: NodeId,
-        /// The address of the first node with this id.
+        /// The first node's address.
         first: String,
-        /// The address of the second node with this id.
+        /// The second node's address.
         second: String,
     },
     /// Two nodes have the same address.

@@ -68,7 +68,7 @@ pub enum NodeErrorKind {
     QueueFull,
     /// The node is [lagging](crate::NodeState::Lagging): the call proceeded without it, and the request was never sent.
     Lagging,
-    /// The request could not be encoded, and was never sent. This only happens with plain serde types.
+    /// The request could not be encoded, and was never sent. This never happens with the default codec.
     Encode,
     /// The reply could not be decoded.
     Decode,
@@ -336,7 +336,7 @@ impl NodeError {
         self.0.requests = requests;
     }
 
-    /// The id of the node.
+    /// The node's id.
     pub fn node(&self) -> NodeId {
         self.0.node
     }

@@ -111,7 +111,8 @@ impl QuorumError {
         self.details.kind
     }
 
-    /// Why the [quorum rule](crate::quorum::QuorumRule) could not decide; `None` for calls without a rule.
+    /// Why the [quorum rule](crate::quorum::QuorumRule) could not decide; `None` if it gave no reason other than
+    /// `TooFewLeft`.
     pub fn reason(&self) -> Option<&Reason> {
         self.details.reason.as_ref()
     }
@@ -121,7 +122,8 @@ impl QuorumError {
         self.details.method
     }
 
-    /// The number of replies required, or 0 for quorum functions and rules that do more than count nodes.
+    /// The number of replies required, or 0 for `Members::call`, quorum functions, and rules that do more than count
+    /// nodes.
     pub fn needed(&self) -> usize {
         self.details.needed
     }
@@ -282,8 +284,7 @@ impl fmt::Debug for QuorumError {
 impl Error for QuorumError {}
 
 impl From<QuorumError> for Status {
-    /// Lets a handler propagate a quorum call's error with `?`. The status code is the one that the nodes agreed on, or
-    /// else reflects the kind of failure. The first matching rule applies:
+    /// Lets a handler propagate a quorum call's error with `?`. The first matching rule determines the status code:
     ///
     /// 1. A call rejected due to overload maps to `RESOURCE_EXHAUSTED`.
     /// 2. A timeout maps to `DEADLINE_EXCEEDED`, and a cancellation to `CANCELLED`.

@@ -46,7 +46,7 @@ pub trait ServiceError: Display + Sized {
     /// The error's codec, which may differ from the service's.
     type Codec: Codec<Self>;
 
-    /// The name of the type on the wire, such as `paxos.Refusal`. For a protobuf message, use its full name, so that other
+    /// The type's name on the wire, such as `paxos.Refusal`. For a protobuf message, use its full name, so that other
     /// languages recognize it.
     const NAME: &'static str;
 

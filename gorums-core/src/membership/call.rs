@@ -21,7 +21,7 @@ use crate::quorum::tally::Quorum;
 use crate::quorum::{Newest, QuorumRule, Successes, Verdict, gather, newest_of};
 use crate::util::sync::watch;
 
-/// A quorum call, an upload or an `each` on the members, created by [`Members::call`]. A terminal method such as
+/// A quorum call, upload or `each` call on the members, created by [`Members::call`]. A terminal method such as
 /// `majority` sends it.
 ///
 /// ```
@@ -65,7 +65,7 @@ use crate::util::sync::watch;
 ///
 /// # Cancel safety
 ///
-/// Dropping the future of a terminal method cancels the call on all nodes.
+/// Dropping a terminal's future cancels the call on all nodes, unless it is uncancellable.
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
 pub struct MembersCall<'a, F> {
     pub(super) members: &'a Members,
@@ -112,7 +112,7 @@ where
     }
 
     /// Like [`decide`](Self::decide), but also returns a stream of results from the *stragglers*: the nodes that have
-    /// not replied yet, and those that have failed. Dropping the stream does not cancel their calls.
+    /// failed or not yet replied. Dropping the stream does not cancel their calls.
     ///
     /// Use it to find the nodes that missed a write, as with
     /// [`QuorumFuture::with_stragglers`](crate::QuorumFuture::with_stragglers).

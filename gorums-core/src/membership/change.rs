@@ -5,7 +5,7 @@ use tonic::Status;
 use crate::id::AsNodeId;
 use crate::membership::view::Nodes;
 
-/// A membership change, for [`Members::change`](crate::membership::Members::change).
+/// A membership change to pass to [`Members::change`](crate::membership::Members::change).
 ///
 /// ```
 /// use gorums::membership::Change;

@@ -106,8 +106,8 @@ impl Member {
     ///
     /// # Errors
     ///
-    /// Fails if the storage cannot be read or written, uses a newer format or holds another program's data, or if the
-    /// view's addresses are invalid.
+    /// Fails if the storage cannot be read or written, uses a newer format or holds another program's data. Also fails
+    /// if the view has invalid addresses or belongs to a different cluster than `members`.
     pub fn open(
         id: impl AsNodeId,
         members: Members,
@@ -157,8 +157,8 @@ impl Member {
     /// them with older ones. For a register, it is enough to read the newest value and write it back.
     ///
     /// Make calls with [`Members::call`] on the `Members` passed to the closure. These calls need quorums of both the
-    /// current and the next members. Before handling them, a node finishes requests from older views, which may still
-    /// count in those views. If the order of two calls matters, await the first before making the second.
+    /// current and the next members. Before handling them, a node finishes requests from older views, whose replies may
+    /// still count towards a quorum. If the order of two calls matters, await the first before making the second.
     ///
     /// The closure runs on the node coordinating the change. It may run more than once, even concurrently on another
     /// node. If another node undoes or finishes the change first, the closure's future is dropped.
@@ -182,8 +182,8 @@ impl Member {
     /// majorities only. Combine several kinds with [`or`](QuorumSystem::or).
     ///
     /// Each quorum must intersect every other quorum and every majority. Before a change, the node checks this for the
-    /// next members, and rejects the change if two sets do not intersect. The error names them. The check supports up
-    /// to 20 members.
+    /// next members, and rejects the change if two sets do not intersect. The error names them. Unless the quorums only
+    /// count nodes, the check is limited to 20 members.
     ///
     /// [`Quorum::Threshold`](crate::Quorum::Threshold) does not grow with the number of members: quorums of 2 intersect
     /// among 3 nodes, but not among 4. Majorities always do.

@@ -45,8 +45,8 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 /// # Ok(()) }
 /// ```
 ///
-/// It is cheap to clone, and clones share their connections. When other nodes join or leave, the connection to a node stays
-/// open, and calls to it stay in order. When a node is no longer a member, its connection closes.
+/// It is cheap to clone, and clones share their connections. When the membership changes, unaffected members keep their
+/// connections and call order. Connections to removed members close.
 #[derive(Clone)]
 pub struct Members {
     current: Arc<watch::Sender<Current>>,
@@ -108,13 +108,13 @@ fn cluster_metadata(view: &View) -> MetadataMap {
 impl Members {
     /// Creates a handle from *seeds*: nodes that know the current members. The first call learns the members from the
     /// seeds, and fails if they belong to different clusters. It waits up to a second for unresponsive seeds, or up to
-    /// 100 ms once most have replied. The handle queries the seeds again if it later reaches too few members.
+    /// 100 ms once a majority has replied. The handle queries the seeds again if it later reaches too few members.
     ///
     /// The first call also fails if half or more of the seeds do not reply and the view from the others lists their ids
     /// at different addresses. The seeds that replied may then belong to another cluster. This check is skipped if the
     /// configuration specifies that view's cluster id.
     ///
-    /// The options of the configuration and of its builder also apply to members that join later.
+    /// Configuration and builder options also apply to members that join later.
     ///
     /// The configuration's node ids matter only if the nodes' certificates contain ids: a node whose certificate has a
     /// different id is rejected. In that case, give each node its actual id with
@@ -237,9 +237,9 @@ impl Members {
     /// is retried if the configuration has a [`Retry`] policy, or if `wait_for_ready` is set and members are down.
     /// Concurrent changes are applied one at a time.
     ///
-    /// You can request a change as soon as the nodes involved are listening. If a member would fail the change because
-    /// it considers them down, it redials them first. It waits for unresponsive nodes for up to a second, and at most a
-    /// quarter of the remaining time.
+    /// You can request a change as soon as the nodes involved are listening. Before failing a change because nodes
+    /// appear down, a member redials them. It waits for unresponsive nodes for up to a second or a quarter of the
+    /// remaining time, whichever is shorter.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -353,7 +353,7 @@ impl Members {
         self.current.subscribe()
     }
 
-    /// Adopts any new information in a view, such as the view of a member in the same process. Returns false, and
+    /// Adopts any new information in a view, such as an in-process member's view. Returns false, and
     /// changes nothing, if the view belongs to another cluster.
     ///
     /// # Errors

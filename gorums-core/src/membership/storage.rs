@@ -21,7 +21,7 @@ const CANNOT_SYNC: [io::ErrorKind; 4] = [
 /// Stores the persistent state of a [`Member`](crate::membership::Member): a few hundred bytes, saved a few times per
 /// change.
 ///
-/// Use [`File`], or implement this trait for the storage that your nodes already have. In tests, use [`Memory`].
+/// Use [`File`], or implement this trait for your existing storage. In tests, use [`Memory`].
 ///
 /// ```
 /// # struct Database;
@@ -48,8 +48,8 @@ const CANNOT_SYNC: [io::ErrorKind; 4] = [
 pub trait Storage: Send + 'static {
     /// Returns the last saved state, or `None` if there is none.
     ///
-    /// The node acts on this state, so it must survive a power failure, too. If the previous process may have died in the middle
-    /// of [`save`](Self::save), sync the state before you return it.
+    /// The node acts on this state, so it must survive a power failure. If the previous process may have died during
+    /// [`save`](Self::save), sync the state before you return it.
     ///
     /// # Errors
     ///
@@ -72,7 +72,7 @@ pub trait Storage: Send + 'static {
 }
 
 impl View {
-    /// Reads the view from state saved by a [`Storage`], for tools that inspect a stopped node.
+    /// Reads the view from state saved by a [`Storage`]. Use it to inspect a stopped node.
     ///
     /// # Errors
     ///

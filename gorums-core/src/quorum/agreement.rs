@@ -28,7 +28,7 @@ pub struct Agreement<S, F, K, Resp> {
 pub struct Agreed<K, Resp = K> {
     /// The value that the replies agree on.
     pub value: K,
-    /// Only the replies with this value.
+    /// The replies that have this value.
     pub votes: Successes<Resp>,
 }
 

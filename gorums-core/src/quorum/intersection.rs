@@ -11,9 +11,9 @@ const MOST: usize = 20;
 #[error("the quorums {:?} and {:?} have no node in common", numbers(first), numbers(second))]
 #[non_exhaustive]
 pub struct DisjointQuorums {
-    /// Nodes that contain a quorum of the first system. None of them is in `second`.
+    /// A set that contains a quorum of the first system and is disjoint from `second`.
     pub first: Vec<NodeId>,
-    /// Nodes that contain a quorum of the second system. None of them is in `first`.
+    /// A set that contains a quorum of the second system and is disjoint from `first`.
     pub second: Vec<NodeId>,
 }
 
@@ -135,7 +135,7 @@ pub enum NoReadWrite {
     /// A read may miss a write.
     #[error("a read may miss a write: {0}")]
     ReadMissesWrite(DisjointQuorums),
-    /// Two writes may miss each other.
+    /// Two write quorums do not intersect.
     #[error("two writes may miss each other: {0}")]
     WritesMiss(DisjointQuorums),
     /// There are too many nodes to check.

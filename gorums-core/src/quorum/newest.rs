@@ -13,8 +13,7 @@ use crate::quorum::rule::{QuorumRule, Verdict};
 use crate::quorum::system::QuorumSystem;
 use crate::quorum::tally::Quorum;
 
-/// A reply that carries a version, which the [`newest`](crate::QuorumCall::newest) terminal uses to pick the newest of
-/// several replies.
+/// A reply that carries a version, which the [`newest`](crate::QuorumCall::newest) terminal uses to compare replies.
 ///
 /// ```
 /// use gorums::Versioned;

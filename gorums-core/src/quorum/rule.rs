@@ -135,7 +135,7 @@ pub trait QuorumRule<Resp> {
         Map { rule: self, change }
     }
 
-    /// Requires both rules: decided when both have decided, and impossible as soon as one of them is. The
+    /// Returns a rule that decides when both rules have decided, and fails as soon as either fails. The
     /// output is a pair.
     ///
     /// Each rule decides independently. If two rules contradict each other, for example by matching on different keys,
@@ -149,7 +149,7 @@ pub trait QuorumRule<Resp> {
         And::new(self, other)
     }
 
-    /// Accepts either rule: decided as soon as one of them has decided, and impossible when both are. If both decide on
+    /// Returns a rule that decides as soon as either rule decides, and fails when both have failed. If both decide on
     /// the same reply, the first rule wins. The output is a [`OneOf`](crate::quorum::OneOf).
     fn or<B: QuorumRule<Resp>>(self, other: B) -> Or<Self, B>
     where

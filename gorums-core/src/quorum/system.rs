@@ -85,7 +85,7 @@ impl<S: QuorumSystem + ?Sized> QuorumSystem for Arc<S> {
     }
 }
 
-/// Any set with enough nodes is a quorum, as for the terminals of the same names.
+/// Any set with enough nodes is a quorum, as with the corresponding terminals.
 impl QuorumSystem for Quorum {
     fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
         nodes.iter().filter(|node| has(**node)).count() >= self.needed(nodes.len())
@@ -192,7 +192,7 @@ pub struct Quorums {
 }
 
 impl Quorums {
-    /// Each of these sets is a quorum, and so is every set that contains one of them. Empty sets are ignored.
+    /// Creates a system whose quorums are these sets and their supersets. Empty sets are ignored.
     pub fn new<Q: IntoIterator<Item = NodeId>>(quorums: impl IntoIterator<Item = Q>) -> Self {
         let quorums = quorums.into_iter().map(|quorum| quorum.into_iter().collect::<Vec<_>>());
         Self { quorums: quorums.filter(|quorum| !quorum.is_empty()).collect() }
@@ -249,12 +249,12 @@ impl Grid {
         if valid && distinct.len() == width * rows.len() { Ok(Self { rows }) } else { Err(NoGrid) }
     }
 
-    /// Each quorum is one whole row.
+    /// Returns a system whose quorums are the rows.
     pub fn rows(&self) -> Quorums {
         Quorums { quorums: self.rows.clone() }
     }
 
-    /// Each quorum is one whole column.
+    /// Returns a system whose quorums are the columns.
     pub fn columns(&self) -> Quorums {
         let width = self.rows.first().map_or(0, Vec::len);
         let column = |index: usize| self.rows.iter().map(|row| row[index]).collect();

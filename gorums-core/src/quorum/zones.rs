@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::NodeId;
 use crate::quorum::system::QuorumSystem;
 
-/// The failure domain of each node: its zone, rack or region.
+/// Maps each node to a failure domain: a zone, rack or region.
 ///
-/// For several levels, combine the systems of several `Zones` with [`and`](QuorumSystem::and).
+/// For nested domains, create one `Zones` per level and combine their systems with [`and`](QuorumSystem::and).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Zones {
     zones: Vec<Vec<NodeId>>,
@@ -24,7 +24,7 @@ impl Zones {
         Self { zones: zones.into_values().collect() }
     }
 
-    /// Each quorum has at least `copies` nodes, in at least `zones` zones; 0 counts as 1.
+    /// Returns a system that requires at least `copies` nodes across at least `zones` zones; 0 counts as 1.
     pub fn spread(&self, copies: usize, zones: usize) -> Spread {
         Spread { placement: self.clone(), copies, zones: zones.max(1) }
     }
@@ -39,7 +39,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// The sets of nodes that intersect every quorum of this system, and so see every write.
+    /// Returns read quorums that intersect every quorum of this system, and so see every write.
     pub fn read_quorums(&self) -> Transversals<Self> {
         // No node is in two zones, so none is listed twice.
         Transversals { write: self.clone(), nodes: self.placement.zones.concat() }
@@ -58,9 +58,9 @@ impl QuorumSystem for Spread {
     }
 }
 
-/// The sets of nodes that intersect every quorum of another system: the read quorums for its writes.
+/// Read quorums derived from a write system. Any set that intersects every write quorum is a read quorum.
 ///
-/// If the other system has no quorum, neither does this one.
+/// If the write system has no quorum, neither does this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transversals<S> {
     write: S,
@@ -68,8 +68,8 @@ pub struct Transversals<S> {
 }
 
 impl<S: QuorumSystem> Transversals<S> {
-    /// `nodes` must list every node that writes go to. A read on a subset must still intersect writes to the other
-    /// nodes.
+    /// Derives read quorums from `write`. `nodes` must list every node that receives writes, even if you read from a
+    /// subset, or reads could miss writes.
     pub fn new(write: S, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let mut seen = BTreeSet::new();
         Self { write, nodes: nodes.into_iter().filter(|node| seen.insert(*node)).collect() }

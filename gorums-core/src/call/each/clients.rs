@@ -58,7 +58,7 @@ impl<C> Clients<C> {
         Each::new(peers, timeout, Box::new(move |target| Box::pin(function(clients[target].1.clone()))))
     }
 
-    /// Selects clients by id, in the order given, such as a shard's replicas. They share their counters with `self`.
+    /// Selects clients (such as a shard's replicas) by id, in the order given. They share their counters with `self`.
     ///
     /// # Errors
     ///

@@ -44,7 +44,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         self
     }
 
-    /// Waits until the rule has decided, and returns its output with the nodes that have not succeeded yet.
+    /// Waits until the rule has decided, and returns its output along with the stragglers' results.
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Stragglers<'a, T>), QuorumError> {
         poll_fn(|cx| self.poll_outcome(cx, true)).await
     }
