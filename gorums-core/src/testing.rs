@@ -1,7 +1,7 @@
 //! Tools for testing gorums protocols with injected faults. Requires the `testing` feature.
 //!
-//! - [`sim`]: simulations. Nodes and clients run on hosts that crash, pause and lose their links, in virtual time,
-//!   across many seeds. A failure comes with a command that reproduces it, and a diagram.
+//! - [`sim`]: simulations that run in virtual time, across many seeds. Nodes and clients run on hosts that crash, pause
+//!   and lose connectivity. A failure comes with a command that reproduces it, and a diagram.
 //! - [`Cluster`]: servers with a faulty link in front of each, or members of a system with a faulty link
 //!   between any two of them.
 //! - [`MockNodes`]: fake nodes for unit tests. The test decides what they reply, and in what order.

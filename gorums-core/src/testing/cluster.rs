@@ -98,7 +98,7 @@ impl Cluster {
         Self::on_network(size, start_server(Box::new(server))).await
     }
 
-    /// Starts members of one system with ids from 1 to `size`, on an in-memory network. Each is a [`System`] whose
+    /// Starts system members with ids from 1 to `size` on an in-memory network. Each is a [`System`] whose
     /// configuration contains all of them.
     ///
     /// The `services` closure adds a member's services. It runs each time a node starts, so data that must survive a
@@ -125,7 +125,7 @@ impl Cluster {
     /// ```
     ///
     /// On a current-thread runtime with a paused clock, runs are deterministic if your code [avoids
-    /// randomness](super::sim#repeating-a-run). The members' back-off uses a fixed seed, unless
+    /// randomness](super::sim#reproducing-a-run). The members' back-off uses a fixed seed, unless
     /// [options](Self::of_systems_with) set another one. If one of your clients may lose connections, give it a
     /// [seed](ConfigurationBuilder::jitter_seed), too: `cluster.configure(|options| options.jitter_seed(1))`.
     ///
@@ -139,7 +139,7 @@ impl Cluster {
         Self::of_systems_with(size, |_id, builder| builder, services).await
     }
 
-    /// Like [`of_systems`](Self::of_systems), with options for each member, such as those for its
+    /// Like [`of_systems`](Self::of_systems), but lets you customize each member, including its
     /// [server](SystemBuilder::server) and [configuration](SystemBuilder::configuration).
     ///
     /// # Panics
@@ -231,7 +231,7 @@ impl Cluster {
         Ok(configuration)
     }
 
-    /// The id of each node, and the address to which clients connect.
+    /// Each node's id and client-facing address.
     pub fn addresses(&self) -> impl Iterator<Item = (NodeId, String)> + '_ {
         self.members.iter().map(|member| (member.id, member.address.clone()))
     }
@@ -268,7 +268,7 @@ impl Cluster {
         self.members[self.index(id)].running.as_ref().map(Running::handle)
     }
 
-    /// The [system](Self::of_systems) of a node.
+    /// A node's [system](Self::of_systems).
     ///
     /// # Panics
     ///

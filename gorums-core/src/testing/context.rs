@@ -18,10 +18,10 @@ use crate::server::session::{Peer, Session};
 use crate::server::tasks::Tasks;
 use crate::testing::Network;
 
-/// A [`ServerContext`] without a server, for a unit test that calls a handler directly. Pass `&context` to the handler.
+/// A [`ServerContext`] without a server, for calling a handler directly in a unit test. Pass `&context` to the handler.
 ///
-/// By default, the request has no metadata and no deadline, and its sender is an anonymous client. It has no peers and no
-/// clients. Calls that the handler makes do not inherit the deadline or the cancellation.
+/// By default, the request has no metadata and no deadline, and its sender is an anonymous client. The context has no
+/// peers or clients. Calls that the handler makes do not inherit the deadline or the cancellation.
 ///
 /// A test cannot construct the `Updates` of a streaming method, or the `Requests` of an upload. Call such a handler through a
 /// [node in the test's own process](crate::ConfigurationBuilder::local_node) instead.
@@ -84,13 +84,13 @@ impl TestContext {
         Self::with_settings(Settings { deadline: Instant::now().checked_add(timeout), ..self.settings })
     }
 
-    /// Sets the [metadata](ServerContext::metadata) of the request.
+    /// Sets the request [metadata](ServerContext::metadata).
     #[must_use]
     pub fn with_metadata(self, metadata: MetadataMap) -> Self {
         Self::with_settings(Settings { metadata, ..self.settings })
     }
 
-    /// Sets the [metadata](ServerContext::connection_metadata) of the connection.
+    /// Sets the connection [metadata](ServerContext::connection_metadata).
     #[must_use]
     pub fn with_connection_metadata(self, connection_metadata: MetadataMap) -> Self {
         Self::with_settings(Settings { connection_metadata, ..self.settings })

@@ -61,7 +61,7 @@ impl Traffic {
     }
 }
 
-/// A direction of a link.
+/// The direction of traffic on a link.
 ///
 /// ```
 /// use gorums::testing::{Direction, Network, Traffic};
@@ -160,7 +160,7 @@ impl Faults {
         }
     }
 
-    /// Sets what happens to the bytes in one direction, on existing and on new connections.
+    /// Sets how existing and new connections treat traffic in one direction.
     pub fn set(&self, direction: Direction, traffic: Traffic) {
         let way = match direction {
             Direction::ToServer => &self.to_server,
@@ -172,7 +172,7 @@ impl Faults {
         way.changed.notify_waiters();
     }
 
-    /// Sets what happens to the bytes in both directions.
+    /// Sets how traffic is treated in both directions.
     pub fn set_both(&self, traffic: Traffic) {
         self.set(Direction::ToServer, traffic);
         self.set(Direction::ToClient, traffic);

@@ -1,8 +1,7 @@
-//! Fake nodes: the parts of generated mocks.
+//! Building blocks for generated mocks.
 //!
-//! A mock has a field for each method of its service: a [`MockMethod`], [`MockOneWay`] or [`MockStream`], which
-//! answers as the test tells it, and records its requests. [`MockNodes`] serves several mocks on a network in
-//! memory.
+//! A mock has a field for each method of its service: a [`MockMethod`], [`MockOneWay`] or [`MockStream`], which follows
+//! the test's script and records its requests. [`MockNodes`] serves several mocks on an in-memory network.
 
 mod journal;
 mod method;

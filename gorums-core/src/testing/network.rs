@@ -155,7 +155,7 @@ impl Connector for Network {
     }
 }
 
-/// Incoming connections to an address on a [`Network`], for
+/// Incoming connections to an address on a [`Network`], for use with
 /// [`serve_with_incoming`](crate::ServerBuilder::serve_with_incoming).
 #[derive(Debug)]
 pub struct Listener {

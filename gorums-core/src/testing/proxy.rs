@@ -51,7 +51,7 @@ impl Proxy {
         Ok(Self { address, target, faults, _running: running.drop_guard() })
     }
 
-    /// Sends new connections to another node. With `None`, new connections are reset.
+    /// Forwards new connections to `target`. With `None`, new connections are reset.
     pub fn lead_to(&self, target: Option<SocketAddr>) {
         self.target.send_replace(target);
     }

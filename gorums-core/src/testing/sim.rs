@@ -32,14 +32,14 @@
 //!
 //! Each host has its own Tokio runtime, so a crash kills all of its tasks. All hosts run on one thread, one at a time,
 //! and code takes no virtual time. Timers are exact to the millisecond. Clocks advance in steps, so a host may notice a
-//! message late: by half the width of the [latency range](Simulation::latency), or by a sixteenth of the time since it
-//! last received anything, up to 32 ms. A `Workload` skips steps while its clients are idle: their timers may then be
-//! up to 128 ms late, and a message to a node up to 32 ms, unless the nodes call one another. If they do, and the
-//! nemesis can cause jitter on all hosts, messages may be late by the full width or by a quarter of that time, until
-//! the nemesis ends. A [`File`] sync is only late if its disk stalls.
+//! message late. The delay is at most half the width of the [latency range](Simulation::latency), or a sixteenth of the
+//! time since the host last received anything if that is longer, and never exceeds 32 ms. A `Workload` skips steps
+//! while its clients are idle, so their timers may fire up to 128 ms late. If the nodes never call one another, they
+//! may notice any message up to 32 ms late. Otherwise, while its nemesis can cause jitter on all hosts, the bounds rise
+//! to the full width and a quarter of that time. A [`File`] sync is only late if its disk stalls.
 //!
 //! Tokio's clock runs at the same rate on all hosts, and never backwards. When a host restarts, that clock jumps forward by a few
-//! microseconds. After every 32 starts of a host, it jumps by the real time that has passed since the first of them.
+//! microseconds. After every 32 starts of a host, it jumps by the real time those starts spanned.
 //!
 //! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that created it. To use one from the script,
 //! [spawn](Host::spawn) a task on its host.

@@ -14,10 +14,10 @@ use futures_util::stream::{BoxStream, StreamExt, unfold};
 use crate::server::Incoming;
 use crate::transport::{BoxedIo, Connector};
 
-/// Connects over the network of a turmoil simulation. Addresses are `host:port`, with the simulation's host names.
+/// Connects over turmoil's simulated network. Addresses are `host:port`, using the simulation's host names.
 ///
-/// turmoil drops and delays messages, and crashes hosts, in simulated time: years of a protocol's life pass in seconds,
-/// and a run can be reproduced from its seed.
+/// turmoil can drop messages, delay them and crash hosts. Runs use simulated time, so they are fast, and can be
+/// reproduced from a seed.
 ///
 /// To reproduce a run exactly, also seed each configuration's back-off with
 /// [`jitter_seed`](crate::ConfigurationBuilder::jitter_seed).
@@ -66,8 +66,8 @@ impl Connector for TurmoilConnector {
     }
 }
 
-/// Incoming connections to a host in a turmoil simulation, for [`with_incoming`](crate::ServerBuilder::with_incoming).
-/// See [`TurmoilConnector`] for an example.
+/// Incoming connections to a host in a turmoil simulation, for use with
+/// [`with_incoming`](crate::ServerBuilder::with_incoming). See [`TurmoilConnector`] for an example.
 pub struct TurmoilIncoming {
     connections: BoxStream<'static, io::Result<TcpStream>>,
 }

@@ -71,7 +71,7 @@ where
         Self { method, script: Script::new(method.name(), print) }
     }
 
-    /// Answers each request with the result of a closure.
+    /// Calls the closure to answer each request.
     pub fn answers(&self, answers: impl FnMut(Req) -> Result<Resp, Status> + Send + 'static) -> &Self {
         self.script.answers(answers);
         self
@@ -137,7 +137,7 @@ impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> MockMethod
         Self { method, script: Script::new(method.name(), print) }
     }
 
-    /// Reads an upload to its end, and [handles](Self::handle) it.
+    /// Reads the entire upload and [handles](Self::handle) it.
     pub async fn handle_upload(
         &self,
         context: &ServerContext,
@@ -188,8 +188,8 @@ pub struct Held<Req, Resp> {
 impl<Req, Resp> Held<Req, Resp> {
     /// Answers the request. If it has not arrived yet, it gets this answer when it does.
     ///
-    /// On a current-thread runtime, replies from different nodes arrive in the order in which they were released. A
-    /// reply that is released before its request has arrived may come out of order.
+    /// On a current-thread runtime, replies from different nodes arrive in the order they were released. A reply
+    /// released before its request arrives may be delivered out of order.
     pub fn release(self, answer: Result<Resp, Status>) {
         // Fails if the caller has gone, and nobody waits any more.
         let _ = self.answer.send(answer);

@@ -60,9 +60,9 @@ use crate::util::sync::Mutex;
 ///
 /// - If a method returns a custom error type, a direct call can fail only with that type. The call panics if no answer
 ///   is set, or if the mock fails with a `Status` that was not converted from such an error.
-/// - If a method has no context argument, the mock cannot [release](crate::ServerContext::release) the turn. Suppose that you have
-///   set `hold()` or `hangs()` on such a method, and one of your own handlers calls it directly. Your handler then waits for the
-///   mock, and the client's later requests wait for your handler.
+/// - If a method has no context argument, the mock cannot [release](crate::ServerContext::release) the turn. Suppose
+///   you set `hold()` or `hangs()` on such a method, and one of your own handlers calls it directly. Your handler then
+///   waits for the mock, and the client's later requests wait for your handler.
 pub struct MockNodes<M> {
     mocks: Vec<M>,
     members: Vec<Member>,
@@ -106,7 +106,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         Self { mocks, members, network, configuration, pools: Mutex::default(), journal }
     }
 
-    /// The configuration of all nodes. This always returns the same one.
+    /// Returns the same configuration every time. It contains all nodes.
     pub fn configuration(&self) -> Configuration {
         self.configuration.clone()
     }

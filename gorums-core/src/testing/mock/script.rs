@@ -194,7 +194,7 @@ macro_rules! recorded {
             }
 
             /// Waits until a total of `calls` requests have arrived and the test's closures have run for them. A
-            /// one-way method sends no reply, so this is the only way to confirm delivery.
+            /// one-way method sends no reply, so use this to confirm delivery.
             ///
             /// # Panics
             ///

@@ -72,7 +72,7 @@ where
         Self { method, script: Script::new(method.name(), print) }
     }
 
-    /// Answers each request with the replies that a closure returns, and ends the stream.
+    /// Calls the closure for each request, sends its replies, then ends the stream.
     pub fn answers(
         &self,
         mut answers: impl FnMut(Req) -> Result<Vec<Resp>, Status> + Send + 'static,
@@ -81,7 +81,7 @@ where
         self
     }
 
-    /// Always sends these replies, and ends the stream.
+    /// Always sends these replies, then ends the stream.
     pub fn replies(&self, replies: impl IntoIterator<Item = Resp>) -> &Self
     where
         Resp: Clone,
@@ -95,7 +95,7 @@ where
         self.answers(move |_| Err(status.clone()))
     }
 
-    /// Never replies, and never ends.
+    /// Never replies or ends the stream.
     pub fn hangs(&self) -> &Self {
         self.script.hangs();
         self

@@ -117,7 +117,7 @@ impl World {
     }
 }
 
-/// A request or a reply between two hosts, as [`Sim::sent`] and [`Sim::received`] report it.
+/// A request or a reply between two hosts, reported by [`Sim::sent`] or [`Sim::received`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MessageInfo {
@@ -125,7 +125,7 @@ pub struct MessageInfo {
     pub from: Host,
     /// The receiver.
     pub to: Host,
-    /// The full name of the method, such as `storage.Storage.Write`.
+    /// The full method name, such as `storage.Storage.Write`.
     pub method: String,
     /// Whether it is a reply.
     pub is_reply: bool,

@@ -11,7 +11,7 @@ const MILLION: i128 = 1_000_000;
 /// A host's wall clock, for use instead of [`SystemTime::now`]. Clones share the same clock, which keeps running during
 /// a crash.
 ///
-/// It shows the true time of the run, which begins at 2030-01-01 00:00 UTC, until the script or
+/// It starts at 2030-01-01 00:00 UTC and shows the true time until the script or
 /// [`Nemesis::skew_clocks`](super::Nemesis::skew_clocks) changes it. Tokio's timers and `Instant`s are never affected.
 #[derive(Clone)]
 pub struct Clock {
@@ -35,7 +35,7 @@ impl Skew {
 }
 
 impl Host {
-    /// The wall clock of this host.
+    /// This host's wall clock.
     pub fn clock(&self) -> Clock {
         Clock { host: self.clone() }
     }

@@ -106,7 +106,7 @@ impl Failure {
         &self.0.reason
     }
 
-    /// The nemesis faults needed to trigger the failure, one per line.
+    /// The nemesis faults that remain after any shrinking, one per line.
     pub fn faults(&self) -> &[String] {
         &self.0.faults
     }
@@ -116,7 +116,7 @@ impl Failure {
         self.0.command.as_deref()
     }
 
-    /// The trace of the run with only the [faults](Self::faults) that matter.
+    /// The trace of the run with the remaining [faults](Self::faults).
     pub fn trace(&self) -> &Trace {
         &self.0.trace
     }

@@ -19,13 +19,13 @@ use super::world::World;
 /// Turns a wrong offset into an error, before it exhausts the memory.
 const MAX_LEN: usize = 1 << 30;
 
-/// A file on a host's simulated disk, from [`Host::file`](super::Host::file). Clones share the same handle.
+/// A file on a host's simulated disk, opened with [`Host::file`](super::Host::file). Clones share the same handle.
 ///
 /// Reads see all writes immediately, but only [synced](Self::sync) writes are guaranteed to survive a crash. Half of
 /// all crashes lose every unsynced write. The rest keep a random subset of the unsynced 512-byte sectors.
 /// [`Simulation::realistic_disks`](super::Simulation::realistic_disks) adds more failure modes.
 ///
-/// After a crash, all methods on old handles fail. Changes also fail if the file would exceed 1 GiB.
+/// After a crash, all I/O on old handles fails. Changes also fail if the file would exceed 1 GiB.
 #[derive(Clone, Default)]
 pub struct File {
     content: Arc<Mutex<Content>>,
@@ -46,8 +46,8 @@ struct Content {
 }
 
 impl File {
-    /// Creates a synced file that belongs to no host, so you [crash](Self::crash) it yourself. It also works outside of a
-    /// simulation, where a crash loses all unsynced writes.
+    /// Creates a synced file that belongs to no host, so you must [crash](Self::crash) it yourself. It also works
+    /// outside a simulation, where a crash loses all unsynced writes.
     pub fn with_bytes(bytes: Vec<u8>) -> Self {
         let mut image = Image::default();
         Change::Replace(bytes).apply(&mut image);
@@ -119,7 +119,7 @@ impl File {
         self.sync_first(changes)
     }
 
-    /// Syncs without taking virtual time, for code that cannot await, such as the backend of an embedded database.
+    /// Syncs without taking virtual time. Use it in code that cannot await, such as an embedded database's backend.
     ///
     /// With [realistic disks](super::Simulation::realistic_disks), the nemesis may crash the file's host inside this call. The call
     /// then fails, and the simulation ignores the errors and panics that follow on that host.

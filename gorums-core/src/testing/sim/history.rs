@@ -19,10 +19,10 @@ use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, coun
 use crate::error::{NodeError, QuorumError};
 use crate::util::one_line::OneLine;
 
-/// The operations of all clients, to be checked for linearizability against a [`Model`]. Clones share the same history.
-/// Requires the `linearizability` feature.
+/// A record of all client operations, which you can check for linearizability against a [`Model`]. Clones share the
+/// same history. Requires the `linearizability` feature.
 ///
-/// A history is linearizable if each operation can be assigned an instant between its start and its end, such that the model gives
+/// A history is linearizable if each operation can be assigned an instant between its start and end, such that the model gives
 /// the same results in that order. An operation whose outcome is unknown may take effect at any later time, or never.
 ///
 /// [`Sim::history`](super::Sim::history) creates one that is checked at the end of the run. A history also works without a
@@ -64,8 +64,8 @@ struct Entries<M: Model> {
 impl Sim {
     /// Creates a history that is checked against model `M` when the run ends. Requires the `linearizability` feature.
     ///
-    /// A history in which every operation fails is trivially linearizable, so the sweep fails if none of its seeds has
-    /// an operation that returned a result. It also fails if more than a fifth of the seeds are
+    /// A history in which every operation fails is trivially linearizable, so the sweep fails if no operation succeeds
+    /// in any seed, unless the environment reduced the seed count. It also fails if more than a fifth of the seeds are
     /// [undecided](NotLinearizable::is_undecided). Fewer undecided seeds, or an empty history, produce a warning.
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
@@ -213,17 +213,17 @@ pub struct Operation<M: Model> {
 }
 
 impl<M: Model> Operation<M> {
-    /// The operation has taken effect, with this result.
+    /// Records that the operation took effect and returned `output`.
     pub fn returned(self, output: M::Output) {
         self.end(&format!("→ {output:?}"), |place| End::Returned(place, output));
     }
 
-    /// The operation has failed, and will certainly never take effect.
+    /// Records that the operation failed and will never take effect.
     pub fn failed(self, why: impl Display) {
         self.end(&format!("failed: {why}"), |_| End::NoEffect);
     }
 
-    /// The operation has failed, but it may have taken effect, or may do so at any later time.
+    /// Records that the operation failed, but may have taken effect or may still do so.
     pub fn ambiguous(self, why: impl Display) {
         self.end(&format!("may have taken effect: {why}"), |_| End::Unknown);
     }
@@ -254,7 +254,7 @@ impl<M: Model> Operation<M> {
 
 impl_debug! { Operation<M: Model> }
 
-/// The error of an operation that [`History::record`] runs.
+/// An error returned by an operation passed to [`History::record`].
 pub trait OperationError: Display {
     /// Whether the operation may have taken effect, or may still do so. If in doubt, return `true`.
     fn is_ambiguous(&self) -> bool;
@@ -272,7 +272,7 @@ impl OperationError for NodeError {
     }
 }
 
-/// Nothing is known about such an error, so it is always ambiguous.
+/// A boxed error is opaque, so it is always ambiguous.
 impl<E: std::error::Error + ?Sized> OperationError for Box<E> {
     fn is_ambiguous(&self) -> bool {
         true

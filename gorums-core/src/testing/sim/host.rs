@@ -57,12 +57,12 @@ impl Host {
         Self { world: world.clone(), id, name: name.clone(), role: *role }
     }
 
-    /// The name in traces and addresses. Node 3 is called `node3`, and its twin `node3-twin`.
+    /// The name used in traces and addresses. Node 3 is called `node3`, and its twin `node3-twin`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The id of the node.
+    /// The node's id.
     ///
     /// # Panics
     ///
@@ -106,12 +106,13 @@ impl Host {
         state.hosts.iter().filter_map(node).collect()
     }
 
-    /// Accepts connections at [`address`](Self::address), for [`with_incoming`](ServerBuilder::with_incoming).
+    /// Returns a listener bound to [`address`](Self::address), for use with
+    /// [`with_incoming`](ServerBuilder::with_incoming).
     pub fn listen(&self) -> Listener {
         self.listen_on(PORT)
     }
 
-    /// Accepts connections on another port.
+    /// Returns a listener bound to `port`.
     pub fn listen_on(&self, port: u16) -> Listener {
         self.world.network.listen(format!("{self}:{port}"))
     }
@@ -121,7 +122,7 @@ impl Host {
         Ok(server.serve_with_incoming(self.listen()).await?)
     }
 
-    /// Returns a builder for a configuration of all [nodes](Self::nodes) that connects from this host. For other nodes, write
+    /// Returns a configuration builder that connects from this host to all [nodes](Self::nodes). For other nodes, write
     /// `Configuration::builder().connector(host.clone())`.
     pub fn configuration(&self) -> ConfigurationBuilder {
         Configuration::builder().node_map(self.nodes()).connector(self.clone())
@@ -159,7 +160,7 @@ impl Host {
         runtime.spawn(task)
     }
 
-    /// Calls `hook` at the next crash or power loss, before the tasks are dropped. Use it for your own fake disk.
+    /// Calls `hook` at the next crash or power loss, before the tasks are dropped. Use it to implement a fake disk.
     ///
     /// With [realistic disks](super::Simulation::realistic_disks), a crash may occur during blocking code that the simulation cannot stop. The
     /// hook then runs after that code, at the same virtual time.
@@ -172,16 +173,17 @@ impl Host {
     ///
     /// A host that crashes itself keeps running until all of its tasks are waiting, but nothing that it sends arrives.
     ///
-    /// Its [files](Self::file) lose or tear their unsynced changes. With [realistic disks](super::Simulation::realistic_disks), these
-    /// changes stay in the page cache instead, until they are synced or the host [loses power](Self::lose_power).
+    /// The host's [files](Self::file) lose or tear their unsynced changes. With
+    /// [realistic disks](super::Simulation::realistic_disks), these changes stay in the page cache instead, until they
+    /// are synced or the host [loses power](Self::lose_power).
     pub fn crash(&self) {
         self.go_down(Crash::Process, self.damage_seed());
     }
 
     /// Like [`crash`](Self::crash), but peers are not notified, and bytes already sent still arrive.
     ///
-    /// Its connections go silent, and connection attempts get no answer. After the next [start](Self::start), an old connection
-    /// breaks as soon as the peer sends on it.
+    /// The host's connections go silent, and connection attempts get no answer. After the next [start](Self::start), an
+    /// old connection breaks as soon as the peer sends on it.
     ///
     /// With [realistic disks](super::Simulation::realistic_disks), it also empties the page cache of a host that is down.
     pub fn lose_power(&self) {

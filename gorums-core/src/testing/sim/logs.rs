@@ -15,8 +15,8 @@ use super::world::World;
 /// Lower levels would bury the messages, and slow down each seed.
 const LEVEL: LevelFilter = LevelFilter::INFO;
 
-/// The seed, the virtual time and the running host, such as `seed 7 1.250 node2`, for the timer of your own log subscriber.
-/// It is empty outside of a simulation.
+/// Returns the seed, virtual time and running host, such as `seed 7 1.250 node2`. Use it as your log subscriber's
+/// timestamp. It is empty outside a simulation.
 pub fn stamp() -> String {
     let Some(world) = World::current() else { return String::new() };
     let trace = world.trace.lock();

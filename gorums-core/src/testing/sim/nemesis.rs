@@ -34,12 +34,13 @@ const LOST_DISK_SHARE: f64 = 0.5;
 
 /// Describes the faults that [`Sim::nemesis`] generates from the seed.
 ///
-/// Each seed has 3 to 24 *timed* faults, which begin at random times, may overlap, and hit any number of hosts. They use a random
-/// subset of fault kinds, so some seeds concentrate on one kind, while others have rare pairs ("Swarm Testing", Groce et al., 2012).
+/// By default, each seed has 3 to 24 *timed* faults, which begin at random times, may overlap, and hit any number of
+/// hosts. They use a random subset of fault kinds, so some seeds concentrate on one kind, while others test rare
+/// combinations ("Swarm Testing", Groce et al., 2012).
 ///
-/// Half of the seeds also add *bursts* throughout the fault period: chains of faults, each of which is triggered by a
-/// message or disk activity and hits the hosts involved. Rarely called methods are preferred, because elections and
-/// recovery use them.
+/// Half of the seeds also add *bursts* throughout the fault period: chains of faults, each triggered by a message or
+/// disk activity and aimed at the hosts involved. Bursts prefer rarely called methods, because elections and recovery
+/// use them.
 ///
 /// With [realistic disks](super::Simulation::realistic_disks), a seed also has up to three disk stalls, and most seeds have
 /// *blackouts*: several hosts crash in the middle of their writes, or just when an operation succeeds with data still unsynced.
@@ -114,11 +115,12 @@ impl Nemesis {
         }
     }
 
-    /// Adds bursts to 90% of seeds, and omits most of their built-in timed faults. The protocol then has fewer long outages,
-    /// and recovers many times in each run, which finds more bugs. A `Workload` always does this.
+    /// Adds bursts to 90% of seeds, and omits most of their built-in timed faults. The protocol then suffers fewer long
+    /// disruptions and recovers many times in each run, which finds more bugs. A `Workload` always does this.
     ///
     /// It also adds three patterns. Several hosts crash, each during its own disk I/O. A write is stranded on one node
-    /// while the others continue without it. And in about a quarter of the seeds, calls miss each node in turn.
+    /// while the others continue without it. And in about a quarter of the seeds, successive calls fail to reach
+    /// different nodes.
     ///
     /// A workload adds two more. Nodes that call one another take turns being cut off, each until the others have held an
     /// election or finished a write. And a node loses power just as it sends a message while a [file](Host::file) is not synced.
@@ -127,9 +129,9 @@ impl Nemesis {
         self
     }
 
-    /// Also lets the [wall clocks](Host::clock) of hosts jump and drift, up to `limit` ahead of the true time or behind it.
+    /// Also lets hosts' [wall clocks](Host::clock) jump and drift by up to `limit` in either direction.
     ///
-    /// Every seed skews the clock of each node at least once. Some seeds also skew the clocks of other hosts.
+    /// Every seed skews each targeted node's clock at least once. Some also skew other hosts' clocks.
     pub fn skew_clocks(mut self, limit: Duration) -> Self {
         self.kinds.push(Kind::Skew(limit));
         self
@@ -159,15 +161,16 @@ impl Nemesis {
         self
     }
 
-    /// Makes half of all node crashes also [lose the whole disk](Host::lose_disk). They stay within
-    /// [`max_down`](Self::max_down), which defaults to 1.
+    /// Makes half of all node crashes also [lose the whole disk](Host::lose_disk). These crashes respect
+    /// [`max_down`](Self::max_down), which then defaults to 1.
     pub fn lose_disks(mut self) -> Self {
         self.lost_disk_share = LOST_DISK_SHARE;
         self.max_down.get_or_insert(1);
         self
     }
 
-    /// Sets a fault's maximum duration, except for jitter and reordering. The default is half the total time.
+    /// Sets a fault's maximum duration, except for jitter, reordering and a workload's outages. The default is half the
+    /// total time.
     pub fn longest(mut self, longest: Duration) -> Self {
         self.longest = longest;
         self
@@ -179,8 +182,8 @@ impl Nemesis {
         self
     }
 
-    /// Adds a custom fault, such as a slow disk. `fault` receives a node and a duration. It causes the fault, sleeps
-    /// for the duration, and repairs it.
+    /// Adds a custom fault, such as a slow disk. `fault` receives a node and a duration. It should inject the fault,
+    /// sleep that long, then undo it.
     pub fn custom(mut self, name: impl Into<String>, fault: impl AsyncFn(Host, Duration) + 'static) -> Self {
         let fault = Rc::new(fault);
         let fault: CustomFault = Rc::new(move |host, lasts| {

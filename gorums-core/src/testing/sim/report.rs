@@ -11,7 +11,7 @@ use super::run::Run;
 
 /// Statistics for a sweep in which all seeds have passed.
 ///
-/// Printing it gives the [summary](Self::summary), the [counts](Self::count), and a line on disks: how many crashes hit unsynced
+/// Printing it gives the [summary](Self::summary), the [counts](Self::count), and a line saying how many crashes hit unsynced
 /// data, or that no simulated file was used. For a workload, it also says whether progress during an outage was tested.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -88,7 +88,8 @@ impl Report {
         self.real_time
     }
 
-    /// Each seed with the [fingerprint](super::Trace::fingerprint) of its trace, to compare the runs of two processes.
+    /// Returns each seed and its trace [fingerprint](super::Trace::fingerprint), so you can compare runs across
+    /// processes.
     pub fn fingerprints(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.fingerprints.iter().map(|(seed, fingerprint)| (*seed, *fingerprint))
     }

@@ -17,7 +17,7 @@ use crate::testing::Traffic;
 /// Starts the program of a host.
 pub(super) type Program = Rc<dyn Fn(Host) -> LocalBoxFuture<'static, Result>>;
 
-/// One run of a simulation, as its script sees it.
+/// The script's handle to a simulation run.
 ///
 /// When the script returns, the run waits for all [clients](Self::client), and then checks its histories.
 /// A panic fails the run, whether in the script, a handler or a task. To let a handler panic on purpose, use
@@ -113,7 +113,7 @@ impl Sim {
         host
     }
 
-    /// All hosts, in the order in which they were added.
+    /// All hosts, in the order they were added.
     pub fn hosts(&self) -> Vec<Host> {
         let count = self.world.state.lock().hosts.len();
         (0..count).map(|index| Host::new(&self.world, HostId(index))).collect()
@@ -134,8 +134,8 @@ impl Sim {
         self.hosts_where(|host| host.is_client() && host.is_up())
     }
 
-    /// Sets what happens to the bytes that one host sends to another, until [`heal`](Self::heal). The other direction stays
-    /// as it is.
+    /// Sets how traffic from one host to another is treated, until [`heal`](Self::heal). The other direction is
+    /// unaffected.
     pub fn set_traffic(&self, from: &Host, to: &Host, traffic: Traffic) {
         self.world.announce(format_args!("from {from} to {to}: {traffic:?}"));
         self.world.links.lock().disturb(from.id, to.id, traffic, Cause::Script);

@@ -32,9 +32,9 @@ const SEEDS_PER_UNDECIDED: u64 = 5;
 ///
 /// | variable | effect |
 /// |---|---|
-/// | `GORUMS_SEEDS=2000`, `GORUMS_SEEDS=500..900` | runs the seeds from 1 to 2000, or those in the range |
+/// | `GORUMS_SEEDS=2000`, `GORUMS_SEEDS=500..900` | runs seeds 1 to 2000, or those in the range |
 /// | `GORUMS_SEED=17` | runs only this seed, and writes its trace and diagram even if it passes |
-/// | `GORUMS_FAULTS=2,5` | with `GORUMS_SEED`: the nemesis causes only the faults with these numbers; `none` for none. A failure report may append the shrunk run's time range, clients and timing |
+/// | `GORUMS_FAULTS=2,5` | with `GORUMS_SEED`, injects only the faults with these numbers; `none` disables all nemesis faults. A failure report may append the shrunk run's time range, clients and timing |
 #[derive(Clone, Debug)]
 #[must_use = "call `run` with a script"]
 #[expect(clippy::struct_excessive_bools, reason = "independent settings")]
@@ -76,7 +76,8 @@ impl Simulation {
         self
     }
 
-    /// Runs these seeds regardless of `GORUMS_SEEDS`. Use it for a fixed scenario, or to keep a seed that once failed.
+    /// Runs these seeds regardless of `GORUMS_SEEDS`; `GORUMS_SEED` can only select one of them. Use it for a fixed
+    /// scenario, or to keep a seed that once failed.
     pub fn fixed_seeds(mut self, seeds: Range<u64>) -> Self {
         (self.seeds, self.follows_environment) = (seeds, false);
         self
@@ -109,8 +110,8 @@ impl Simulation {
     ///   restart, but a later [power loss](super::Host::lose_power) can still destroy them.
     /// - A power loss keeps an arbitrary subset of the unsynced sectors and truncations. A file may have its new length, with zeros in
     ///   place of the new data.
-    /// - A `spawn_blocking` job runs 1 to 15 ms late, so a crash can come first. Tokio still runs the job when the host has
-    ///   crashed, but all simulated files are closed to it, and its panics are ignored.
+    /// - A `spawn_blocking` job is delayed by 1 to 15 ms, so the host may crash first. Tokio still runs the job after a
+    ///   crash, but its simulated file I/O fails and its panics are ignored.
     /// - A [nemesis](super::Nemesis) also [stalls disks](super::FaultKind::DiskStall), and crashes several hosts while they have
     ///   unsynced data, even inside [`sync_blocking`](super::File::sync_blocking). Most of its crashes lose the page cache.
     ///
@@ -129,7 +130,7 @@ impl Simulation {
 
     /// Runs each seed twice, and fails if the two traces differ. The failure shows where they diverge.
     ///
-    /// Even without this, a seed that fails is run again, and is shrunk only if the two traces are the same.
+    /// Even without this, a failing seed is rerun, and is shrunk only if the traces match.
     pub fn check_repeats(mut self) -> Self {
         self.checks_repeats = true;
         self
@@ -147,7 +148,8 @@ impl Simulation {
     ///
     /// # Panics
     ///
-    /// Panics with the [`Failure`] of the lowest failing seed, or if an environment variable is invalid.
+    /// Panics with the [`Failure`] of the lowest failing seed. Also panics if the sweep is inconclusive or an
+    /// environment variable is invalid.
     #[track_caller]
     #[allow(clippy::must_use_candidate, reason = "most tests only want the panic")]
     pub fn run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Report {

@@ -31,9 +31,9 @@ const DEFAULT_RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// Tests a service against the [`Model`] `M`, using clients with different access patterns. Requires the
 /// `linearizability` feature.
 ///
-/// The clients run operations while a [`Nemesis`] causes faults. In the *calm phase* after that, each kind of operation has to
-/// succeed at each client that uses it. At the end of the run, the history has to be linearizable. To also require progress while
-/// nodes are down, call [`tolerates`](Self::tolerates).
+/// The clients run operations while a [`Nemesis`] causes faults. In the *calm phase* that follows, each kind of
+/// operation must succeed on every client that uses it. The final history must be linearizable. To also require
+/// progress while nodes are down, call [`tolerates`](Self::tolerates).
 ///
 /// ```
 /// # use gorums::testing::sim::{Model, Sim, Workload};
@@ -91,14 +91,14 @@ impl<M: Model> Workload<M> {
     }
 
     /// Sets the number of clients. Roles are assigned in this order, round-robin: mostly writes, only reads, mixed,
-    /// occasional reads, occasional mixed, and rare reads. With two clients, there is therefore a single writer. All
-    /// clients are busiest when a fault begins or ends.
+    /// occasional reads, occasional mixed, and rare reads. With two clients, only one writes, unless the workload has
+    /// no reads. All clients are busiest when a fault begins or ends.
     pub fn clients(mut self, count: usize) -> Self {
         self.clients = count;
         self
     }
 
-    /// Sets the random faults, and how long they continue.
+    /// Sets which faults are injected, and for how long.
     pub fn nemesis(mut self, nemesis: Nemesis) -> Self {
         self.nemesis = nemesis;
         self
@@ -107,22 +107,22 @@ impl<M: Model> Workload<M> {
     /// Tests that the service keeps working while up to `failed_nodes` nodes are unavailable. The default is 0, which skips this test.
     ///
     /// This adds three *outages* between the nemesis and the calm phase. An outage crashes nodes, pauses them, isolates them, or
-    /// cuts them off from their peers and one writing client. It lasts until every kind of operation, begun during the outage, has
-    /// succeeded at some client. The nodes then return while the clients are still active. The run fails if progress takes longer than
-    /// [`recovery_time`](Self::recovery_time).
+    /// cuts them off from their peers and one writing client. It lasts until a new operation of each kind has succeeded
+    /// on some client. The nodes then return while the clients are still active. The run fails if progress takes longer
+    /// than [`recovery_time`](Self::recovery_time).
     ///
-    /// If several clients only read, one of them stays idle until the outage has shown that writes succeed, so that it still sends
+    /// If several clients only read, one of them stays idle until writes succeed during the outage, so that it still sends
     /// its next read to the old leader.
     ///
-    /// In every tenth seed, the last outage first lasts for half of the recovery time (at most 5 minutes), and only later operations
-    /// count. This catches a service that keeps working until a lease expires.
+    /// In every tenth seed, the last outage lasts at least half the recovery time (capped at 5 minutes), and only
+    /// operations started after that point count. This catches a service that works only until a lease expires.
     ///
     /// Two of the outages include the node that sends the most messages, which is usually the leader. The third outage's target
     /// rotates with the seed. All respect the nemesis's [`only`](Nemesis::only), [`without`](Nemesis::without),
     /// [`among`](Nemesis::among) and [`max_down`](Nemesis::max_down). Its [`lose_disks`](Nemesis::lose_disks) and
     /// [`skew_clocks`](Nemesis::skew_clocks) apply to the affected nodes.
     ///
-    /// These nodes count toward `failed_nodes`, so an outage takes out fewer others, or ends early:
+    /// The following nodes count toward `failed_nodes`, so an outage takes out fewer others, or ends early:
     ///
     /// - [twins](Sim::twins);
     /// - nodes that have exited, or that the script has crashed or paused;

@@ -320,7 +320,7 @@ pub fn chance(probability: f64) -> bool {
     current("chance").draw(Rng::f64) < probability
 }
 
-/// Writes a line to the trace and the diagram, at the current host. Does nothing outside of a simulation.
+/// Writes a line to the trace and diagram, attributed to the current host. Does nothing outside a simulation.
 pub fn note(text: impl Display) {
     if let Some(world) = World::current() {
         let event = EventKind::Note(text.to_string());
@@ -328,8 +328,8 @@ pub fn note(text: impl Display) {
     }
 }
 
-/// Records that a rare state was reached, for [`Simulation::must_reach`](super::Simulation::must_reach). Does nothing
-/// outside of a simulation.
+/// Records that a rare state was reached, so [`Simulation::must_reach`](super::Simulation::must_reach) can check it.
+/// Does nothing outside a simulation.
 pub fn reached(state: &str) {
     count(state, 1);
 }

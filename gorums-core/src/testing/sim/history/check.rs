@@ -10,7 +10,7 @@ use super::search::{MAX_STEPS, Outcome, search};
 use crate::testing::sim::coverage::UNDECIDED_ADVICE;
 use crate::testing::sim::trace::{HostId, OperationId};
 
-/// How a single copy of your service would behave: a register, a map, a log. Its default value is the initial state.
+/// A sequential specification of your service, such as a register, map or log. Its default value is the initial state.
 ///
 /// See [`History`](super::History) for an example.
 pub trait Model: Clone + Default + Eq + Hash + Debug + Send + Sync + 'static {

@@ -9,12 +9,11 @@ use crate::testing::sim::host::Host;
 
 /// A kind of fault that a [`Nemesis`](super::Nemesis) causes.
 ///
-/// A network fault hits one, some or all of the links on which its victim has connections, in one
-/// direction or in both.
+/// A network fault hits one, some or all of the links on which its victim has connections, in one or both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// A node [crashes](Host::crash), and restarts immediately or later.
+    /// A host [crashes](Host::crash), and restarts immediately or later. Clients are exempt by default.
     Crash,
     /// A host [pauses](Host::pause), and resumes later.
     Pause,
@@ -35,7 +34,8 @@ pub enum FaultKind {
     Reset,
     /// A host switches to the other of two [twins](crate::testing::sim::Sim::twins) for a while.
     SwitchTwin,
-    /// A node [loses power](Host::lose_power), and restarts immediately or later. To its peers, this looks like a cut.
+    /// A host [loses power](Host::lose_power), and restarts immediately or later. To its peers, this looks like a cut.
+    /// Clients are exempt by default.
     PowerLoss,
     /// Hosts handle messages that arrive together on different connections in a random order.
     Reorder,

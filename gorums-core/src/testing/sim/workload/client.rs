@@ -63,7 +63,7 @@ impl<M: Model> Workload<M> {
     }
 }
 
-/// One client of a [`Workload`], as its program sees it.
+/// The handle passed to each [`Workload`] client's program.
 pub struct Client<M: Model> {
     host: Host,
     id: u32,
@@ -87,10 +87,10 @@ impl<M: Model> Client<M> {
         self.id
     }
 
-    /// Calls `execute` for each operation in sequence, until the client has passed the calm phase. It never cancels one, and
-    /// records each as [`History::record`](crate::testing::sim::History::record) does.
+    /// Calls `execute` for each operation in sequence, until the client completes the calm phase. It never cancels an
+    /// operation, and records each as [`History::record`](crate::testing::sim::History::record) does.
     ///
-    /// It always returns `Ok`, so that it can be the last expression of the program.
+    /// It always returns `Ok`, so it can be the program's final expression.
     ///
     /// # Cancel safety
     ///
