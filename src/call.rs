@@ -10,6 +10,8 @@
 //! | `#[quorumcall(upload)]` | [`QuorumUpload`] | [`Upload`] |
 //! | `#[multicast]` | [`Multicast`] | [`Unicast`] |
 //! | `#[rpc]` | | [`Rpc`] |
+//! | `#[rpc(stream)]` | | [`StreamingCall`] |
+//! | `#[rpc(upload)]` | | [`Upload`] |
 //! | `#[unicast]` | | [`Unicast`] |
 //!
 //! To combine replies, use a rule from the [`quorum`](crate::quorum) module, or write a [`QuorumFunction`]. To read them as they arrive, use

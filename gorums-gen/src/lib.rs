@@ -56,7 +56,7 @@
 //! - **An option in the file overrides a setting**, and `grpc_service` overrides both.
 //! - **The most specific path wins:** `.shop.Store.Get`, then `Store.Get`, `Get`, `.shop.Store`, `.shop` and `.`. Giving
 //!   one path two call types is an error.
-//! - **A path for a service or package skips the methods to which its setting cannot apply**, with one warning per service.
+//! - **A path for a service or package skips the methods to which its setting cannot apply**, and warns about them.
 //!   No call type applies to a bidirectional stream. One-way settings apply only to unary methods that return
 //!   `google.protobuf.Empty`. A skipped method gets the next matching setting, if there is one. A path that names such a
 //!   method is an error, with one exception: like the option, `multicast` accepts a stream of requests, and sends each as a call.

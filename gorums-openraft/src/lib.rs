@@ -1,5 +1,5 @@
 #![cfg_attr(feature = "serde", doc = include_str!("../README.md"))]
-#![cfg_attr(not(feature = "serde"), doc = "The network of openraft on gorums, for your own [`Transport`].")]
+#![cfg_attr(not(feature = "serde"), doc = "An openraft network layer that uses your own [`Transport`].")]
 
 mod client;
 #[cfg(feature = "serde")]

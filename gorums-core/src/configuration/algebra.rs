@@ -81,8 +81,9 @@ impl Configuration {
         self.filter_by_id(&ids.into_iter().map(|id| id.number()).collect(), true)
     }
 
-    /// Returns all nodes except those that `error` reports as failed or timed out. A node is kept if the call stopped
-    /// waiting for it early, never contacted it, or excluded it.
+    /// Returns all nodes except those that `error` reports as failed or timed out. Nodes whose error kind is
+    /// `Cancelled`, `Skipped` or `Filtered` are kept. To choose the kinds yourself, use
+    /// [`without_kinds`](Self::without_kinds).
     #[must_use]
     pub fn without_errors(&self, error: &QuorumError) -> Self {
         use NodeErrorKind::{Cancelled, Filtered, Skipped};

@@ -272,7 +272,7 @@ macro_rules! single_reply_options {
         /// must reach every reachable node.
         ///
         /// By default, a call that fails or is dropped withdraws its unsent requests and cancels the others. For example, `all()`
-        /// reaches no node at all once one node is known to be down.
+        /// may reach no node at all once one node is known to be down.
         ///
         /// ```
         /// # trait Store { fn commit(&self, _: u64) -> gorums::QuorumCall<u64, ()>; fn unlock(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
