@@ -133,7 +133,7 @@ impl ConfigurationBuilder {
     ///
     /// The limit covers unawaited one-way messages, and requests to slower nodes from calls that have already
     /// succeeded. Requests from calls in progress are always accepted, except that `send()` is capped at 16 times the
-    /// limit. gorums keeps one copy of such a request, plus one per node for messages of up to 4 KiB.
+    /// limit. gorums keeps one copy of each such call's request, plus one per node for messages of up to 4 KiB.
     ///
     /// When the limit is reached,
     ///

@@ -35,7 +35,7 @@ impl Configuration {
     ///
     /// The stream ends when the configuration is [closed](Self::close) or aborted, or when its server is. Until
     /// then, or until you drop it, the stream keeps the connections to all nodes of this configuration open,
-    /// because `derive` may pick any of them. This does not apply to nodes that `derive` adds.
+    /// because `derive` may pick any of them. It does not keep connections open to nodes that `derive` adds.
     ///
     /// # Panics
     ///

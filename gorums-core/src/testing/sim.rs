@@ -35,8 +35,9 @@
 //! message late. The delay is at most half the width of the [latency range](Simulation::latency), or a sixteenth of the
 //! time since the host last received anything if that is longer, and never exceeds 32 ms. A `Workload` skips steps
 //! while its clients are idle, so their timers may fire up to 128 ms late. If the nodes never call one another, they
-//! may notice any message up to 32 ms late. Otherwise, while its nemesis can cause jitter on all hosts, the bounds rise
-//! to the full width and a quarter of that time. A [`File`] sync is only late if its disk stalls.
+//! may notice any message up to 32 ms late. Otherwise, while the workload's nemesis can cause jitter on all hosts, the
+//! bounds rise to the full width of the range and a quarter of the time since the host last received anything. A
+//! [`File`] sync is only late if its disk stalls.
 //!
 //! Tokio's clock runs at the same rate on all hosts, and never backwards. When a host restarts, that clock jumps forward by a few
 //! microseconds. After every 32 starts of a host, it jumps by the real time those starts spanned.

@@ -44,7 +44,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         self
     }
 
-    /// Waits until the rule has decided, and returns its output along with the stragglers' results.
+    /// Waits until the rule has decided, and returns its output and the [`Stragglers`], which may still be running.
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Stragglers<'a, T>), QuorumError> {
         poll_fn(|cx| self.poll_outcome(cx, true)).await
     }
