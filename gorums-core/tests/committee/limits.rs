@@ -156,6 +156,23 @@ async fn a_peer_that_stays_just_below_the_limit_does_not_starve_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_throttled_message_counts_once() {
+    for world in World::own_and_mounted() {
+        let limits = PeerLimits::new().bytes_per_second(200_000);
+        let server = Server::builder().peer_limits(limits).max_peer_memory(3 * MIB);
+        let [first, sender, _third] = start(&world, server).await;
+        let _large = sender.node(1).hoard(vec![0; MIB].into()).timeout(60 * SECOND).send();
+        // The message takes over 4 s to arrive, and its handler then keeps it.
+        for _ in 0..20 {
+            sleep(300 * MS).await;
+            sender.node(1).with_order_key(1).who(0).await.unwrap();
+            let memory = first.system.server().stats().peer_memory;
+            assert!((MIB..MIB + MIB / 4).contains(&memory), "{memory}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn compressed_requests_count_with_their_full_size() {
     for (is_intercepted, is_queued) in [(false, false), (true, false), (false, true)] {
         let mut server = Server::builder().max_peer_memory(4 * MIB);
