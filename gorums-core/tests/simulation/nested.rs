@@ -87,7 +87,7 @@ pub async fn call_nodes(
             return Err((STUCK, format!("its nested call: {error:#}")));
         }
         let (time, errors) = (start..=sim::elapsed(), error.nodes().to_vec());
-        scene.record().nested_failures.push(NestedFailure { call: nested, time, errors });
+        scene.record().nested_failures.push(NestedFailure { call: nested, kind: error.kind(), time, errors });
     }
     Ok(())
 }

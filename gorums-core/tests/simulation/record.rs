@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use gorums::testing::sim;
-use gorums::{Configuration, NodeError, QuorumError};
+use gorums::{Configuration, NodeError, QuorumError, QuorumErrorKind};
 
 use crate::plain::{PLAIN_CALLS, PlainCall};
 use crate::plan::Plan;
@@ -100,6 +100,7 @@ pub struct Probe {
 #[derive(Debug)]
 pub struct NestedFailure {
     pub call: Nested,
+    pub kind: QuorumErrorKind,
     pub time: RangeInclusive<Duration>,
     pub errors: Vec<NodeError>,
 }

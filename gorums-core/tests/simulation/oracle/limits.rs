@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use gorums::{Code, NodeError, NodeErrorKind, Status};
+use gorums::{Code, NodeError, NodeErrorKind, QuorumErrorKind, Status};
 
 use super::{Case, STUCK, UNEXPLAINED};
 use crate::SECOND;
@@ -17,6 +17,8 @@ use crate::verdict::Verdict;
 const RESENDS: usize = 4;
 /// The most calls that the sender of bad input makes.
 const BAD_CALLS: usize = 40;
+/// The time that a dial takes without faults: a few round trips, possibly through a proxy.
+const CALM_DIAL: Duration = Duration::from_millis(100);
 
 /// The requests of a run, by node.
 pub struct Load<'a> {
@@ -147,12 +149,18 @@ impl<'a> Load<'a> {
 
     /// A nested call fails only with the call of its handler, or by a limit that it can have met.
     pub fn judge_nested(&self, failure: &NestedFailure, verdict: &mut Verdict) {
-        let NestedFailure { call, time, errors } = failure;
+        let NestedFailure { call, kind, time, errors } = failure;
+        // A member dials the others before they listen. That must not fail its call, but if the call is cancelled or
+        // times out before the next dial has finished, the error lists them as unavailable.
+        let is_interrupted_at_startup = *kind != QuorumErrorKind::Incomplete
+            && self.plan.swarm.has(Feature::Members)
+            && *time.end() <= self.plan.swarm.limits.backoff.initial + CALM_DIAL;
         let is_relay_refused = matches!(call, Nested::Relay)
             && self.plan.nodes().any(|node| self.can_exceed_rate(None, node, time));
         let is_explained = |error: &NodeError| match (error.kind(), error.status().map(Status::code)) {
             (NodeErrorKind::DeadlineExceeded | NodeErrorKind::Cancelled, _)
             | (_, Some(Code::DeadlineExceeded | Code::Cancelled)) => true,
+            (NodeErrorKind::Unavailable, _) if is_interrupted_at_startup => true,
             (NodeErrorKind::Overloaded, _) => self.plan.has_admission_control(),
             // A relay passes on the code of its failed quorum, or the second of these if its nodes disagree.
             (_, Some(Code::ResourceExhausted | Code::Unavailable)) if is_relay_refused => true,
