@@ -145,7 +145,24 @@ impl Causes<'_> {
         plan.has_admission_control()
             && !call.options.is_essential
             && !call.is_uncancellable
-            && self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
+            && (self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
+                || !plan.is_calm && plan.nodes().any(|node| self.would_expire_in_queue(node)))
+    }
+
+    /// Whether the work waiting at `node` would use up this call's timeout. A fault can end the waiting calls before any of
+    /// them expires, so this looks at their planned durations instead of their outcomes.
+    fn would_expire_in_queue(&self, node: u32) -> bool {
+        let (call, now) = (self.case.call, self.case.started.time);
+        let is_waiting = |other: &&Case<'_>| {
+            other.started < self.case.started
+                && other.call.may_reach(node)
+                && (other.call.handler.locks || !other.call.handler.releases)
+                && other.called.ended.is_none_or(|ended| ended.time > now)
+                && other.runs_at(node).all(|run| run.ended.is_none_or(|ended| ended.time > now))
+        };
+        let work: Duration = self.cases.iter().filter(is_waiting).map(|other| other.call.handler.pause).sum();
+        call.may_reach(node)
+            && call.timeout().is_some_and(|timeout| work >= timeout.mul_f64(HOPELESS_WAIT_SHARE))
     }
 
     /// Whether `other` is under way now, and then misses its deadline because it gets its turn at a node of this call too late.
