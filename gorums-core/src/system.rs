@@ -173,7 +173,7 @@ impl System {
     ///
     /// 1. The server stops accepting connections. Its handlers may finish and reply within its [drain
     ///    timeout](crate::ServerBuilder::drain_timeout).
-    /// 2. Requests that arrived over the configuration may finish and reply. These are this member's calls to itself,
+    /// 2. Requests received on the configuration's connections are drained. These are this member's calls to itself,
     ///    and other members' calls on their [`peers`](Self::peers). This step does not wait for later requests. It is
     ///    limited by the configuration's [drain timeout](crate::ConfigurationBuilder::drain_timeout), and never exceeds
     ///    10 s.

@@ -54,7 +54,7 @@ pub const FEATURE_BACKLOG: &str = "backlog";
 pub const BACKLOG_CREDIT: &str = "gorums.BacklogCredit";
 
 /// The method name for the message that reports how long requests wait at its sender, and why. See `wire/load.rs` for
-/// the fields. Its sequence number is 0.
+/// the fields. The message has sequence number 0.
 pub const LOAD: &str = "gorums.Load";
 
 /// The response header in which an overloaded server sends an initial [`LOAD`] in base64, so that a client learns of

@@ -202,7 +202,7 @@ impl CallType {
         format!("{article} {}", self.name())
     }
 
-    /// The intended target of its calls.
+    /// Returns the intended target for calls of this type.
     pub fn target(self) -> Target {
         match self {
             Self::Rpc | Self::Unicast | Self::Upload | Self::StreamingRpc => Target::Node,

@@ -32,7 +32,7 @@ pub enum QuorumErrorKind {
     /// The quorum is out of reach: too many nodes have failed, or there were never enough.
     Incomplete,
     /// The deadline passed first. This kind is also used if the call fails after the last attempt on a node hits its
-    /// `attempt_timeout`. If only a handler's nested call times out, that node fails with a `DEADLINE_EXCEEDED` status
+    /// `attempt_timeout`. If a handler's nested call times out, the handler's node fails with a `DEADLINE_EXCEEDED` status
     /// instead.
     DeadlineExceeded,
     /// The call was cancelled first.
