@@ -149,16 +149,21 @@ impl Causes<'_> {
                 || !plan.is_calm && plan.nodes().any(|node| self.would_expire_in_queue(node)))
     }
 
-    /// Whether the work waiting at `node` would use up this call's timeout. A fault can end the waiting calls before any of
-    /// them expires, so this looks at their planned durations instead of their outcomes.
+    /// Whether the calls ahead of this one on its stream to `node` would have used up its timeout, if a fault had not ended
+    /// them before any could expire.
     fn would_expire_in_queue(&self, node: u32) -> bool {
         let (call, now) = (self.case.call, self.case.started.time);
+        let is_cut_off = |error: &NodeError| {
+            error.node() == node
+                && matches!(error.kind(), NodeErrorKind::ConnectionLost | NodeErrorKind::Unavailable)
+        };
         let is_waiting = |other: &&Case<'_>| {
             other.started < self.case.started
-                && other.call.may_reach(node)
+                && (other.call.client, other.call.options.order_key) == (call.client, call.options.order_key)
+                && other.errors().any(is_cut_off)
                 && (other.call.handler.locks || !other.call.handler.releases)
                 && other.called.ended.is_none_or(|ended| ended.time > now)
-                && other.runs_at(node).all(|run| run.ended.is_none_or(|ended| ended.time > now))
+                && other.runs_at(node).all(|run| run.started.time > now)
         };
         let work: Duration = self.cases.iter().filter(is_waiting).map(|other| other.call.handler.pause).sum();
         call.may_reach(node)
