@@ -305,8 +305,8 @@ impl ServerBuilder {
     ///
     /// A peer may hold only as much memory as remains free, which caps it at half the limit. Beyond that, its requests
     /// fail with `RESOURCE_EXHAUSTED`, and their handlers do not run. If replies or partial messages use up the rest,
-    /// the largest consumer is disconnected. Leave headroom: each stream counts as 32 KiB, and an upload may run 16 MiB
-    /// ahead of its handler.
+    /// the largest consumer is disconnected. Leave headroom: each stream counts as 32 KiB, an upload may run 16 MiB
+    /// ahead of its handler, and a message occupies up to twice its size while `bytes_per_second` throttles it.
     #[must_use]
     pub fn max_peer_memory(mut self, bytes: usize) -> Self {
         self.limits.memory = Some(bytes);

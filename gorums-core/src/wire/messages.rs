@@ -116,10 +116,9 @@ impl Messages {
         Ok(())
     }
 
-    /// Returns the memory needed for the buffered data plus `pending` bytes that have arrived but not been added yet.
-    /// Those bytes will fill the space reserved for the partial message, so the overlap counts only once.
-    pub(crate) fn memory_with(&self, pending: usize) -> usize {
-        (self.partial.len() + self.piece.len() + pending).max(self.partial.capacity())
+    /// The memory for data that was added, and not yet cut into messages.
+    pub(crate) fn buffered(&self) -> usize {
+        self.piece.len() + self.partial.capacity()
     }
 
     /// Frees the memory that is kept for the next long message.

@@ -156,19 +156,22 @@ async fn a_peer_that_stays_just_below_the_limit_does_not_starve_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_throttled_message_counts_once() {
+async fn a_throttled_message_counts_at_most_twice_until_it_is_complete() {
     for world in World::own_and_mounted() {
         let limits = PeerLimits::new().bytes_per_second(200_000);
-        let server = Server::builder().peer_limits(limits).max_peer_memory(3 * MIB);
+        let server = Server::builder().peer_limits(limits).max_peer_memory(8 * MIB);
         let [first, sender, _third] = start(&world, server).await;
         let _large = sender.node(1).hoard(vec![0; MIB].into()).timeout(60 * SECOND).send();
         // The message takes over 4 s to arrive, and its handler then keeps it.
+        let mut memory = Vec::new();
         for _ in 0..20 {
             sleep(300 * MS).await;
             sender.node(1).with_order_key(1).who(0).await.unwrap();
-            let memory = first.system.server().stats().peer_memory;
-            assert!((MIB..MIB + MIB / 4).contains(&memory), "{memory}");
+            memory.push(first.system.server().stats().peer_memory);
         }
+        // Both the throttle and the reassembly buffer have allocated memory for it.
+        assert!((3 * MIB / 2..2 * MIB).contains(memory.iter().max().unwrap()), "{memory:?}");
+        assert!((MIB..MIB + MIB / 4).contains(memory.last().unwrap()), "{memory:?}");
     }
 }
 

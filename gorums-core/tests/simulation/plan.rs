@@ -165,7 +165,7 @@ pub struct Plan {
     pub minority: Vec<u32>,
     /// Its calls are enough to reach `max_peer_memory`, or `bytes_per_second`.
     can_fill_memory: bool,
-    can_be_throttled: bool,
+    pub can_be_throttled: bool,
 }
 
 /// Calls that start at the same moment, in this order.
@@ -230,9 +230,11 @@ impl Plan {
         };
         let bytes = total(Call::request_bytes) + (self.nested_requests() + self.plain_calls()) * ENVELOPE;
         let memory = total(Call::memory) + self.stream_memory();
+        let reassembly = total(Call::longest_request);
         let limits = &mut self.swarm.limits;
         limits.bytes_per_second = limits.bytes_per_second.map(|rate| rate.max(bytes / THROTTLED_SECONDS));
         self.can_be_throttled = limits.bytes_per_second.is_some_and(|rate| bytes > rate);
+        let memory = memory + if self.can_be_throttled { reassembly } else { 0 };
         self.can_fill_memory = limits.memory.is_some_and(|limit| memory > limit / 2);
     }
 

@@ -152,9 +152,9 @@ impl Network {
         let Some(throttle) = &mut *self.throttle else { return };
         throttle.charge_buffer_bytes(|held| {
             self.incoming_messages.release_spare();
-            let pending = held + self.duplex.unread(self.unreleased_window_bytes + held);
-            let incoming =
-                self.incoming_messages.memory_with(pending) + router.outbox().flows().unread_bytes();
+            let incoming = self.duplex.unread(self.unreleased_window_bytes + held)
+                + self.incoming_messages.buffered()
+                + router.outbox().flows().unread_bytes();
             incoming + router.outbox().len() + self.outgoing_batch.len()
         });
     }

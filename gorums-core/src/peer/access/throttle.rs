@@ -64,15 +64,15 @@ impl Throttle {
             },
         };
         // The data may now be charged as requests. The driver measures the buffers again after it has sent.
-        self.charge_buffer_bytes(|held| held);
+        self.charge_buffer_bytes(|_| 0);
         Poll::Ready(Ok(Some(Received::Data(data))))
     }
 
     /// Records the size of the stream's buffers, if memory is limited. `measure` gets the number of bytes that are held
-    /// here, and returns the size of all buffers, including those bytes.
+    /// here, and returns the size of all other buffers.
     pub(crate) fn charge_buffer_bytes(&mut self, measure: impl FnOnce(usize) -> usize) {
         if let Some(buffers) = &mut self.buffer_charge {
-            buffers.set_bytes(STREAM_OVERHEAD + measure(self.held.len()));
+            buffers.set_bytes(STREAM_OVERHEAD + self.held.len() + measure(self.held.len()));
         }
     }
 

@@ -150,9 +150,9 @@ impl<'a> Load<'a> {
     /// A nested call fails only with the call of its handler, or by a limit that it can have met.
     pub fn judge_nested(&self, failure: &NestedFailure, verdict: &mut Verdict) {
         let NestedFailure { call, kind, time, errors } = failure;
-        // A member dials the others before they listen. That must not fail its call, but if the call is cancelled or
-        // times out before the next dial has finished, the error lists them as unavailable.
-        let is_interrupted_at_startup = *kind != QuorumErrorKind::Incomplete
+        // A member dials the others before they listen. That must not fail its call, but if the call is cancelled
+        // before the next dial has finished, the error lists them as unavailable.
+        let is_cancelled_at_startup = *kind == QuorumErrorKind::Cancelled
             && self.plan.swarm.has(Feature::Members)
             && *time.end() <= self.plan.swarm.limits.backoff.initial + CALM_DIAL;
         let is_relay_refused = matches!(call, Nested::Relay)
@@ -160,7 +160,7 @@ impl<'a> Load<'a> {
         let is_explained = |error: &NodeError| match (error.kind(), error.status().map(Status::code)) {
             (NodeErrorKind::DeadlineExceeded | NodeErrorKind::Cancelled, _)
             | (_, Some(Code::DeadlineExceeded | Code::Cancelled)) => true,
-            (NodeErrorKind::Unavailable, _) if is_interrupted_at_startup => true,
+            (NodeErrorKind::Unavailable, _) if is_cancelled_at_startup => true,
             (NodeErrorKind::Overloaded, _) => self.plan.has_admission_control(),
             // A relay passes on the code of its failed quorum, or the second of these if its nodes disagree.
             (_, Some(Code::ResourceExhausted | Code::Unavailable)) if is_relay_refused => true,
@@ -199,7 +199,10 @@ impl Demand {
         // The reply still has to leave, which a fault can delay for any time.
         let freed = if case.plan.is_calm { freed.saturating_add(SECOND) } else { Duration::MAX };
         let (client, started) = (Some(call.client), case.started.time);
-        Self { client, started, arrived, freed, requests, memory: requests * call.memory(&case.plan.swarm) }
+        // A throttled message occupies both the throttle and the reassembly buffer.
+        let reassembly = if case.plan.can_be_throttled { call.longest_request(&case.plan.swarm) } else { 0 };
+        let memory = requests * (call.memory(&case.plan.swarm) + reassembly);
+        Self { client, started, arrived, freed, requests, memory }
     }
 }
 
