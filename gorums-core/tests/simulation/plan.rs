@@ -165,7 +165,7 @@ pub struct Plan {
     pub minority: Vec<u32>,
     /// Its calls are enough to reach `max_peer_memory`, or `bytes_per_second`.
     can_fill_memory: bool,
-    pub can_be_throttled: bool,
+    can_be_throttled: bool,
 }
 
 /// Calls that start at the same moment, in this order.
@@ -224,18 +224,23 @@ impl Plan {
 
     /// Finds out which limits the calls can reach, and raises a rate at which they would take too long.
     fn weigh_calls(&mut self) {
-        let total = |weight: fn(&Call, &Swarm) -> usize| -> usize {
+        let total = |weight: &dyn Fn(&Call) -> usize| -> usize {
             let attempts = |call: &Call| call.options.retry.map_or(1, |retries| retries.attempts as usize);
-            self.calls.iter().map(|call| attempts(call) * weight(call, &self.swarm)).sum()
+            self.calls.iter().map(|call| attempts(call) * weight(call)).sum()
         };
-        let bytes = total(Call::request_bytes) + (self.nested_requests() + self.plain_calls()) * ENVELOPE;
-        let memory = total(Call::memory) + self.stream_memory();
-        let reassembly = total(Call::longest_request);
+        let bytes = total(&|call| call.request_bytes(&self.swarm))
+            + (self.nested_requests() + self.plain_calls()) * ENVELOPE;
         let limits = &mut self.swarm.limits;
         limits.bytes_per_second = limits.bytes_per_second.map(|rate| rate.max(bytes / THROTTLED_SECONDS));
         self.can_be_throttled = limits.bytes_per_second.is_some_and(|rate| bytes > rate);
-        let memory = memory + if self.can_be_throttled { reassembly } else { 0 };
-        self.can_fill_memory = limits.memory.is_some_and(|limit| memory > limit / 2);
+        let memory = total(&|call| self.call_memory(call)) + self.stream_memory();
+        self.can_fill_memory = self.swarm.limits.memory.is_some_and(|limit| memory > limit / 2);
+    }
+
+    /// The most memory that a node counts for one attempt. A throttled message also occupies the reassembly buffer.
+    pub fn call_memory(&self, call: &Call) -> usize {
+        let reassembly = if self.can_be_throttled { call.longest_request(&self.swarm) } else { 0 };
+        call.memory(&self.swarm) + reassembly
     }
 
     /// No stream breaks.

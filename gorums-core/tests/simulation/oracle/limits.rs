@@ -199,10 +199,7 @@ impl Demand {
         // The reply still has to leave, which a fault can delay for any time.
         let freed = if case.plan.is_calm { freed.saturating_add(SECOND) } else { Duration::MAX };
         let (client, started) = (Some(call.client), case.started.time);
-        // A throttled message occupies both the throttle and the reassembly buffer.
-        let reassembly = if case.plan.can_be_throttled { call.longest_request(&case.plan.swarm) } else { 0 };
-        let memory = requests * (call.memory(&case.plan.swarm) + reassembly);
-        Self { client, started, arrived, freed, requests, memory }
+        Self { client, started, arrived, freed, requests, memory: requests * case.plan.call_memory(call) }
     }
 }
 

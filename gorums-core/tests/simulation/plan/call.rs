@@ -298,7 +298,7 @@ impl Call {
             + self.options.metadata_size
     }
 
-    /// The most memory that a node holds for one attempt.
+    /// The most memory that a node holds for one attempt, without throttling.
     pub fn memory(&self, swarm: &Swarm) -> usize {
         let replies = if let Shape::Stream { updates, .. } = self.shape { updates } else { 1 };
         self.request_bytes(swarm) + replies * (self.handler.reply_size + ENVELOPE) + REQUEST_MEMORY
