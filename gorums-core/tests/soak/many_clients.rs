@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::common::{NOTE, OnConfiguration, OnNode, SAFE, Test, service_fn, text, within};
-use crate::tools::{MS, SECOND, is_soak, length, report, resident_bytes};
+use crate::tools::{MS, SECOND, length, report, resident_bytes};
 use futures_util::stream::select;
 use gorums_core::testing::{Faults, Network, Proxy, Traffic};
 use gorums_core::{Configuration, NodeErrorKind, Replies, Server, ServerHandle, ServerStats, Service};
@@ -195,9 +195,6 @@ async fn half_of_a_thousand_clients_vanish_in_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn half_of_a_thousand_clients_vanish_over_tcp() {
-    if !is_soak() {
-        return;
-    }
     let took = half_vanish(World::over_tcp().await, 1_000).await;
     report("1,000 clients over TCP, of which 500 vanish", &format!("gone from all tables after {took:.1?}"));
 }

@@ -28,15 +28,13 @@ async fn calls_without_a_deadline_end_whose_handlers_hang() {
     never_answered(RELEASE_AND_HANG, cluster_in_memory().await, "all handlers hang, simulated").await;
 }
 
-/// The same over TCP, with the real clock: only in the long run.
+/// The same over TCP, with the real clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_over_tcp() {
     let _alone = alone().await;
-    if is_soak() {
-        never_answered(HANG, over_tcp(3).await.0, "the first handler hangs, over TCP").await;
-        never_answered(RELEASE_AND_HANG, over_tcp(3).await.0, "all handlers hang, over TCP").await;
-    }
+    never_answered(HANG, over_tcp(3).await.0, "the first handler hangs, over TCP").await;
+    never_answered(RELEASE_AND_HANG, over_tcp(3).await.0, "all handlers hang, over TCP").await;
 }
 
 async fn cluster_in_memory() -> Cluster {
