@@ -65,7 +65,7 @@
 //!   `method_name` and `service_name` resolve such clashes.
 //! - **In a `mixed_service`, a path must name the service or the method**, because a converted method bypasses tonic's
 //!   interceptors. A method whose name would clash is not converted.
-//! - **A setting never fails because of an imported service.** Its errors become warnings.
+//! - **A setting never fails because of an imported service.** Such errors are reported as warnings.
 //!
 //! # Plain gRPC services
 //!

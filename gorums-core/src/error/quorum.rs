@@ -153,7 +153,7 @@ impl QuorumError {
         (!nodes.is_empty()).then(|| nodes.swap_remove(0))
     }
 
-    /// Classifies this error by how to handle it.
+    /// Classifies this error according to how it should be handled.
     ///
     /// A timeout is transient. If the quorum was out of reach, the class comes from the failures that must be resolved
     /// to make a quorum possible. For example, if two of three nodes have stepped down and the third is down, a

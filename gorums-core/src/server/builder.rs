@@ -321,8 +321,10 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets how long a connection may stay open without a stream. Defaults to 5 s. A gorums client always keeps a
-    /// stream open.
+    /// Sets how long a connection may stay open without a stream. Defaults to 5 s, or to no limit with
+    /// `plain_grpc_like_tonic`. A gorums client always keeps a stream open.
+    ///
+    /// A server with gRPC services first sends GOAWAY, and then allows the same time again for the client to close.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.options.idle_timeout = timeout;

@@ -367,7 +367,8 @@ impl Cluster {
     /// outside a handler counts as the test's, even in a task spawned by a handler.
     ///
     /// Also panics if calls are still in flight, or if handlers, connections or tasks remain 10 s after everything was
-    /// closed. This covers all tasks on the runtime, so the test must end its own first.
+    /// closed. The runtime's task count must return to its value when the cluster was created, so stop any tasks that
+    /// the test has spawned since then.
     pub async fn finish(self) {
         self.boxed_finish().await;
     }

@@ -25,7 +25,7 @@ const MAX_LEN: usize = 1 << 30;
 /// all crashes lose every unsynced write. The rest keep a random subset of the unsynced 512-byte sectors.
 /// [`Simulation::realistic_disks`](super::Simulation::realistic_disks) adds more failure modes.
 ///
-/// After a crash, all I/O on old handles fails. Changes also fail if the file would exceed 1 GiB.
+/// After a crash, all I/O on old handles fails. So does any operation that would grow the file beyond 1 GiB.
 #[derive(Clone, Default)]
 pub struct File {
     content: Arc<Mutex<Content>>,

@@ -50,7 +50,8 @@ impl Sim {
     /// Adds the node with this id, and starts it when the script next waits.
     ///
     /// `program` runs every time the node starts. State that it captures survives a crash, like a disk; state that it
-    /// creates is lost. When it returns, the host stops with all its tasks, like a process.
+    /// creates is lost. When it returns, the host stops with all its tasks, like a process. If it returns an error,
+    /// the simulation fails.
     ///
     /// # Panics
     ///
