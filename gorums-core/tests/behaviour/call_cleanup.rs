@@ -22,6 +22,14 @@ async fn with_one_down() -> (Cluster, Configuration) {
     (cluster, builder.connect_lazy().unwrap())
 }
 
+/// Like [`with_one_down`], but in memory, so that the live nodes can reply on a paused clock.
+async fn in_memory_with_one_down() -> (gorums_core::testing::Cluster, Configuration) {
+    let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
+    cluster.kill(3).await;
+    let configuration = cluster.configuration();
+    (cluster, configuration)
+}
+
 /// Fills the queue of the third node, which is down, with messages for which nobody waits. Gives how many have room.
 fn full(configuration: &Configuration, timeout: Duration) -> (Configuration, u64) {
     let down = configuration.take(3).without([1, 2]);
@@ -44,9 +52,9 @@ async fn nothing_is_left(configuration: &Configuration) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_success() {
-    let (_cluster, configuration) = with_one_down().await;
+    let (_cluster, configuration) = in_memory_with_one_down().await;
     let call = configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).timeout(SHORT);
     call.majority().await.unwrap();
     assert_eq!(configuration.pending(), 0);
@@ -55,9 +63,9 @@ async fn after_success() {
     nothing_is_left(&configuration).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_a_deadline() {
-    let (_cluster, configuration) = with_one_down().await;
+    let (_cluster, configuration) = in_memory_with_one_down().await;
     let call = configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).timeout(SHORT);
     let error = call.all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
