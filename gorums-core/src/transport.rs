@@ -73,6 +73,9 @@ const MAX_UNSEEN_RESETS: usize = 1024;
 /// connection at the 1,025th, unless it still remembers the stream. So it remembers this many, for this long.
 const MAX_REMEMBERED_RESETS: usize = 1 << 16;
 const RESET_MEMORY: Duration = Duration::from_secs(4);
+/// h2 measures this time on the real clock, so any finite value would make a simulation depend on the machine's speed.
+#[cfg(feature = "testing")]
+const SIMULATED_RESET_MEMORY: Duration = Duration::MAX;
 
 /// The settings of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -166,7 +169,12 @@ pub(crate) async fn connect(
     let (io, activity) = watch(io, security.is_plain());
     let Secured { io, certificates } = security.secure(io, address, node).await?;
     let (socket, io) = Socket::new(io, Side::Client, options.lean_frames);
-    let (requests, mut connection) = h2::client::Builder::new()
+    let mut builder = h2::client::Builder::new();
+    #[cfg(feature = "testing")]
+    if crate::probe::observer().is_some() {
+        builder.reset_stream_duration(SIMULATED_RESET_MEMORY);
+    }
+    let (requests, mut connection) = builder
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME)
@@ -233,6 +241,10 @@ pub(crate) async fn accept(
         let delivery = Delivery::default();
         io = delivery.count_writes(io);
         grpc_client = Some((delivery, times));
+    }
+    #[cfg(feature = "testing")]
+    if crate::probe::observer().is_some() {
+        builder.reset_stream_duration(SIMULATED_RESET_MEMORY);
     }
     let (socket, io) = Socket::new(io, Side::Server { max_streams }, options.lean_frames);
     let mut connection = builder

@@ -16,6 +16,7 @@ use crate::http2::Http2;
 use crate::nested::{Members, Pong, ProbeServer, RelayServer};
 use crate::plan::{BUSY, Feature, Route, limits};
 use crate::record::Scene;
+use crate::resets::ResetFilter;
 use crate::service::Replica;
 use crate::{SECOND, builders};
 
@@ -147,7 +148,8 @@ async fn send_raw(host: &Host, node: &str, noise: Bytes) -> sim::Result {
 
 /// A node stream with a message that is no envelope.
 async fn send_on_stream(host: &Host, node: &str, noise: Bytes) -> sim::Result {
-    let (mut sender, connection) = h2::client::handshake(host.connect(node.into()).await?).await?;
+    let (mut sender, connection) =
+        h2::client::handshake(ResetFilter(host.connect(node.into()).await?)).await?;
     let request = http::Request::post(format!("http://{node}{}", gorums::wire::NODE_STREAM));
     let (response, mut stream) =
         sender.send_request(request.header("content-type", "application/grpc").body(())?, false)?;

@@ -17,6 +17,8 @@ use tokio::sync::Notify;
 use tonic::body::Body;
 use tower_service::Service;
 
+use crate::resets::ResetFilter;
+
 /// As the guide advises. Otherwise the streams of all order keys share a window of 1 MiB.
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
@@ -48,7 +50,8 @@ impl Http2 {
                 let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
                 builder.timer(TokioTimer::new()).initial_connection_window_size(CONNECTION_WINDOW);
                 builder.keep_alive_interval(this.keepalive.0).keep_alive_timeout(this.keepalive.1);
-                let handshake = builder.keep_alive_while_idle(true).handshake(TokioIo::new(backend));
+                let handshake =
+                    builder.keep_alive_while_idle(true).handshake(TokioIo::new(ResetFilter(backend)));
                 let Ok((sender, backend)) = handshake.await else { return };
                 tokio::spawn(backend);
                 let broken = Arc::new(Notify::new());
@@ -74,7 +77,7 @@ impl Http2 {
         // The real date would change the length of the headers.
         builder.auto_date_header(false);
         let service = service_fn(move |request| respond(request).map(Ok::<_, Infallible>));
-        let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), service));
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(ResetFilter(connection)), service));
         tokio::select! {
             biased;
             _ = &mut connection => return,

@@ -26,6 +26,7 @@ mod plan;
 mod record;
 mod recovery;
 mod redial;
+mod resets;
 mod revocation;
 mod service;
 #[path = "../common/tonic_client.rs"]

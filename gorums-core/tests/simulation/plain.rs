@@ -18,6 +18,7 @@ use crate::messages::Refusal;
 use crate::oracle::{INCOMPLETE_STREAM, NOT_EQUAL, UNEXPLAINED};
 use crate::plan::BUSY;
 use crate::record::Scene;
+use crate::resets::ResetFilter;
 use crate::{MS, SECOND, tonic_client};
 
 pub const PLAIN_CALLS: usize = 8;
@@ -94,7 +95,7 @@ impl Front for Clerk {
 
 pub async fn run(host: &Host, scene: &Scene) -> sim::Result {
     let node = number(1..=scene.plan.routes.len()) as u32;
-    let channel = tonic_client::channel(host.clone(), &scene.plan.address(node));
+    let channel = tonic_client::channel(ResetFilter::connector(host), &scene.plan.address(node));
     join_all((0..PLAIN_CALLS as u64).map(|call| call_and_judge(scene, &channel, call))).await;
     Ok(())
 }

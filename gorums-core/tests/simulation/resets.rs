@@ -1,0 +1,129 @@
+//! Keeps h2's use of the real clock from changing a run.
+//!
+//! After resetting a stream, h2 ignores frames for it for one second of real time. From then on, it answers them with
+//! another reset, so a slow machine sends frames that a fast one does not. gorums turns that timeout off in a simulation.
+//! hyper's server and tonic's client have no such setting, so the third-party hosts drop the extra frames instead.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::TryFutureExt;
+use gorums::testing::sim::{self, Host, Simulation};
+use gorums::{BoxedIo, Connector, Server};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::time::timeout;
+
+use crate::http2::Http2;
+use crate::{MS, SECOND};
+
+/// An `RST_STREAM` frame consists of this prefix, a stream id and an error code (RFC 9113, section 6.4).
+const RESET_PREFIX: [u8; 5] = [0, 0, 4, 3, 0];
+const RESET_LEN: usize = 13;
+const STREAM_CLOSED: [u8; 4] = [0, 0, 0, 5];
+
+/// A connection that drops outgoing `STREAM_CLOSED` resets. It matches them by their bytes, which no payload in these
+/// tests contains.
+pub struct ResetFilter(pub BoxedIo);
+
+impl ResetFilter {
+    pub fn connector(host: &Host) -> impl Connector {
+        let host = host.clone();
+        move |address: Arc<str>| host.connect(address).map_ok(Self)
+    }
+}
+
+impl AsyncWrite for ResetFilter {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if bufs.iter().all(|buf| buf.is_empty()) {
+            return Poll::Ready(Ok(0));
+        }
+        // h2 encodes frames into the first buffer. The others hold only a large payload.
+        let (frames, payload) = (&bufs[0], &bufs[1..]);
+        let is_extra = |frame: &[u8]| frame.starts_with(&RESET_PREFIX) && frame.ends_with(&STREAM_CLOSED);
+        let Some(start) = frames.windows(RESET_LEN).position(is_extra) else {
+            return Pin::new(&mut self.0).poll_write_vectored(cx, bufs);
+        };
+        // The remaining bytes go out in one write, because each write draws its own latency.
+        let kept = [&frames[..start], &frames[start + RESET_LEN..]].concat();
+        let written = ready!(self.poll_write_vectored(cx, &[&[IoSlice::new(&kept)], payload].concat()))?;
+        Poll::Ready(Ok(if written < start { written } else { written + RESET_LEN }))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+impl AsyncRead for ResetFilter {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buf)
+    }
+}
+
+#[test]
+fn a_server_ignores_late_data_on_a_slow_machine() {
+    check_late_data(async |host| host.serve(Server::builder()).await);
+}
+
+#[test]
+fn a_mounted_server_ignores_late_data_on_a_slow_machine() {
+    check_late_data(async |host| {
+        let http2 = Http2 { keepalive: (10 * SECOND, SECOND), go_away: Arc::default() };
+        http2.host(&host, Server::builder().mount()?).await
+    });
+}
+
+fn check_late_data(serve: impl AsyncFn(Host) -> sim::Result + Copy + Send + Sync + 'static) {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    // `POST /` on stream 1, which the server rejects, and one byte of its body.
+    const HEADERS: &[u8] = b"\0\0\x03\x01\x04\0\0\0\x01\x83\x86\x84";
+    const DATA: &[u8] = b"\0\0\x01\0\0\0\0\0\x01x";
+
+    Simulation::new().fixed_seeds(1..2).shrink(false).run(async move |sim| {
+        let address = sim.node(1, serve).address();
+        sim.client("client", async move |host| {
+            let mut connection = host.connect(address.as_str().into()).await?;
+            let response = exchange(&mut connection, &[PREFACE, HEADERS].concat()).await?;
+            assert!(
+                response.windows(RESET_LEN).any(|frame| frame.starts_with(&RESET_PREFIX)),
+                "{response:?}"
+            );
+            // No virtual time passes.
+            std::thread::sleep(SECOND + MS);
+            assert_eq!(exchange(&mut connection, DATA).await?, b"");
+            Ok(())
+        })
+        .finished()
+        .await;
+    });
+}
+
+/// Sends `request`, and returns everything that arrives within a few round trips.
+async fn exchange(connection: &mut BoxedIo, request: &[u8]) -> io::Result<Vec<u8>> {
+    connection.write_all(request).await?;
+    let mut response = Vec::new();
+    timeout(100 * MS, connection.read_to_end(&mut response)).await.expect_err("the connection stays open");
+    Ok(response)
+}
