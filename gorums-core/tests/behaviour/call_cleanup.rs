@@ -7,7 +7,10 @@ use crate::common::{
 };
 use futures_util::FutureExt;
 use gorums_core::testing::Traffic;
-use gorums_core::{Backoff, CallOptions, Configuration, NodeErrorKind, Overflow, QuorumErrorKind, Retry};
+use gorums_core::{
+    Backoff, CallOptions, Configuration, ConfigurationBuilder, NodeErrorKind, Overflow, QuorumErrorKind,
+    Retry,
+};
 
 const SHORT: Duration = Duration::from_millis(100);
 
@@ -17,16 +20,20 @@ async fn with_one_down() -> (Cluster, Configuration) {
     // Not a port that was free a moment ago: a server of another test may get it.
     let nobody = "127.0.0.1:1".to_owned();
     let addresses = cluster.addresses.iter().map(ToString::to_string).chain([nobody]);
-    let often = Backoff { initial: Duration::from_millis(5), max: Duration::from_millis(5) };
-    let builder = Configuration::builder().nodes(addresses).backoff(often).queue_limit(16 << 10);
+    let builder = small_limits(Configuration::builder().nodes(addresses));
     (cluster, builder.connect_lazy().unwrap())
+}
+
+fn small_limits(builder: ConfigurationBuilder) -> ConfigurationBuilder {
+    let often = Backoff { initial: Duration::from_millis(5), max: Duration::from_millis(5) };
+    builder.backoff(often).queue_limit(16 << 10)
 }
 
 /// Like [`with_one_down`], but in memory, so that the live nodes can reply on a paused clock.
 async fn in_memory_with_one_down() -> (gorums_core::testing::Cluster, Configuration) {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
     cluster.kill(3).await;
-    let configuration = cluster.configuration();
+    let configuration = cluster.configure(small_limits).unwrap();
     (cluster, configuration)
 }
 
