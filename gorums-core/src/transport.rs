@@ -73,7 +73,7 @@ const MAX_UNSEEN_RESETS: usize = 1024;
 /// connection at the 1,025th, unless it still remembers the stream. So it remembers this many, for this long.
 const MAX_REMEMBERED_RESETS: usize = 1 << 16;
 const RESET_MEMORY: Duration = Duration::from_secs(4);
-/// h2 measures this time on the real clock, so any finite value would make a simulation depend on the machine's speed.
+/// h2 expires resets on the real clock, so they must never expire in a simulation. Their number must then be unlimited too.
 #[cfg(feature = "testing")]
 const SIMULATED_RESET_MEMORY: Duration = Duration::MAX;
 
@@ -172,7 +172,7 @@ pub(crate) async fn connect(
     let mut builder = h2::client::Builder::new();
     #[cfg(feature = "testing")]
     if crate::probe::observer().is_some() {
-        builder.reset_stream_duration(SIMULATED_RESET_MEMORY);
+        builder.reset_stream_duration(SIMULATED_RESET_MEMORY).max_concurrent_reset_streams(usize::MAX);
     }
     let (requests, mut connection) = builder
         .initial_window_size(STREAM_WINDOW)
@@ -244,7 +244,7 @@ pub(crate) async fn accept(
     }
     #[cfg(feature = "testing")]
     if crate::probe::observer().is_some() {
-        builder.reset_stream_duration(SIMULATED_RESET_MEMORY);
+        builder.reset_stream_duration(SIMULATED_RESET_MEMORY).max_concurrent_reset_streams(usize::MAX);
     }
     let (socket, io) = Socket::new(io, Side::Server { max_streams }, options.lean_frames);
     let mut connection = builder

@@ -50,8 +50,9 @@ impl Http2 {
                 let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
                 builder.timer(TokioTimer::new()).initial_connection_window_size(CONNECTION_WINDOW);
                 builder.keep_alive_interval(this.keepalive.0).keep_alive_timeout(this.keepalive.1);
-                let handshake =
-                    builder.keep_alive_while_idle(true).handshake(TokioIo::new(ResetFilter(backend)));
+                // See the `resets` module.
+                builder.reset_stream_duration(Duration::MAX).max_concurrent_reset_streams(usize::MAX);
+                let handshake = builder.keep_alive_while_idle(true).handshake(TokioIo::new(backend));
                 let Ok((sender, backend)) = handshake.await else { return };
                 tokio::spawn(backend);
                 let broken = Arc::new(Notify::new());

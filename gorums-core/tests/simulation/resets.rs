@@ -1,8 +1,9 @@
-//! Keeps h2's use of the real clock from changing a run.
+//! Hides the extra frames that h2 sends on a slow machine.
 //!
-//! After resetting a stream, h2 ignores frames for it for one second of real time. From then on, it answers them with
-//! another reset, so a slow machine sends frames that a fast one does not. gorums turns that timeout off in a simulation.
-//! hyper's server and tonic's client have no such setting, so the third-party hosts drop the extra frames instead.
+//! After resetting a stream, h2 ignores frames for it for one second of real time. It answers a later frame with another
+//! reset. gorums turns that timeout off in a simulation. hyper's server and tonic's client have no such setting, so their
+//! hosts drop the extra resets instead. h2 still does the work of sending them, so a run with such a host can, rarely,
+//! diverge if it takes more than a second.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -53,7 +54,7 @@ impl AsyncWrite for ResetFilter {
         let Some(start) = frames.windows(RESET_LEN).position(is_extra) else {
             return Pin::new(&mut self.0).poll_write_vectored(cx, bufs);
         };
-        // The remaining bytes go out in one write, because each write draws its own latency.
+        // The remaining bytes go out in one write, as they would without the reset.
         let kept = [&frames[..start], &frames[start + RESET_LEN..]].concat();
         let written = ready!(self.poll_write_vectored(cx, &[&[IoSlice::new(&kept)], payload].concat()))?;
         Poll::Ready(Ok(if written < start { written } else { written + RESET_LEN }))
@@ -97,19 +98,21 @@ fn a_mounted_server_ignores_late_data_on_a_slow_machine() {
 
 fn check_late_data(serve: impl AsyncFn(Host) -> sim::Result + Copy + Send + Sync + 'static) {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    // `POST /` on stream 1, which the server rejects, and one byte of its body.
-    const HEADERS: &[u8] = b"\0\0\x03\x01\x04\0\0\0\x01\x83\x86\x84";
-    const DATA: &[u8] = b"\0\0\x01\0\0\0\0\0\x01x";
+    // Client streams have odd ids, so this is one stream more than the 50 that h2 remembers by default.
+    const LAST_STREAM: u8 = 101;
+    const DATA: &[u8] = &[0, 0, 1, 0, 0, 0, 0, 0, LAST_STREAM, b'x'];
 
     Simulation::new().fixed_seeds(1..2).shrink(false).run(async move |sim| {
         let address = sim.node(1, serve).address();
         sim.client("client", async move |host| {
             let mut connection = host.connect(address.as_str().into()).await?;
-            let response = exchange(&mut connection, &[PREFACE, HEADERS].concat()).await?;
-            assert!(
-                response.windows(RESET_LEN).any(|frame| frame.starts_with(&RESET_PREFIX)),
-                "{response:?}"
-            );
+            connection.write_all(PREFACE).await?;
+            for stream in (1..=LAST_STREAM).step_by(2) {
+                // The headers of `POST /`, which the server rejects.
+                let headers = [0, 0, 3, 1, 4, 0, 0, 0, stream, 0x83, 0x86, 0x84];
+                let response = exchange(&mut connection, &headers).await?;
+                assert!(response.windows(RESET_LEN).any(|frame| frame.starts_with(&RESET_PREFIX)));
+            }
             // No virtual time passes.
             std::thread::sleep(SECOND + MS);
             assert_eq!(exchange(&mut connection, DATA).await?, b"");
@@ -124,6 +127,6 @@ fn check_late_data(serve: impl AsyncFn(Host) -> sim::Result + Copy + Send + Sync
 async fn exchange(connection: &mut BoxedIo, request: &[u8]) -> io::Result<Vec<u8>> {
     connection.write_all(request).await?;
     let mut response = Vec::new();
-    timeout(100 * MS, connection.read_to_end(&mut response)).await.expect_err("the connection stays open");
+    timeout(50 * MS, connection.read_to_end(&mut response)).await.expect_err("the connection stays open");
     Ok(response)
 }
