@@ -264,12 +264,8 @@ async fn clients_share_a_server_fairly() {
 async fn calls_that_are_sent_ahead_succeed() {
     let _alone = alone().await;
     let stores = Stores::start().await;
-    let start_call = |_| {
-        let call = stores.configuration.quorum_call(&WRITE, value(100));
-        // An unoptimized build under ThreadSanitizer is too slow for the default timeout.
-        if is_soak() { call } else { call.timeout(60 * SECOND) }.send()
-    };
-    let sent: Vec<_> = (0..10_000).map(start_call).collect();
+    let sent: Vec<_> =
+        (0..10_000).map(|_| stores.configuration.quorum_call(&WRITE, value(100)).send()).collect();
     for replies in sent {
         replies.majority().await.unwrap();
     }
