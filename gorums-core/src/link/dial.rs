@@ -18,13 +18,14 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use self::connection::MainConnection;
+use self::connection::{Failing, MainConnection};
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::{NodeErrorKind, Source, StreamStatus};
 use crate::link::channel::{Channel, NEVER, RENEWAL_INTERVAL, RefusedMetadata, RenewalBucket};
 use crate::link::dial::claims::Listing;
-use crate::link::dial::redial::{Redial, RedialState};
+use crate::link::dial::redial::RedialState;
+use crate::link::ids::Place;
 use crate::link::router::serving::Callbacks;
 use crate::link::stream::driver::End;
 use crate::peer::identity::Token;
@@ -36,7 +37,7 @@ use crate::util::task::{self, Task, boxed};
 /// before a rolling restart stops the next one.
 const PAUSE_ON_DEMAND: Duration = Duration::from_millis(850);
 const JITTER_ON_DEMAND: Duration = Duration::from_millis(100);
-/// Requests fail once the metadata was renewed during this many refused dials in a row. Each renewal resets the back-off, so
+/// Older requests fail once the metadata was renewed during this many refused dials in a row. Each renewal resets the back-off, so
 /// metadata that changes constantly would otherwise hide the refusal for a whole burst of dials.
 const MAX_OUTDATED_REFUSALS: u32 = 4;
 
@@ -79,6 +80,8 @@ struct Dialler {
     last_refusal: Option<RefusedMetadata>,
     /// How many refusals in a row were outdated, because the metadata was renewed during their dials.
     outdated_refusals: u32,
+    /// The end of the queue at the last failure. Every later dial carries metadata that is recent enough for the requests before it.
+    queue_end_at_last_failure: Place,
     /// Whether a renewal has ended the back-off, so that the next dial has to come out of `renewal_bucket`.
     is_renewal_pending: bool,
     renewal_bucket: RenewalBucket,
@@ -100,6 +103,7 @@ impl Dialler {
             has_dialled_on_demand: false,
             last_refusal: None,
             outdated_refusals: 0,
+            queue_end_at_last_failure: Place::after(0),
             is_renewal_pending: false,
             renewal_bucket: RenewalBucket::default(),
             jitter_rng: seed.map(fastrand::Rng::with_seed),
@@ -276,7 +280,7 @@ impl Dialler {
         refused.ignore_renewal(latest);
         let jitter = self.draw_jitter();
         let redial = self.redial_state.record_failure(now, jitter);
-        self.mark_down(source, redial.fail_fast, Some(refused));
+        self.mark_down(source, redial.into(), Some(refused));
         self.has_dialled_on_demand = false;
         // The first pause may outlast the refill. That gives nodes time to learn of a new token.
         Some(if redial.fail_fast { until_refill } else { redial.delay.min(RENEWAL_INTERVAL) })
@@ -292,7 +296,8 @@ impl Dialler {
         channel.make_room(|queue| queue.expire(now));
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
-        let mut redial = self.redial_state.record_failure(now, jitter);
+        let redial = self.redial_state.record_failure(now, jitter);
+        let (mut delay, mut failing) = (redial.delay, Failing::from(redial));
         let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
         if self.last_refusal.as_ref().zip(sent.as_ref()).is_some_and(|(last, sent)| last.differs_from(sent)) {
             self.renewal_bucket.postpone_refill(now);
@@ -301,42 +306,49 @@ impl Dialler {
         let mut refused_metadata = self.last_refusal.clone();
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
-            // and copy its decision on whether requests fail at once.
-            redial = Redial { delay: NEVER, fail_fast: false };
-            if let MainConnection::Down { fail_fast, refused_metadata: of_main, .. } =
+            // and copy its decision on which requests fail.
+            (delay, failing) = (NEVER, Failing::None);
+            if let MainConnection::Down { failing: main_failing, refused_metadata: main_refused, .. } =
                 &*self.opener.main_connection.borrow()
             {
-                (redial.fail_fast, refused_metadata) = (*fail_fast, of_main.clone());
+                (failing, refused_metadata) = (*main_failing, main_refused.clone());
             }
         }
-        // If the metadata was renewed during the dial, requests wait for the next one. That happens only every other time, because
-        // the metadata may keep changing.
+        // If the metadata was renewed during the dial, requests wait for the next one. Older ones may fail every other time,
+        // because the metadata may keep changing.
         let latest = &channel.pool().options().headers;
         let outdated = refused_metadata.as_mut().filter(|refused| refused.is_renewed(latest));
         let is_outdated = outdated.is_some();
         self.outdated_refusals =
             if is_outdated { self.outdated_refusals % MAX_OUTDATED_REFUSALS + 1 } else { 0 };
         if self.outdated_refusals % 2 == 1 {
-            redial.fail_fast = false;
+            failing = Failing::None;
         } else if let Some(refused) = outdated {
             // Nothing else will ask for this renewal, so it must not wait out a long back-off.
             refused.ignore_renewal(latest);
-            redial.delay = redial.delay.min(RENEWAL_INTERVAL);
-            redial.fail_fast |= self.outdated_refusals == MAX_OUTDATED_REFUSALS;
+            delay = delay.min(RENEWAL_INTERVAL);
+            if failing == Failing::All || self.outdated_refusals == MAX_OUTDATED_REFUSALS {
+                failing = Failing::Older;
+            }
         }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
-        tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
+        tracing::debug!(%node, %address, key, %error, retry_in = ?delay, "no connection");
         let source = error.into_source();
         let source = if is_outdated { StreamStatus::mark_outdated(source, true) } else { source };
-        self.mark_down(source, redial.fail_fast, refused_metadata);
-        redial.delay
+        self.mark_down(source, failing, refused_metadata);
+        delay
     }
 
     /// Tells callers and the node's other channels that this one has no connection.
-    fn mark_down(&self, source: Source, fail_fast: bool, refused_metadata: Option<RefusedMetadata>) {
+    fn mark_down(&mut self, source: Source, failing: Failing, refused_metadata: Option<RefusedMetadata>) {
         self.channel.set_refused_metadata(refused_metadata.clone());
-        self.channel.mark_disconnected(source.clone(), fail_fast);
-        self.publish_main_connection(MainConnection::Down { source, fail_fast, refused_metadata });
+        self.channel.mark_disconnected(source.clone(), failing == Failing::All);
+        if failing == Failing::Older {
+            let failed = self.channel.with_queue(|queue| queue.fail_before(self.queue_end_at_last_failure));
+            self.channel.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
+        }
+        self.queue_end_at_last_failure = self.channel.with_queue(|queue| queue.next_place());
+        self.publish_main_connection(MainConnection::Down { source, failing, refused_metadata });
     }
 
     /// A random number from 0 to 1.

@@ -366,6 +366,15 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready)
     }
 
+    /// Removes and returns the requests without `wait_for_ready` that were queued before `place`.
+    pub(crate) fn fail_before(&mut self, place: Place) -> Vec<Outgoing> {
+        self.fail_matching(&|request| !request.wait_for_ready && request.place < Some(place))
+    }
+
+    pub(crate) fn next_place(&self) -> Place {
+        self.backlog.work.next_place()
+    }
+
     pub(crate) fn is_failing_fast(&self) -> bool {
         matches!(self.accept_state, AcceptState::Down(_))
     }

@@ -81,11 +81,17 @@ impl RequestList {
         self.detached_bytes == 0 || self.detached_bytes + memory_size <= self.limit
     }
 
+    /// The place that the next new request will get.
+    #[inline(always)]
+    pub(super) fn next_place(&self) -> Place {
+        Place::after(self.accepted_count)
+    }
+
     /// Appends a copy of the request. Unless it is local, the original can still be offered to another queue.
     #[inline(always)]
     pub(super) fn append(&mut self, request: &mut Outgoing) {
         if request.place.is_none() {
-            request.place = Some(Place::after(self.accepted_count));
+            request.place = Some(self.next_place());
             self.accepted_count += 1;
         }
         self.bytes += request.len();
@@ -237,7 +243,7 @@ impl RequestList {
         while !self.has_room_to_detach(memory_size) {
             let from = self.first_index_at_or_after(self.droppable_search_start);
             let Some(index) = self.requests.range(from..).position(Outgoing::is_droppable) else {
-                self.droppable_search_start = Some(Place::after(self.accepted_count));
+                self.droppable_search_start = Some(self.next_place());
                 break;
             };
             self.droppable_search_start = self.requests[from + index].place;
