@@ -18,19 +18,19 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use self::connection::{Failing, MainConnection};
+use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::{NodeErrorKind, Source, StreamStatus};
 use crate::link::channel::{Channel, NEVER, RENEWAL_INTERVAL, RefusedMetadata, RenewalBucket};
 use crate::link::dial::claims::Listing;
-use crate::link::dial::redial::RedialState;
-use crate::link::ids::Place;
+use crate::link::dial::redial::{Redial, RedialState};
+use crate::link::queue::Queue;
 use crate::link::router::serving::Callbacks;
 use crate::link::stream::driver::End;
 use crate::peer::identity::Token;
 use crate::transport::{Connector, TransportError};
-use crate::util::sync::watch;
+use crate::util::sync::{Mutex, watch};
 use crate::util::task::{self, Task, boxed};
 
 /// The pause before a dial while calls ask for the node. With its jitter, it is just under a second, so a restarted node is back
@@ -58,8 +58,13 @@ pub(super) type MakeChannelTask = dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()>
 /// drained.
 pub(crate) fn channel_task_factory(listing: Arc<Listing>, settings: DialSettings) -> ChannelTaskFactory {
     let main_connection = watch::Sender::new(MainConnection::Dialling);
-    let node =
-        Arc::new(DialledNode { listing, main_channel_token: Token::random(), main_connection, settings });
+    let node = Arc::new(DialledNode {
+        listing,
+        main_channel_token: Token::random(),
+        main_connection,
+        settings,
+        secondary_channels: Mutex::default(),
+    });
     Arc::new(move |channel| {
         let hold = (!channel.is_main()).then(|| node.listing.main_channel.keep_open());
         let mut dialler = Dialler::new(channel, node.clone());
@@ -80,8 +85,6 @@ struct Dialler {
     last_refusal: Option<RefusedMetadata>,
     /// How many refusals in a row were outdated, because the metadata was renewed during their dials.
     outdated_refusals: u32,
-    /// The end of the queue at the last failure. Every later dial carries metadata that is recent enough for the requests before it.
-    queue_end_at_last_failure: Place,
     /// Whether a renewal has ended the back-off, so that the next dial has to come out of `renewal_bucket`.
     is_renewal_pending: bool,
     renewal_bucket: RenewalBucket,
@@ -103,7 +106,6 @@ impl Dialler {
             has_dialled_on_demand: false,
             last_refusal: None,
             outdated_refusals: 0,
-            queue_end_at_last_failure: Place::after(0),
             is_renewal_pending: false,
             renewal_bucket: RenewalBucket::default(),
             jitter_rng: seed.map(fastrand::Rng::with_seed),
@@ -167,7 +169,7 @@ impl Dialler {
         let (node, key, epoch) = (self.channel.id(), self.channel.order_key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
         self.has_dialled_on_demand = false;
-        self.channel.set_refused_metadata(None);
+        self.channel.clear_refused_metadata();
         self.redial_state.record_connected(Instant::now());
         let mut served = stream.serve().await;
         self.publish_main_connection(MainConnection::Dialling);
@@ -253,11 +255,12 @@ impl Dialler {
             _ = main_connection.changed(), if !self.channel.is_main() => !matches!(*main_connection.borrow(), MainConnection::Down { .. }),
         };
         if is_back {
+            // Reopen the queue first, because callers stop doing so once the refusal is cleared.
+            self.channel.resume_accepting();
             // Both reasons may hold, and one dial serves them.
-            self.channel.set_refused_metadata(None);
+            self.channel.clear_refused_metadata();
             self.channel.take_redial_request();
             self.redial_state.reset_backoff();
-            self.channel.resume_accepting();
             self.publish_main_connection(MainConnection::Dialling);
         }
     }
@@ -280,7 +283,7 @@ impl Dialler {
         refused.ignore_renewal(latest);
         let jitter = self.draw_jitter();
         let redial = self.redial_state.record_failure(now, jitter);
-        self.mark_down(source, redial.into(), Some(refused));
+        self.mark_down(source, redial.fail_fast, Some(refused));
         self.has_dialled_on_demand = false;
         // The first pause may outlast the refill. That gives nodes time to learn of a new token.
         Some(if redial.fail_fast { until_refill } else { redial.delay.min(RENEWAL_INTERVAL) })
@@ -296,8 +299,7 @@ impl Dialler {
         channel.make_room(|queue| queue.expire(now));
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
-        let redial = self.redial_state.record_failure(now, jitter);
-        let (mut delay, mut failing) = (redial.delay, Failing::from(redial));
+        let mut redial = self.redial_state.record_failure(now, jitter);
         let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
         if self.last_refusal.as_ref().zip(sent.as_ref()).is_some_and(|(last, sent)| last.differs_from(sent)) {
             self.renewal_bucket.postpone_refill(now);
@@ -306,49 +308,52 @@ impl Dialler {
         let mut refused_metadata = self.last_refusal.clone();
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
-            // and copy its decision on which requests fail.
-            (delay, failing) = (NEVER, Failing::None);
-            if let MainConnection::Down { failing: main_failing, refused_metadata: main_refused, .. } =
+            // and copy its decision on whether requests fail at once.
+            redial = Redial { delay: NEVER, fail_fast: false };
+            if let MainConnection::Down { fail_fast, refused_metadata: of_main, .. } =
                 &*self.opener.main_connection.borrow()
             {
-                (failing, refused_metadata) = (*main_failing, main_refused.clone());
-            }
-        }
-        // If the metadata was renewed during the dial, requests wait for the next one. Older ones may fail every other time,
-        // because the metadata may keep changing.
-        let latest = &channel.pool().options().headers;
-        let outdated = refused_metadata.as_mut().filter(|refused| refused.is_renewed(latest));
-        let is_outdated = outdated.is_some();
-        self.outdated_refusals =
-            if is_outdated { self.outdated_refusals % MAX_OUTDATED_REFUSALS + 1 } else { 0 };
-        if self.outdated_refusals % 2 == 1 {
-            failing = Failing::None;
-        } else if let Some(refused) = outdated {
-            // Nothing else will ask for this renewal, so it must not wait out a long back-off.
-            refused.ignore_renewal(latest);
-            delay = delay.min(RENEWAL_INTERVAL);
-            if failing == Failing::All || self.outdated_refusals == MAX_OUTDATED_REFUSALS {
-                failing = Failing::Older;
+                (redial.fail_fast, refused_metadata) = (*fail_fast, of_main.clone());
             }
         }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
-        tracing::debug!(%node, %address, key, %error, retry_in = ?delay, "no connection");
+        tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
         let source = error.into_source();
-        let source = if is_outdated { StreamStatus::mark_outdated(source, true) } else { source };
-        self.mark_down(source, failing, refused_metadata);
-        delay
+        let latest = &channel.pool().options().headers;
+        if refused_metadata.as_ref().is_some_and(|refused| refused.is_renewed(latest)) {
+            let source = StreamStatus::mark_outdated(source, true);
+            self.mark_down(source.clone(), false, refused_metadata);
+            self.record_outdated_refusal(&source, redial.fail_fast);
+        } else {
+            self.outdated_refusals = 0;
+            self.mark_down(source, redial.fail_fast, refused_metadata);
+        }
+        redial.delay
+    }
+
+    /// Handles the refusal of metadata that was renewed during the dial.
+    ///
+    /// Requests wait for the next dial, which carries the new metadata. If this keeps happening, each refusal fails the
+    /// requests that were queued before its metadata was sent. Later ones may have a valid token, so they always wait.
+    fn record_outdated_refusal(&mut self, source: &Source, would_fail_fast: bool) {
+        self.outdated_refusals = self.outdated_refusals.saturating_add(1);
+        if self.outdated_refusals >= MAX_OUTDATED_REFUSALS || self.outdated_refusals > 1 && would_fail_fast {
+            for channel in self.opener.waiting_channels() {
+                let failed = channel.with_queue(Queue::fail_before_opening);
+                channel.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(source));
+            }
+        }
     }
 
     /// Tells callers and the node's other channels that this one has no connection.
-    fn mark_down(&mut self, source: Source, failing: Failing, refused_metadata: Option<RefusedMetadata>) {
-        self.channel.set_refused_metadata(refused_metadata.clone());
-        self.channel.mark_disconnected(source.clone(), failing == Failing::All);
-        if failing == Failing::Older {
-            let failed = self.channel.with_queue(|queue| queue.fail_before(self.queue_end_at_last_failure));
-            self.channel.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
+    fn mark_down(&self, source: Source, fail_fast: bool, refused_metadata: Option<RefusedMetadata>) {
+        if let Some(refused) = &refused_metadata {
+            self.channel.mark_refused(&source, fail_fast, refused.clone());
+        } else {
+            self.channel.clear_refused_metadata();
+            self.channel.mark_disconnected(source.clone(), fail_fast);
         }
-        self.queue_end_at_last_failure = self.channel.with_queue(|queue| queue.next_place());
-        self.publish_main_connection(MainConnection::Down { source, failing, refused_metadata });
+        self.publish_main_connection(MainConnection::Down { source, fail_fast, refused_metadata });
     }
 
     /// A random number from 0 to 1.

@@ -77,6 +77,8 @@ pub(crate) struct Queue {
     driver_holds_batch: bool,
     /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
     withdrawn_from_batch: Vec<MessageId>,
+    /// Where the queue ended at the last attempt to open a stream.
+    end_at_opening: Option<Place>,
 }
 
 impl Queue {
@@ -366,13 +368,15 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready)
     }
 
-    /// Removes and returns the requests without `wait_for_ready` that were queued before `place`.
-    pub(crate) fn fail_before(&mut self, place: Place) -> Vec<Outgoing> {
-        self.fail_matching(&|request| !request.wait_for_ready && request.place < Some(place))
+    /// Notes that the requests queued so far precede the metadata of the stream that is being opened.
+    pub(crate) fn mark_opening(&mut self) {
+        self.end_at_opening = Some(self.backlog.work.next_place());
     }
 
-    pub(crate) fn next_place(&self) -> Place {
-        self.backlog.work.next_place()
+    /// Removes and returns the requests without `wait_for_ready` that were queued before [`mark_opening`](Self::mark_opening).
+    pub(crate) fn fail_before_opening(&mut self) -> Vec<Outgoing> {
+        let end = self.end_at_opening;
+        self.fail_matching(&|request| !request.wait_for_ready && request.place < end)
     }
 
     pub(crate) fn is_failing_fast(&self) -> bool {

@@ -1,5 +1,6 @@
 //! G12: what gorums has learned during a fault does not outlive it. The simulation `recovery` draws many more faults.
 
+mod outdated_refusals;
 mod tokens;
 
 use std::time::Duration;

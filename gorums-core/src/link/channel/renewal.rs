@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
 use super::Channel;
+use crate::error::{NodeErrorKind, Source};
 
 /// How many renewals in a row are dialled immediately. It is enough for a list of credentials, or for several tasks that log in
 /// concurrently.
@@ -79,9 +80,32 @@ impl RefusedMetadata {
 }
 
 impl Channel {
-    /// Records the metadata with which the node has refused the last dial; `None` if that dial has ended in another way.
-    pub(crate) fn set_refused_metadata(&self, refused: Option<RefusedMetadata>) {
-        *self.liveness.refused_metadata.lock() = refused;
+    /// Like [`mark_disconnected`](Self::mark_disconnected), for a node that has refused some metadata. If that metadata
+    /// has already been renewed, no request fails.
+    pub(crate) fn mark_refused(&self, source: &Source, fail_fast: bool, refused: RefusedMetadata) {
+        // From here on, callers take the lock below. So a concurrent renewal is seen either here or by the next caller.
+        self.mark_disconnected(source.clone(), false);
+        let mut current = self.liveness.refused_metadata.lock();
+        let is_renewed = current.insert(refused).is_renewed(&self.pool().options().headers);
+        if fail_fast && !is_renewed {
+            let failed = self.with_queue(|queue| queue.start_failing_fast(Some(source.clone())));
+            drop(current);
+            self.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(source));
+        }
+    }
+
+    pub(crate) fn clear_refused_metadata(&self) {
+        *self.liveness.refused_metadata.lock() = None;
+    }
+
+    /// Returns a guard that blocks renewals, or `None` if the metadata already differs from what was `sent`.
+    #[cold]
+    pub(crate) fn lock_metadata_if_unchanged(
+        &self,
+        sent: &MetadataMap,
+    ) -> Option<watch::Ref<'_, MetadataMap>> {
+        let latest = self.pool().options().headers.borrow();
+        (latest.as_ref() == sent.as_ref()).then_some(latest)
     }
 
     /// Resolves when the metadata differs from what the node has refused.
@@ -105,8 +129,11 @@ impl Channel {
     #[cold]
     pub(super) fn redial_if_metadata_is_renewed(&self) {
         let latest = &self.pool().options().headers;
-        let refused = self.liveness.refused_metadata.lock().take_if(|refused| refused.is_renewed(latest));
-        if refused.is_some() {
+        // Hold the lock until the queue accepts requests, because a concurrent caller will find nothing to take.
+        let mut refused = self.liveness.refused_metadata.lock();
+        if refused.take_if(|refused| refused.is_renewed(latest)).is_some() {
+            self.resume_accepting();
+            drop(refused);
             self.request_redial();
         }
     }

@@ -14,7 +14,6 @@ use tokio_util::task::TaskTracker;
 use crate::error::Source;
 use crate::link::channel::RefusedMetadata;
 use crate::link::dial::claims::ServerClaim;
-use crate::link::dial::redial::Redial;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
 /// The state of the main channel's connection, on which the channels of other order keys open their streams.
@@ -24,28 +23,10 @@ pub(super) enum MainConnection {
     Up(Streams, Arc<SharedConnectionState>),
     Down {
         source: Source,
-        failing: Failing,
+        fail_fast: bool,
         /// The metadata that the node has refused, if that is why the dial has failed.
         refused_metadata: Option<RefusedMetadata>,
     },
-}
-
-/// Which requests fail after an unsuccessful dial. Those with `wait_for_ready` never do.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failing {
-    /// All requests wait for the next dial.
-    None,
-    /// Only those that were already queued at the previous failure. The metadata was renewed during the dial, so newer requests may
-    /// depend on a token that the node has not seen.
-    Older,
-    /// All queued requests fail, and so do new ones.
-    All,
-}
-
-impl From<Redial> for Failing {
-    fn from(redial: Redial) -> Self {
-        if redial.fail_fast { Self::All } else { Self::None }
-    }
 }
 
 /// The state that the streams of all order keys on one connection share.

@@ -1,6 +1,6 @@
 //! Opens the streams of a channel: the main stream over a new connection, and those of other order keys beside it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use http::HeaderMap;
 use tokio::time::timeout;
@@ -12,6 +12,7 @@ use crate::link::dial::accept::accepted;
 use crate::link::dial::claims::Listing;
 use crate::link::dial::connection::{Connection, MainConnection, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
+use crate::link::queue::Queue;
 use crate::link::router::MessageRouter;
 use crate::link::router::serving::Handling;
 use crate::link::stream::driver::Driver;
@@ -21,7 +22,7 @@ use crate::peer::identity::{NodeName, ServerIdentity, Token, set_header};
 use crate::transport::{
     self, Connected, Duplex, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
 };
-use crate::util::sync::watch;
+use crate::util::sync::{Mutex, watch};
 use crate::util::task::boxed;
 use crate::wire;
 
@@ -32,6 +33,7 @@ pub(super) struct DialledNode {
     pub(super) main_channel_token: Token,
     pub(super) main_connection: watch::Sender<MainConnection>,
     pub(super) settings: DialSettings,
+    pub(super) secondary_channels: Mutex<Vec<Weak<Channel>>>,
 }
 
 pub(super) struct Opener {
@@ -56,6 +58,9 @@ pub(super) struct Opener {
 
 impl Opener {
     pub(super) fn new(channel: Arc<Channel>, node: Arc<DialledNode>) -> Self {
+        if !channel.is_main() {
+            node.secondary_channels.lock().push(Arc::downgrade(&channel));
+        }
         let callbacks = node.settings.callbacks.as_ref().filter(|_| channel.is_main());
         Self {
             channel_token: if channel.is_main() { node.main_channel_token } else { Token::random() },
@@ -74,6 +79,15 @@ impl Opener {
     /// Notes that the current stream will keep draining while the next one opens.
     pub(super) fn mark_current_stream_draining(&mut self) {
         self.draining_stream_number = Some(self.open_attempts);
+    }
+
+    /// The channels whose requests wait for this channel's stream. Every order key needs the main stream.
+    pub(super) fn waiting_channels(&self) -> Vec<Arc<Channel>> {
+        let mut channels = vec![self.channel.clone()];
+        if self.channel.is_main() {
+            channels.extend(self.node.secondary_channels.lock().iter().filter_map(Weak::upgrade));
+        }
+        channels
     }
 
     /// Opens a stream, and checks that the server which accepts it is the expected node.
@@ -181,6 +195,10 @@ impl Opener {
         streams: &mut Streams,
         expected_server: NodeName,
     ) -> Result<Duplex, TransportError> {
+        // Mark the queues before reading the metadata, so that no marked request was made with a newer token.
+        for channel in self.waiting_channels() {
+            channel.with_queue(Queue::mark_opening);
+        }
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
         let metadata = options.headers.borrow().clone();
@@ -221,6 +239,9 @@ impl Opener {
         let mut network = Network::new(duplex, &router, &permit);
         if let Some(headers) = headers {
             network.apply_peer_headers(&mut router, &headers);
+        } else if network.is_next_hop_rust_node() {
+            // A Go server sends no headers until it has a request to answer, so requests to it must not be held.
+            network.set_unconfirmed_metadata(self.sent_metadata.clone());
         }
         Box::new(DialledStream {
             driver: Driver::new(network, router),

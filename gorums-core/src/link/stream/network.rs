@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::HeaderMap;
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 
 use crate::link::channel::Channel;
 use crate::link::router::MessageRouter;
@@ -49,6 +50,8 @@ pub(crate) struct Network {
     has_input_ended: bool,
     has_output_ended: bool,
     late_header_check: Option<HeaderCheck>,
+    /// The metadata with which this stream was opened, until the peer's headers show that it was accepted.
+    unconfirmed_metadata: Option<Box<MetadataMap>>,
     /// Enforces the server's rate and memory limits on the peer; `None` if there are no such limits.
     throttle: Outlined<Box<Throttle>>,
     /// The error of a failed write. It is reported only after all received data was read, so that replies and the
@@ -91,12 +94,14 @@ impl Network {
             has_output_ended: false,
             write_error: None,
             late_header_check: None,
+            unconfirmed_metadata: None,
             throttle: Outlined::new(Throttle::new(permit)),
         }
     }
 
     /// Enables the protocol features that the peer has announced in its headers.
     pub(crate) fn apply_peer_headers(&mut self, router: &mut MessageRouter, headers: &HeaderMap) {
+        self.unconfirmed_metadata = None;
         router.apply_peer_headers(headers);
         // Trust the announced window only if the next hop has it too: a proxy forwards the header, but has a window of
         // its own.
@@ -111,6 +116,12 @@ impl Network {
     /// Sets a check for the peer's headers, in case they arrive later. If the check fails, so does the stream.
     pub(crate) fn set_late_header_check(&mut self, check: HeaderCheck) {
         self.late_header_check = Some(check);
+    }
+
+    /// Notes that the peer may still reject `metadata`. If the user renews it meanwhile, requests stay queued until the peer
+    /// has decided, so that they do not fail with the old token.
+    pub(crate) fn set_unconfirmed_metadata(&mut self, metadata: Option<MetadataMap>) {
+        self.unconfirmed_metadata = metadata.map(Box::new);
     }
 
     /// Closes the stream when it is idle, although its channel stays open.

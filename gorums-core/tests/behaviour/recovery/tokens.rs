@@ -9,20 +9,20 @@ use gorums_core::{Backoff, Configuration, MetadataMap, Next, NodeState, Server, 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{FAR, GIGABIT, NEAR, echo};
+use super::{GIGABIT, echo};
 use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Test, text};
 
 /// How many renewals in a row are dialled immediately.
-const BURST: u64 = 16;
+pub(super) const BURST: u64 = 16;
 
-fn token(number: u64) -> MetadataMap {
+pub(super) fn token(number: u64) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     metadata.insert("token", number.into());
     metadata
 }
 
 /// Nodes that accept only the token 2, and count the streams that they are asked for.
-async fn demanding_a_token() -> (Cluster, Arc<AtomicU64>) {
+pub(super) async fn demanding_a_token() -> (Cluster, Arc<AtomicU64>) {
     let checks = Arc::<AtomicU64>::default();
     let counted = checks.clone();
     let server = move |_| {
@@ -382,55 +382,5 @@ async fn a_token_that_ends_a_burst_of_renewals_waits_out_no_back_off() {
         }
         sleep(1_500 * MS).await;
         assert!(nodes.iter().all(|node| node.state() == NodeState::Connected), "{pauses:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_distant_node_does_not_fail_a_call_for_an_older_token() {
-    // Near nodes reject each wrong token first, so the distant node's refusals are outdated when they arrive.
-    for round_trip in [FAR, 200 * MS] {
-        // The order keys of the calls with wrong tokens, and of the call with the valid one.
-        for keys in [(0, 0), (1, 1), (0, 1)] {
-            for wrong_tokens in 1..BURST {
-                let (mut cluster, _) = demanding_a_token().await;
-                for (id, round_trip) in [(1, NEAR), (2, NEAR), (3, round_trip)] {
-                    cluster.faults(id).set_link(round_trip, GIGABIT);
-                }
-                let tokens = watch::Sender::new(token(1));
-                let nodes = cluster
-                    .configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(wrong_tokens))
-                    .unwrap();
-                for number in 0..wrong_tokens {
-                    tokens.send_replace(token(3 + number));
-                    echo(&nodes, keys.0).await.unwrap_err();
-                }
-                tokens.send_replace(token(2));
-                let result = echo(&nodes, keys.1).await;
-                result.unwrap_or_else(|error| panic!("{round_trip:?}, {keys:?}, {wrong_tokens}: {error}"));
-            }
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn newer_calls_do_not_hide_a_refusal_from_an_older_one() {
-    for order_key in [0, 1] {
-        let (mut cluster, checks) = demanding_a_token().await;
-        cluster.faults(1).set_link(40 * MS, GIGABIT);
-        let tokens = watch::Sender::new(token(1));
-        let nodes =
-            cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
-        let (nodes, cloned) = (nodes.take(1), nodes.take(1));
-        tokio::spawn(async move {
-            for number in 3.. {
-                sleep(10 * MS).await;
-                tokens.send_replace(token(number));
-                let nodes = cloned.clone();
-                tokio::spawn(async move { echo(&nodes, order_key).await });
-            }
-        });
-        let error = echo(&nodes, order_key).await.unwrap_err();
-        assert!(error.nodes()[0].stream_status().is_some(), "{error}");
-        assert_eq!(checks.load(SeqCst), 4, "{order_key}");
     }
 }
