@@ -211,7 +211,7 @@ impl ConfigurationBuilder {
     }
 
     /// Reads the [metadata](Self::metadata) from a channel, so you can renew tokens. Each new stream sends the
-    /// latest value. Open streams are unaffected, and their handlers still see the original value. A node that has
+    /// latest value. Accepted streams are unaffected, and their handlers still see the original value. A node that has
     /// rejected a stream is redialled as soon as the value changes, and calls wait for that attempt.
     ///
     /// A token bucket limits these dials to a burst of 16, and then to one per second. While the bucket is empty, calls fail with

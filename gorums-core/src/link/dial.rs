@@ -37,7 +37,7 @@ use crate::util::task::{self, Task, boxed};
 /// before a rolling restart stops the next one.
 const PAUSE_ON_DEMAND: Duration = Duration::from_millis(850);
 const JITTER_ON_DEMAND: Duration = Duration::from_millis(100);
-/// Older requests fail once the metadata was renewed during this many refused dials in a row. Each renewal resets the back-off, so
+/// After this many outdated refusals in a row, requests fail however quick the dials were. Each renewal resets the back-off, so
 /// metadata that changes constantly would otherwise hide the refusal for a whole burst of dials.
 const MAX_OUTDATED_REFUSALS: u32 = 4;
 
@@ -205,6 +205,9 @@ impl Dialler {
             }));
             return Ok(());
         };
+        if let (End::Lost(error), Some(sent)) = (&end, &self.opener.sent_metadata) {
+            sent.record_failure(error);
+        }
         if let Some(connection) = stream.end(&end) {
             self.spawn_drain_task(Box::pin(connection.drain_secondary_streams(limit)));
         }
@@ -300,7 +303,8 @@ impl Dialler {
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
         let mut redial = self.redial_state.record_failure(now, jitter);
-        let sent = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
+        let sent = self.opener.sent_metadata.take().inspect(|sent| sent.record_failure(&error));
+        let sent = sent.filter(|_| error.is_refusal()).map(|sent| sent.metadata.clone());
         if self.last_refusal.as_ref().zip(sent.as_ref()).is_some_and(|(last, sent)| last.differs_from(sent)) {
             self.renewal_bucket.postpone_refill(now);
         }

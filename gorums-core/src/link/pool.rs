@@ -3,6 +3,7 @@
 mod clock;
 #[cfg(feature = "_metrics")]
 pub(crate) mod metrics;
+mod sent_metadata;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -13,6 +14,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
 
+use self::sent_metadata::LastSentMetadata;
+pub(crate) use self::sent_metadata::SentMetadata;
 use crate::id::Initiator;
 use crate::link::backoff::Backoff;
 use crate::link::calls::options::CallOptions;
@@ -87,6 +90,7 @@ pub(crate) struct Pool {
     pub(crate) admission_gates: Gates,
     /// Limits the warnings about the metadata of requests, across all streams.
     pub(crate) metadata_warnings: LogLimit,
+    pub(crate) last_sent_metadata: LastSentMetadata,
     next_ordinal: AtomicU32,
     tasks: TaskTracker,
     /// The runtime on which the pool was made. Callers may use others, which end long before the pool does.
@@ -112,6 +116,7 @@ impl Pool {
             options,
             admission_gates: Gates::default(),
             metadata_warnings: LogLimit::default(),
+            last_sent_metadata: LastSentMetadata::default(),
             next_ordinal: AtomicU32::new(0),
             tasks: TaskTracker::new(),
             home_runtime: Handle::try_current().ok(),

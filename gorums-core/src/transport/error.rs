@@ -119,6 +119,11 @@ impl TransportError {
         matches!(self, Self::NotGorums(_) | Self::Status(_))
     }
 
+    /// Whether the node refused the stream because of the caller's credentials.
+    pub(crate) fn rejects_credentials(&self) -> bool {
+        matches!(self, Self::Status(ended) if ended.is_refusal && matches!(ended.status.code(), Code::Unauthenticated | Code::PermissionDenied))
+    }
+
     /// The peer is certain to have taken no request, although some were sent.
     pub(crate) fn took_nothing(&self) -> bool {
         match self {

@@ -98,16 +98,6 @@ impl Channel {
         *self.liveness.refused_metadata.lock() = None;
     }
 
-    /// Returns a guard that blocks renewals, or `None` if the metadata already differs from what was `sent`.
-    #[cold]
-    pub(crate) fn lock_metadata_if_unchanged(
-        &self,
-        sent: &MetadataMap,
-    ) -> Option<watch::Ref<'_, MetadataMap>> {
-        let latest = self.pool().options().headers.borrow();
-        (latest.as_ref() == sent.as_ref()).then_some(latest)
-    }
-
     /// Resolves when the metadata differs from what the node has refused.
     pub(crate) async fn metadata_renewed(&self) {
         let refused = self.liveness.refused_metadata.lock().clone();

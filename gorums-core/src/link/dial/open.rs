@@ -4,7 +4,6 @@ use std::sync::{Arc, Weak};
 
 use http::HeaderMap;
 use tokio::time::timeout;
-use tonic::metadata::MetadataMap;
 
 use crate::link::channel::Channel;
 use crate::link::dial::DialSettings;
@@ -12,6 +11,7 @@ use crate::link::dial::accept::accepted;
 use crate::link::dial::claims::Listing;
 use crate::link::dial::connection::{Connection, MainConnection, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
+use crate::link::pool::SentMetadata;
 use crate::link::queue::Queue;
 use crate::link::router::MessageRouter;
 use crate::link::router::serving::Handling;
@@ -48,7 +48,7 @@ pub(super) struct Opener {
     /// keeps the retired stream open.
     draining_stream_number: Option<u64>,
     /// The metadata with which the last stream was opened.
-    pub(super) sent_metadata: Option<MetadataMap>,
+    pub(super) sent_metadata: Option<Arc<SentMetadata>>,
     pub(super) tcp_dialler: TcpDialler,
     pub(super) ping_policy: PingPolicy,
     pub(super) main_connection: watch::Receiver<MainConnection>,
@@ -201,9 +201,8 @@ impl Opener {
         }
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
-        let metadata = options.headers.borrow().clone();
-        self.sent_metadata = Some(metadata.clone());
-        let mut headers = metadata.into_headers();
+        let sent = self.sent_metadata.insert(channel.pool().last_sent_metadata.refresh(&options.headers));
+        let mut headers = sent.metadata.clone().into_headers();
         expected_server.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));

@@ -10,9 +10,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::HeaderMap;
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
 
 use crate::link::channel::Channel;
+use crate::link::pool::SentMetadata;
 use crate::link::router::MessageRouter;
 use crate::link::router::portion::Portions;
 use crate::link::stream::batch::Batch;
@@ -51,7 +51,7 @@ pub(crate) struct Network {
     has_output_ended: bool,
     late_header_check: Option<HeaderCheck>,
     /// The metadata with which this stream was opened, until the peer's headers show that it was accepted.
-    unconfirmed_metadata: Option<Box<MetadataMap>>,
+    unconfirmed_metadata: Option<Arc<SentMetadata>>,
     /// Enforces the server's rate and memory limits on the peer; `None` if there are no such limits.
     throttle: Outlined<Box<Throttle>>,
     /// The error of a failed write. It is reported only after all received data was read, so that replies and the
@@ -118,10 +118,10 @@ impl Network {
         self.late_header_check = Some(check);
     }
 
-    /// Notes that the peer may still reject `metadata`. If the user renews it meanwhile, requests stay queued until the peer
-    /// has decided, so that they do not fail with the old token.
-    pub(crate) fn set_unconfirmed_metadata(&mut self, metadata: Option<MetadataMap>) {
-        self.unconfirmed_metadata = metadata.map(Box::new);
+    /// Notes that the peer may still reject `metadata`. If it is rejected elsewhere and the user renews it, unsent
+    /// requests stay queued until the peer has decided, so that they do not fail with the old token.
+    pub(crate) fn set_unconfirmed_metadata(&mut self, metadata: Option<Arc<SentMetadata>>) {
+        self.unconfirmed_metadata = metadata;
     }
 
     /// Closes the stream when it is idle, although its channel stays open.

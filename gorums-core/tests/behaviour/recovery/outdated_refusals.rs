@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::testing::Cluster;
-use gorums_core::{Backoff, Configuration, MetadataMap};
+use gorums_core::{Backoff, Configuration, MetadataMap, NodeId, Server, Status};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::tokens::{BURST, demanding_a_token, token};
 use super::{FAR, GIGABIT, NEAR, echo};
-use crate::common::{MS, SECOND};
+use crate::common::{MS, SECOND, Test};
 
 /// A dial over this round trip outlasts the initial back-off.
 const VERY_FAR: Duration = Duration::from_millis(200);
@@ -60,17 +60,36 @@ async fn a_call_does_not_join_an_unconfirmed_stream_with_an_older_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_held_request_is_sent_if_the_older_token_is_accepted() {
+async fn a_held_request_is_sent_if_its_node_accepts_the_older_token() {
+    let server = |id: NodeId| {
+        let accepts = id == 1;
+        Server::builder().add_service(Test::new(1)).on_connect(move |client| {
+            let is_valid = accepts || client.metadata().get("token") == token(2).get("token");
+            async move { is_valid.then_some(()).ok_or_else(|| Status::unauthenticated("old token")) }
+        })
+    };
+    let mut cluster = Cluster::in_memory(2, server).await;
+    cluster.faults(1).set_link(FAR, GIGABIT);
+    let (nodes, tokens) = client(&mut cluster, Backoff::default(), 1);
+    echo(&nodes, 0).await.unwrap();
+    tokens.send_replace(token(1));
+    echo(&nodes, 1).await.unwrap_err();
+    tokens.send_replace(token(2));
+    echo(&nodes, 1).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_routine_rotation_holds_no_request() {
     let (mut cluster, _) = demanding_a_token().await;
     (1..=3).for_each(|id| cluster.faults(id).set_link(FAR, GIGABIT));
     let (nodes, tokens) = client(&mut cluster, Backoff::default(), 1);
     echo(&nodes, 0).await.unwrap();
-    let held = async {
+    let after_rotation = async {
         sleep(FAR / 4).await;
         tokens.send_replace(token(3));
-        echo(&nodes, 1).await
+        timeout(FAR * 5 / 4, echo(&nodes, 1)).await.expect("the call should take one round trip")
     };
-    tokio::try_join!(echo(&nodes, 1), held).unwrap();
+    tokio::try_join!(echo(&nodes, 1), after_rotation).unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -99,7 +99,9 @@ impl Network {
         let _metadata_guard;
         if let Some(sent) = &self.unconfirmed_metadata {
             // Otherwise, another thread could renew the token and queue a request just before the batch is taken.
-            let Some(guard) = self.channel.lock_metadata_if_unchanged(sent) else { return };
+            let Some(guard) = sent.lock_unless_superseded(&self.channel.pool().options().headers) else {
+                return;
+            };
             _metadata_guard = guard;
         }
         self.outgoing_batch.fill_from_queue(&self.channel, max_bytes);
@@ -124,10 +126,9 @@ impl Network {
             is_overdue: router.outbox().is_overdue(),
         };
         if !router.is_retired() {
-            let awaits_acceptance = self
-                .unconfirmed_metadata
-                .as_deref()
-                .is_some_and(|sent| self.channel.lock_metadata_if_unchanged(sent).is_none());
+            let awaits_acceptance = self.unconfirmed_metadata.as_deref().is_some_and(|sent| {
+                sent.lock_unless_superseded(&self.channel.pool().options().headers).is_none()
+            });
             self.channel.with_queue(|queue| {
                 if awaits_acceptance || self.request_credit(router) == 0 {
                     return queue.park_until_window(cx.waker());
