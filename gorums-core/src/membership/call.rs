@@ -72,7 +72,8 @@ pub struct MembersCall<'a, F> {
     pub(super) make: F,
 }
 
-// `S` is a parameter, and not written as `C::Source`: the compiler often cannot prove that a future with such a type is `Send`.
+// `S` is a type parameter rather than `C::Source`, because the compiler often cannot prove that a future
+// containing an associated type is `Send`.
 impl<Resp, C, F, S> MembersCall<'_, F>
 where
     Resp: Clone + 'static,
@@ -129,31 +130,37 @@ where
         for (_, sent) in &mut asked.sent {
             poll_fn(|cx| sent.poll_succeed(true, cx)).await;
         }
+
         let failures =
             asked.failures.into_iter().map(|error| NodeReply { node: error.node(), result: Err(error) });
         let results = |(_, mut sent): (_, S)| stream::poll_fn(move |cx| sent.poll_result(&|_, _| None, cx));
         let others = select_all(asked.sent.into_iter().map(results));
         let stragglers = stream::iter(failures).chain(others);
+
         #[cfg(feature = "testing")]
         let stragglers = stragglers.inspect(crate::call::blame::report_reply);
         Ok((output, Box::pin(stragglers)))
     }
 
+    /// Runs the call until the rule decides or the call fails, moving to each newer view as it becomes known.
     async fn reach<R: QuorumRule<Resp>>(
         mut self,
         mut rule: impl FnMut(&View) -> R,
     ) -> Result<(R::Output, Asked<Resp, S>), QuorumError> {
         let mut views = self.members.subscribe();
         let mut asked = Asked::new();
+
         loop {
             let current = views.borrow_and_update().clone();
             let mut rule = rule(&current.view);
             let ids = current.nodes.members().ids();
             let mut verdict = rule.begin(ids);
+
             for NodeReply { node, result } in asked.enter(&current.view) {
                 verdict = rule.reply(node, result);
             }
             asked.ask(&current.nodes, &mut self.make);
+
             let mut early = Vec::new().into_iter();
             if current.view.epoch == 0 {
                 early = Box::pin(asked.hear_seeds(self.members, &mut views)).await?.into_iter();
@@ -161,8 +168,9 @@ where
                     continue;
                 }
             }
+
             while verdict != Verdict::Decided {
-                // By mutable reference, because a rule need not be `Sync`.
+                // Capture the rule by mutable reference, because it need not be `Sync`.
                 let (lent, from, early) = (&mut rule, &mut asked, &mut early);
                 let next_reply = poll_fn(move |cx| match early.next() {
                     Some(reply) => Poll::Ready(Some((0, reply))),
@@ -171,15 +179,17 @@ where
                 let next = tokio::select! {
                     biased;
                     next = next_reply => next,
-                    // Never an error, because `self.members` outlives the call.
+                    // This cannot fail, because `self.members` outlives the call.
                     _ = views.changed() => break,
                 };
+
                 match next {
                     Some((epoch, reply)) if self.asks_again(&mut asked, &current, epoch, &reply) => {}
                     Some((_, reply)) => {
                         asked.heard(&reply);
                         if reply.result.is_err() && views.has_changed().unwrap_or(false) {
-                            // The node may have refused the request for its epoch, which is no answer.
+                            // The node may have rejected the request because of its epoch, which must not
+                            // count as a failure.
                             break;
                         }
                         verdict = rule.reply(reply.node, reply.result);
@@ -190,6 +200,7 @@ where
                     None => return Err(asked.failed(current.nodes.len(), verdict)),
                 }
             }
+
             if verdict == Verdict::Decided {
                 if current.view.epoch > 0 && current.view.cluster_id().is_none() {
                     self.members.look_for_id();
@@ -202,8 +213,8 @@ where
         }
     }
 
-    /// Sends the request to a node again in this view, if the node has not handled it and may accept it now. Otherwise the
-    /// failure counts, until there is a newer view.
+    /// Resends the request to a node in the current view, if the node did not handle it and may accept it
+    /// now. Returns false otherwise, in which case the failure counts until a newer view arrives.
     fn asks_again(
         &mut self,
         asked: &mut Asked<Resp, S>,
@@ -219,12 +230,14 @@ where
         if !is_behind && !is_of_older_view || was_taught {
             return false;
         }
+
         let node = current.nodes.only([reply.node]);
         if is_behind {
-            // It takes requests of one key in their order, and so learns the view before it gets the next one.
+            // Requests with the same order key are handled in order, so the node learns the view before it sees the resent request.
             let lesson = QuorumTarget::quorum_call(&node, &LEARN, (*current.view).clone());
             asked.lessons.push((reply.node, lesson.order_key(asked.facts.order_key).send()));
         }
+
         asked.forget(reply.node);
         asked.ask(&node, &mut self.make);
         true
@@ -236,18 +249,18 @@ impl_debug! { MembersCall<'_, F>, |call| members = call.members }
 /// The requests and replies of a call.
 struct Asked<Resp, S> {
     epoch: u64,
-    /// The nodes that have been asked, and must not be asked again.
+    /// The nodes that were sent the request, and must not receive it again.
     nodes: Vec<NodeId>,
     /// The calls, with the epochs in which they were made.
     sent: Vec<(u64, S)>,
-    /// Replies that also count in the next view; empty for idempotent methods.
+    /// Replies that still count in the next view. Empty for idempotent methods.
     successes: Vec<NodeReply<Resp>>,
     failures: Vec<NodeError>,
-    /// The nodes that were behind, and the calls that teach them the view.
+    /// The nodes that had an outdated view, and the calls that send them the current one.
     lessons: Vec<(NodeId, Replies<Learned>)>,
-    /// Those of the last call, with the deadline of the first.
+    /// The properties of the latest call, except that the deadline comes from the first call.
     facts: CallFacts,
-    /// Nodes may have handled requests in older views whose replies no longer count.
+    /// Whether nodes may have handled requests in older views, whose replies no longer count.
     may_have_run: bool,
 }
 
@@ -265,13 +278,15 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         }
     }
 
-    /// Waits for the views with which the seeds refuse a first call, and adopts one. Returns their replies.
+    /// Waits for the seeds to reject a first call with their views, and adopts one of those views. Returns
+    /// the seeds' replies.
     async fn hear_seeds(
         &mut self,
         members: &Members,
         views: &mut watch::Receiver<Current>,
     ) -> Result<Vec<NodeReply<Resp>>, QuorumError> {
         let (mut offers, mut replies) = (Offers::default(), Vec::<NodeReply<Resp>>::new());
+
         loop {
             let next = tokio::select! {
                 biased;
@@ -280,20 +295,24 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
                 () = sleep_until(offers.until.unwrap_or_else(Instant::now)), if offers.until.is_some() => None,
             };
             let Some((_, reply)) = next else { break };
+
             if let Some(view) = reply.result.as_ref().err().and_then(refused_by) {
                 offers.add(reply.node, view, self.nodes.len(), self.facts.deadline);
             }
-            // Servers without a `Member` handle the call.
+
+            // A server without a `Member` service handles the call instead of sending a view.
             let is_handled = reply.result.is_ok() && offers.until.is_none();
             replies.push(reply);
             if is_handled {
                 break;
             }
         }
+
         let adopt = |view: View| members.adopt(&view).map_err(|error| error.to_string());
         let Err(reason) = offers.choose(&members.configuration()).and_then(adopt) else {
             return Ok(replies);
         };
+
         let failures = replies.into_iter().filter_map(|reply| reply.result.err()).collect();
         let counts = (0, 0, self.nodes.len());
         let error = QuorumError::new(QuorumErrorKind::Incomplete, self.facts.method, counts, failures);
@@ -301,7 +320,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         Err(error.because(Some(Reason::Other(reason.into()))))
     }
 
-    /// The views with which nodes have refused the call, if no node has handled it.
+    /// Returns the views attached to the nodes' rejections, but only if every node failed.
     fn unconfirmed(&self) -> impl Iterator<Item = View> {
         self.failures.iter().filter(|_| self.failures.len() == self.nodes.len()).filter_map(refused_by)
     }
@@ -314,7 +333,8 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         }
     }
 
-    /// Continues in this view. Returns the replies that count there, and drops the others, so that those nodes are asked again.
+    /// Moves the call into `view`. Returns the replies that still count, and drops the others so that their
+    /// nodes receive the request again.
     fn enter(&mut self, view: &View) -> Vec<NodeReply<Resp>> {
         // No node handles a request with epoch 0.
         if self.facts.is_repeatable || self.epoch == 0 {
@@ -322,8 +342,10 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
             self.may_have_run |= self.epoch > 0 && self.nodes.len() > refused;
             (self.nodes, self.sent, self.failures) = (Vec::new(), Vec::new(), Vec::new());
         }
+
         self.epoch = view.epoch;
         self.lessons.clear();
+
         let mut replies = self.successes.clone();
         for error in mem::take(&mut self.failures) {
             if error.is_ambiguous() {
@@ -341,7 +363,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         self.nodes.retain(|asked| *asked != node);
     }
 
-    /// Sends the request to the nodes that have not been asked.
+    /// Sends the request to the nodes that have not received it yet.
     fn ask<C: MemberRequest<Source = S>>(
         &mut self,
         nodes: &Configuration,
@@ -352,20 +374,24 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         let (source, facts) = make(&rest).send_within(deadline.map(|deadline| deadline - Instant::now()));
         self.facts = CallFacts { deadline: deadline.or(facts.deadline), ..facts };
         self.nodes.extend(rest.node_ids());
-        // There is seldom a second one. Room for four is over 1 KiB, for which glibc first sorts all its free memory.
+
+        // A second entry is rare. The default capacity of four would exceed 1 KiB, a size at which glibc
+        // first consolidates all its free memory.
         self.sent.reserve_exact(1);
         self.sent.push((self.epoch, source));
     }
 
-    /// The next reply, and the epoch of its request; `None` when every node that was asked has answered or failed.
+    /// Polls for the next reply and the epoch of its request. Yields `None` once every contacted node has
+    /// replied or failed.
     fn poll_next(
         &mut self,
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<(u64, NodeReply<Resp>)>> {
         let mut polled = Poll::Ready(None);
-        // Nodes that have replied to an earlier part of the call count towards the quorum of an upload, too.
+        // Nodes that replied to an earlier part of the call also count towards an upload's quorum.
         let has_replied = |node| self.successes.iter().any(|reply| reply.node == node);
+
         for (epoch, sent) in &mut self.sent {
             match sent.poll_result(&|nodes, has| rule(nodes, &|node| has(node) || has_replied(node)), cx) {
                 Poll::Ready(None) => {}
@@ -376,7 +402,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         polled
     }
 
-    /// The error of a call, once every node has answered or failed.
+    /// Builds the call's error, once every node has replied or failed.
     #[cold]
     fn failed(mut self, size: usize, verdict: Verdict) -> QuorumError {
         let (kind, _) = QuorumErrorKind::Incomplete.given(&self.failures);
@@ -385,9 +411,11 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
             Verdict::Impossible(reason) => Some(reason),
             Verdict::Undecided | Verdict::Decided => None,
         };
+
         if self.may_have_run {
             self.failures = self.failures.into_iter().map(NodeError::after_earlier).collect();
         }
+
         let error = QuorumError::new(kind, self.facts.method, (0, replies, size), self.failures);
         record_failure(&mut self.sent, &error);
         #[cfg(feature = "testing")]

@@ -10,18 +10,18 @@ use crate::membership::view::Nodes;
 /// ```
 /// use gorums::membership::Change;
 ///
-/// let joins = Change::join(4, "10.0.0.4:8080");
-/// let leaves = Change::leave(1);
-/// let takes_the_place = Change::replace(2, 5, "10.0.0.5:8080");
+/// let join = Change::join(4, "10.0.0.4:8080");
+/// let leave = Change::leave(1);
+/// let replace = Change::replace(2, 5, "10.0.0.5:8080");
 /// ```
 ///
 /// A node id is tied to the node's stored data. A node that has lost its data needs a new id, even at its old address.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Change {
-    /// 0 if no node leaves.
+    /// The id of the leaving node, or 0 if no node leaves.
     #[prost(uint32, tag = "1")]
     leaves: u32,
-    /// 0 if no node joins.
+    /// The id of the joining node, or 0 if no node joins.
     #[prost(uint32, tag = "2")]
     joins: u32,
     #[prost(string, tag = "3")]
@@ -46,23 +46,25 @@ impl Change {
         Self { leaves: old.number(), ..Self::join(new, address) }
     }
 
-    /// Returns the members after the change. They are the same if the change has already been made.
+    /// Returns the members after the change. Applying the same change again has no effect.
     ///
     /// # Errors
     ///
-    /// `INVALID_ARGUMENT` if the change is not possible with these members.
+    /// Returns `INVALID_ARGUMENT` if the change cannot be applied to these members.
     pub(super) fn apply(&self, members: &Nodes) -> Result<Nodes, Status> {
         let Self { leaves, joins, address } = self;
         let mut changed = Nodes::new();
         for (id, address) in members.iter().filter(|(id, _)| *id != leaves) {
             changed.insert(*id, address.clone());
         }
+
         let has_left = !members.contains_key(leaves);
         let has_joined = members.get(joins) == Some(address);
         let refuse = |reason: String| Err(Status::invalid_argument(reason));
         if *joins == 0 && (*leaves == 0 || !address.is_empty()) {
             return refuse("node id 0 is not allowed: ids are numbers from 1 up".to_owned());
         }
+
         if *joins != 0 {
             if *leaves != 0 && has_left && !has_joined {
                 return refuse(format!("node {leaves} is not a member, so it cannot be replaced"));
@@ -72,6 +74,7 @@ impl Change {
             }
             changed.insert(*joins, address.clone());
         }
+
         if changed.is_empty() {
             return refuse(format!("node {leaves} is the last member and cannot leave"));
         }
@@ -88,6 +91,7 @@ mod tests {
     fn changes_are_made_once_and_as_a_whole() {
         let nodes = |nodes: &[(u32, &str)]| View::first(nodes.iter().copied()).members;
         let members = nodes(&[(1, "a"), (2, "b")]);
+
         for (change, expected) in [
             (Change::join(3, "c"), Some(nodes(&[(1, "a"), (2, "b"), (3, "c")]))),
             (Change::join(2, "c"), Some(nodes(&[(1, "a"), (2, "c")]))),
@@ -103,6 +107,7 @@ mod tests {
         ] {
             assert_eq!(change.apply(&members).ok(), expected, "{change:?}");
         }
+
         assert!(Change::leave(1).apply(&nodes(&[(1, "a")])).is_err(), "somebody has to stay");
     }
 }

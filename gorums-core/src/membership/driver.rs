@@ -1,4 +1,4 @@
-//! How a node makes a change, view by view.
+//! Coordinates a membership change, one view at a time.
 
 use std::sync::Arc;
 
@@ -22,8 +22,10 @@ use crate::quorum::tally::Quorum;
 use crate::quorum::{Gather, QuorumSystem, disjoint_quorums, gather};
 
 impl Member {
-    /// Makes a change. First finishes or undoes a change that is under way. If the `caller` has gone, no change begins: others
-    /// may have undone it meanwhile. The caller's `deadline` only limits the waits for nodes that are down.
+    /// Carries out a change, after finishing or undoing any change that is already in progress.
+    ///
+    /// The change does not start once `caller` is cancelled, because another caller may have undone it in the
+    /// meantime. The caller's `deadline` only limits how long to wait for nodes that are down.
     pub(super) async fn change(
         self: Arc<Self>,
         change: Change,
@@ -35,7 +37,8 @@ impl Member {
         changed.map_err(|status| of_nested_call(status.code(), status.message().to_owned(), was_proposed))
     }
 
-    /// Sets `was_proposed` as soon as the change may take effect although this fails.
+    /// Runs the steps of a change. Sets `was_proposed` as soon as the change could take effect even if this
+    /// function returns an error.
     async fn change_or_fail(
         &self,
         change: Change,
@@ -44,13 +47,14 @@ impl Member {
         was_proposed: &mut bool,
     ) -> Result<View, Status> {
         let (mut failures, mut has_begun, mut is_made) = (0, false, false);
-        // Kept until they are members, so that their connections stay.
+        // Keeps the connections to joining nodes open until those nodes are members.
         let mut _joining;
+
         loop {
             let current = self.install(deadline).await?;
             let view = &*current.view;
             if is_made {
-                // Others may have made further changes since.
+                // The view may already include later changes by other callers.
                 return Ok(view.clone());
             }
             if view.epoch == u64::MAX {
@@ -58,8 +62,10 @@ impl Member {
                     "the view has the highest possible epoch, so no change can follow it; start a new system",
                 ));
             }
+
             let wanted = change.apply(view.latest())?;
-            // Held until the members have agreed, so that the same change does not copy everything twice at a time.
+            // This permit is held until the members agree, so that duplicate requests for a change do not
+            // copy the data concurrently.
             let _copies;
             let next = if view.is_changing() {
                 has_begun |= wanted == view.next;
@@ -71,6 +77,7 @@ impl Member {
                     if self.view().epoch > view.epoch {
                         continue;
                     }
+
                     tokio::select! {
                         biased;
                         () = self.members.wait_for_epoch_after(view.epoch) => continue,
@@ -89,13 +96,15 @@ impl Member {
                 }
                 view.towards(wanted.clone())
             };
+
             *was_proposed |= *next.latest() == wanted;
             if let Some(agreed) = self.agree(&current, next).await? {
                 is_made = !agreed.is_changing() && agreed.members == wanted;
                 self.learn(agreed).await?;
                 failures = 0;
             } else {
-                // Others try as well, and each waits for a time of its own.
+                // Other nodes are proposing too. The jitter depends on the node id, so that they retry at
+                // different times.
                 failures += 1;
                 let jitter = f64::from(self.id) * f64::from(failures) * 0.618 % 1.0;
                 sleep(Retry::until_deadline().retry_delay(failures, jitter)).await;
@@ -111,9 +120,10 @@ impl Member {
             let current = self.members.current();
             let view = &*current.view;
             self.learn(view.clone()).await?;
+
             reconnect(&current.nodes, &view.deciders(), deadline).await;
             let call = QuorumTarget::quorum_call(&current.nodes, &LEARN, view.clone());
-            // Without a view, the ids of the nodes are only their places in a list.
+            // Before the first view is known, node ids are only positions in the seed list.
             let (knows_ids, own) = (view.epoch > 0, current.view.clone());
             let call = call.map_reply(move |reply, node| match reply {
                 Ok(learned) if knows_ids && node.id() != learned.id => {
@@ -125,6 +135,7 @@ impl Member {
                 }
                 reply => reply,
             });
+
             let known =
                 call.decide(gather_from(view.deciders())).await.map_err(|error| no_majority(view, error))?;
             match known.into_iter().map(|(_, known)| known.view).max_by_key(View::epoch) {
@@ -149,8 +160,10 @@ impl Member {
         })
     }
 
-    /// Refuses next members whose quorums do not intersect or are out of reach, and those that join and do not answer.
-    /// Returns those that join.
+    /// Validates the `wanted` members, and returns the nodes that are joining.
+    ///
+    /// Fails if the members' quorums do not intersect or are unreachable, or if a joining node does not
+    /// reply.
     async fn check(
         &self,
         current: &Current,
@@ -164,6 +177,7 @@ impl Member {
             if ![read, write].iter().all(|system| system.is_quorum(&nodes, &|_| true)) {
                 return Err(invalid(format!("{:?} have no quorum", wanted.keys())));
             }
+
             let majority: Shared = Arc::new(Quorum::Majority);
             for (first, second, must) in [
                 (read, write, "each read quorum has to intersect each write quorum"),
@@ -176,8 +190,10 @@ impl Member {
                 }
             }
         }
+
         let nodes = current.nodes.with_members(wanted).map_err(|error| invalid(error.to_string()))?;
-        // A member that calls itself within its process answers at any address, even at a wrong one.
+
+        // A member's calls to itself stay in the process, so they succeed even if its new address is wrong.
         let moves_itself =
             wanted.get(&self.id).zip(current.view.members.get(&self.id)).is_some_and(|(new, old)| new != old);
         if moves_itself && wanted.len() > 1 && nodes.iter().any(|node| node.channel().is_local()) {
@@ -185,10 +201,13 @@ impl Member {
                 format!("node {} cannot check its own new address: another member has to move it", self.id);
             return Err(Status::unavailable(reason));
         }
+
         // A member with a new address counts as a new node.
         let is_new = |node: &&Node| !current.nodes.nodes().contains(node);
         let joining = nodes.only(nodes.iter().filter(is_new).map(Node::id));
-        // If a node that answers joins, it makes up for the one that may leave.
+
+        // A responsive joining node makes up for any node that leaves, so a majority is checked only if no
+        // node joins.
         if joining.is_empty() {
             reconnect(&nodes, &Quorum::Majority, deadline).await;
             let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
@@ -201,8 +220,9 @@ impl Member {
             })?;
             return Ok(joining);
         }
+
         reconnect(&joining, &Quorum::All, deadline).await;
-        // The first view teaches nothing: a node that may not join stays as it is.
+        // Send an empty view first, so that a node that turns out to be ineligible is left unchanged.
         for view in [&View::default(), &current.view] {
             let call = QuorumTarget::quorum_call(&joining, &LEARN, view.clone());
             for (id, known) in call.decide(gather_from(Quorum::All)).await? {
@@ -223,8 +243,8 @@ impl Member {
         Ok(joining)
     }
 
-    /// Makes the members agree on the next view, and returns it. Returns `None` if other nodes propose at the same time, or
-    /// the members have already agreed.
+    /// Runs a Paxos ballot on the next view, and returns the chosen view. Returns `None` if another node is
+    /// proposing concurrently, or if the members have already agreed.
     async fn agree(&self, current: &Current, own: View) -> Result<Option<View>, Status> {
         let (epoch, id) = (current.view.epoch, self.id);
         let begin = move |acceptor: &mut Acceptor| acceptor.ballot(epoch, id).is_some();
@@ -232,12 +252,13 @@ impl Member {
             (acceptor, true) => acceptor.promised,
             (acceptor, false) if acceptor.view.epoch != epoch => return Ok(None),
             _ => {
-                // With this code, the caller goes on to the other members.
+                // This status code makes the caller try the other members.
                 return Err(Status::failed_precondition(
                     "a faulty peer has used the highest possible ballot, so this node can propose no change; if most members say so, start a new system",
                 ));
             }
         };
+
         let vote = |view| {
             let call = QuorumTarget::quorum_call(&current.nodes, &VOTE, Vote { epoch, ballot, view });
             call.decide(gather(current.view.deciders()))
@@ -249,6 +270,7 @@ impl Member {
             Ok(view)
         }
         .await;
+
         let has_refused = |error: &NodeError| error.class() == ErrorClass::SteppedDown;
         match agreed {
             Ok(view) => Ok(Some(view)),
@@ -258,18 +280,20 @@ impl Member {
     }
 }
 
-/// The rule for the replies to [`LEARN`]. It has one type for all quorums, so that these calls are compiled once.
+/// Returns the rule that gathers replies to [`LEARN`]. It erases the quorum type, so that these calls are
+/// compiled only once.
 fn gather_from(quorums: impl QuorumSystem + Send + Sync + 'static) -> Gather<Shared, Learned> {
     gather(Arc::new(quorums))
 }
 
-/// The error of a step that needs a majority of the members.
+/// Builds the error for a step that failed to reach a majority of the members.
 fn no_majority(view: &View, error: QuorumError) -> Status {
     let reason = format!("a change needs a majority of nodes {:?}{}", view.members.keys(), failures(&error));
     Status::new(Status::from(error).code(), reason)
 }
 
-/// The nodes that have failed. A call ends once it cannot succeed, so the others, and their count, say nothing.
+/// Describes the nodes that failed. Cancelled nodes and their count are omitted as uninformative, because a
+/// call ends as soon as it cannot succeed.
 fn failures(error: &QuorumError) -> String {
     let failed = error.nodes().iter().filter(|node| !matches!(node.kind(), NodeErrorKind::Cancelled));
     failed.map(|node| format!("; {node:#}")).collect::<Vec<_>>().concat()

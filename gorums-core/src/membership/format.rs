@@ -3,7 +3,7 @@
 //! | version | differences |
 //! |---|---|
 //! | 1 | release 0.1.1: an [`Acceptor`], without name and version |
-//! | 2 | adds the cluster id, the votes on it, and the origin; the next save writes it |
+//! | 2 | adds the cluster id, the votes on it, and the origin; older state is upgraded on the next save |
 
 use std::io;
 
@@ -14,10 +14,11 @@ use crate::membership::decree::Acceptor;
 
 const NAME: &str = "gorums.membership";
 const VERSION: u32 = 2;
-/// The first byte of version 1: the tag of the view.
+/// The first byte of version 1 state, which is the tag of the `view` field.
 const UNNAMED: u8 = 0x0a;
 
-/// Its tags are not those of [`Acceptor`], so that both make one message.
+/// The format's name and version. Its tags do not overlap with [`Acceptor`]'s, so the two can be concatenated
+/// into one message.
 #[derive(prost::Message)]
 struct Header {
     #[prost(string, tag = "14")]
@@ -36,7 +37,8 @@ pub(super) fn encode(acceptor: &Acceptor) -> Vec<u8> {
 
 pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
     let refuse = |reason: &str| io::Error::other(format!("what the membership has stored {reason}"));
-    // Protobuf leaves a version of 0 out.
+
+    // Protobuf omits a version of 0, so `header(0)` encodes only the name.
     let is_named = state.starts_with(&header(0));
     if is_named
         && let Some(Ok(Header { version, .. })) = state.get(..header(VERSION).len()).map(Header::decode)
@@ -49,10 +51,13 @@ pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
     if !is_named && state.first().is_some_and(|first| *first != UNNAMED) {
         return Err(refuse("is the data of another program: give the member a storage of its own"));
     }
-    // From `Bytes`, as on the wire: prost compiles its decoders again for each type of buffer.
+
+    // Decode from `Bytes`, as the wire code does, because prost compiles its decoders separately for each
+    // buffer type.
     let acceptor = Acceptor::decode(Bytes::copy_from_slice(state))
         .map_err(|error| refuse(&format!("is damaged: {error}")))?;
-    // Protobuf does not notice a cut between two fields.
+
+    // Protobuf cannot detect truncation at a field boundary, so compare against the re-encoded length.
     let whole = if is_named { encode(&acceptor) } else { acceptor.encode_to_vec() };
     if whole.len() > state.len() {
         return Err(refuse("is damaged: its end is missing"));
@@ -70,9 +75,11 @@ mod tests {
         let error = |state: &[u8]| decode(state).unwrap_err().to_string();
         assert!(error(&[header(3), vec![0xff; 3]].concat()).contains("has format 3"));
         assert!(error(b"redb\x1a\n").contains("another program"));
+
         let acceptor = Acceptor::new(View::first([(1, "a:1")]));
         let state = encode(&acceptor);
         assert_eq!(decode(&state).unwrap(), acceptor);
+
         for length in (header(0).len()..state.len()).chain([0]) {
             assert!(error(&state[..length]).contains("damaged"), "{length}");
         }

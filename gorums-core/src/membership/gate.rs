@@ -1,4 +1,5 @@
-//! Which requests a member handles: those of its cluster and, if they can be acknowledged, of its epoch.
+//! Decides which requests a member handles. A request must come from the member's cluster and, if it expects
+//! an acknowledgement, from the member's epoch.
 
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -11,19 +12,19 @@ use crate::membership::view::View;
 use crate::method::CallType;
 use crate::server::handler::interceptor::ServerCall;
 
-/// A request that counts in an epoch, and the requests of older epochs that still run.
+/// The token that tracks a request in its epoch, and the trackers for requests still running in older epochs.
 pub(super) type Running = (TaskTrackerToken, Vec<TaskTracker>);
 
-/// What a request says about the view of its caller.
+/// The information that a request carries about its caller's view.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(super) struct Caller {
     pub(super) epoch: Option<u64>,
     lineage: Option<Lineage>,
-    /// Whether the request must be of the node's epoch.
+    /// Whether the request's epoch must match the node's.
     pub(super) is_fenced: bool,
-    /// Whether the request is part of a change, or of the agreement on the id.
+    /// Whether the request is part of a change, or of the agreement on the cluster id.
     pub(super) is_internal: bool,
-    /// Whether the request has a whole view, which its handler checks.
+    /// Whether the request carries a complete view, which its handler checks.
     has_view: bool,
     /// Whether the caller is a plain gRPC client, which cannot know who the members are.
     is_plain_grpc: bool,
@@ -35,6 +36,7 @@ impl Caller {
         let has_view = [LEARN.name(), NAME.name()].contains(&call.method());
         let is_internal = has_view || [VOTE.name(), CHANGE.name()].contains(&call.method());
         let epoch = entry(EPOCH);
+
         Self {
             epoch: epoch.and_then(|epoch| epoch.parse().ok()),
             lineage: entry(LINEAGE).and_then(Lineage::decode),
@@ -46,11 +48,13 @@ impl Caller {
     }
 }
 
-/// Whether a reply to this kind of call confirms its work to the caller. Such a call must be fenced by the view.
+/// Returns whether the reply to this kind of call acknowledges its work. These calls must be fenced by the
+/// view.
 fn is_acknowledged(call_type: CallType) -> bool {
     match call_type {
         CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => true,
-        // A one-way message has no reply. A stream of replies may never end, and a change would wait for it for ever.
+        // A one-way message has no reply. A reply stream may never end, so a change could wait for it
+        // forever.
         CallType::Unicast | CallType::Multicast | CallType::StreamingQuorumCall => false,
     }
 }
@@ -59,8 +63,9 @@ pub(super) struct Gate {
     id: u32,
     pub(super) view: View,
     lineage: Lineage,
-    /// The requests in progress: those of the current epoch, and those of older ones.
+    /// Tracks the running requests of the current epoch.
     running: TaskTracker,
+    /// Tracks the requests that are still running in older epochs.
     pub(super) older: Vec<TaskTracker>,
     naming: Pace,
 }
@@ -71,7 +76,7 @@ impl Gate {
         Self { id, lineage: view.lineage(), view, running, older, naming }
     }
 
-    /// Takes what is new in a view of the same cluster.
+    /// Merges in any new information from a view of the same cluster.
     pub(super) fn enter(&mut self, view: &View) {
         let Some(view) = self.view.merged(view) else { return };
         if view.epoch > self.view.epoch {
@@ -79,6 +84,7 @@ impl Gate {
             older.close();
             self.older.push(older);
         }
+
         (self.lineage, self.view) = (view.lineage(), view);
     }
 
@@ -86,21 +92,24 @@ impl Gate {
         if caller.is_plain_grpc && !self.view.contains(self.id) {
             return Err(Status::unavailable(no_member(self.id)));
         }
+
         if self.view.epoch == 0 {
             if caller.is_fenced || caller.lineage.is_some() && !caller.is_internal {
                 return Err(Status::unavailable("the node is not a member of a system yet"));
             }
             return Ok(None);
         }
+
         let is_current = caller.epoch == Some(self.view.epoch);
         if let Some(theirs) = caller.lineage {
             match self.lineage.relation(theirs) {
                 Relation::Same => {}
                 Relation::Unknown
                     if caller.has_view || theirs.is_anonymous() && self.lineage.is_anonymous() => {}
-                // The caller can compare both views.
+                // The rejection below includes this node's view, so the caller can compare the two views
+                // itself.
                 Relation::Unknown if caller.is_fenced && !is_current => {}
-                // The caller may have its view from before the cluster had an id.
+                // The caller's view may predate the cluster id.
                 Relation::Unknown
                     if theirs.is_anonymous()
                         && self.lineage.origin == 0
@@ -109,6 +118,7 @@ impl Gate {
                 Relation::Unknown | Relation::Foreign => return Err(foreign(self.id, &self.view, theirs)),
             }
         }
+
         if !caller.is_fenced {
             Ok(None)
         } else if !is_current {
@@ -120,7 +130,7 @@ impl Gate {
         }
     }
 
-    /// Whether the caller may know a newer view of this cluster.
+    /// Returns whether the caller may know a newer view of this cluster.
     pub(super) fn is_behind(&self, caller: &Caller) -> bool {
         self.view.epoch > 0
             && caller.is_fenced
@@ -132,7 +142,8 @@ impl Gate {
         caller.lineage.is_some_and(|theirs| self.lineage.relation(theirs) == Relation::Foreign)
     }
 
-    /// Whether this node has founded a cluster alone, and the caller's cluster has grown from the same first view.
+    /// Returns whether this node bootstrapped its cluster alone, and the caller belongs to another cluster
+    /// that grew from the same first view.
     pub(super) fn has_founded_twice(&self, caller: &Caller) -> bool {
         self.view.is_lone_founder()
             && caller.epoch > Some(1)
@@ -140,7 +151,7 @@ impl Gate {
             && caller.lineage.is_some_and(|theirs| [0, self.lineage.origin].contains(&theirs.origin))
     }
 
-    /// Whether it is time for another attempt to get a cluster id.
+    /// Returns whether it is time for another attempt to get a cluster id.
     pub(super) fn try_begin_naming(&mut self) -> bool {
         self.lineage.cluster.is_none() && self.view.contains(self.id) && self.naming.try_begin()
     }

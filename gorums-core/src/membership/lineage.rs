@@ -1,40 +1,40 @@
-//! Which cluster a view or a request belongs to. There is no I/O here.
+//! Determines which cluster a view or a request belongs to. This module performs no I/O.
 //!
-//! The cluster id decides. Until the members have agreed on one, the *origin* does: a hash of the first view. Release 0.1.1
-//! knows neither and drops both, so its views are judged by their members.
+//! Clusters are compared by id. Until the members have agreed on an id, they are compared by *origin*, a hash
+//! of the first view. Release 0.1.1 drops both fields, so its views are compared by their members.
 
 use std::fmt;
 
 use crate::ClusterId;
 use crate::membership::view::View;
 
-/// Whether two views are of one cluster.
+/// Whether two views belong to the same cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
     Same,
     Foreign,
-    /// Most members differ, and there were enough epochs between the views to replace them.
+    /// Most members differ, but the views are enough epochs apart for those members to have been replaced.
     Unknown,
 }
 
-/// What a request says about the view of its caller, besides the epoch.
+/// The information that a request carries about its caller's view, in addition to the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lineage {
     /// A hash of the members.
     pub(super) fingerprint: u64,
-    /// 0 if it is not known.
+    /// A hash of the first view, or 0 if unknown.
     pub(super) origin: u64,
     pub(super) cluster: Option<ClusterId>,
 }
 
 impl Lineage {
-    /// The value of the metadata entry.
+    /// Encodes the lineage as a metadata value.
     pub(super) fn encode(self) -> String {
         let cluster = self.cluster.map(|cluster| cluster.to_string()).unwrap_or_default();
         format!("{:x}/{:x}/{cluster}", self.fingerprint, self.origin)
     }
 
-    /// Ignores further parts, which later releases may add.
+    /// Parses a metadata value, ignoring any extra parts that later releases may add.
     pub(super) fn decode(text: &str) -> Option<Self> {
         let mut parts = text.split('/');
         let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
@@ -43,7 +43,7 @@ impl Lineage {
         Some(Self { fingerprint, origin, cluster })
     }
 
-    /// Whether there is nothing to check, as in release 0.1.1.
+    /// Returns whether both the cluster id and the origin are missing, as in release 0.1.1.
     pub(super) fn is_anonymous(self) -> bool {
         self.cluster.is_none() && self.origin == 0
     }
@@ -70,7 +70,7 @@ impl fmt::Display for Lineage {
 
 impl View {
     pub(super) fn lineage(&self) -> Lineage {
-        // FNV-1a, which is the same in every release.
+        // Use FNV-1a, so that the hash is stable across releases.
         let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
         for (id, address) in &self.members {
             for bytes in [&id.to_be_bytes(), address.as_bytes(), &[0xff]] {
@@ -79,10 +79,12 @@ impl View {
                 }
             }
         }
+
         Lineage { fingerprint: hash.max(1), origin: self.origin, cluster: self.cluster_id() }
     }
 
-    /// Like [`strict_relation`](Self::strict_relation), but clusters that have not migrated work as they did.
+    /// Like [`strict_relation`](Self::strict_relation), but accepts empty views, and skips the check for
+    /// clusters that have not migrated yet.
     pub(super) fn relation(&self, other: &Self) -> Relation {
         let is_unchecked = self.lineage().is_anonymous() && other.lineage().is_anonymous();
         if self.epoch == 0 || other.epoch == 0 || is_unchecked {
@@ -96,26 +98,29 @@ impl View {
         if relation != Relation::Unknown {
             return relation;
         }
+
         let (older, newer) = if self.epoch <= other.epoch { (self, other) } else { (other, self) };
         let gone = older.members.iter().filter(|(id, at)| newer.members.get(id) != Some(at)).count();
         let size = older.members.len();
+
         match newer.epoch - older.epoch {
-            // Release 0.1.1 let founders start with lists that differ.
+            // Release 0.1.1 allowed the initial members to start with different member lists.
             0 if older.epoch == 1 && older.origin == newer.origin && 2 * gone < size => Relation::Same,
-            // An epoch removes or moves at most one member.
+            // Each epoch removes or moves at most one member.
             epochs if epochs == 0 || gone as u64 > epochs => Relation::Foreign,
             _ if gone <= (size / 2).max(1) => Relation::Same,
             _ => Relation::Unknown,
         }
     }
 
-    /// Adds what another view of the same cluster knows. Returns `None` if that is nothing.
+    /// Merges this view with another view of the same cluster. Returns `None` if `other` adds nothing new.
     pub(super) fn merged(&self, other: &Self) -> Option<Self> {
         let mut merged = if other.epoch > self.epoch { other } else { self }.clone();
         let named = if self.cluster_id().is_some() { self } else { other };
         merged.cluster = named.cluster_id().map(|id| id.to_bytes().to_vec()).unwrap_or_default();
         merged.origin =
             if self.origin == 0 && other.epoch >= self.epoch { other.origin } else { self.origin };
+
         (merged.epoch > self.epoch || merged.lineage() != self.lineage()).then_some(merged)
     }
 }
@@ -162,6 +167,7 @@ mod tests {
         let lineage = view(1, "abc", 0x2a, 1).lineage();
         assert_eq!(lineage.encode(), "21ad21007437bb54/2a/01010101010101010101010101010101");
         assert_eq!(Lineage::decode(&(lineage.encode() + "/later")), Some(lineage));
+
         assert_eq!(["", "1", "1/x/", "1/1/1"].map(Lineage::decode), [None; 4]);
     }
 }

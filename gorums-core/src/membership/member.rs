@@ -1,4 +1,5 @@
-//! The service of a member: it stores the view, rejects requests with other epochs, and makes changes.
+//! The service that runs on each member. It stores the view, rejects requests from other epochs, and carries
+//! out changes.
 
 use std::error::Error;
 use std::io;
@@ -30,12 +31,12 @@ use crate::server::peers::registry::Registry;
 use crate::util::sync::Mutex;
 use crate::util::task::Task;
 
-/// The time limit of an attempt to agree on the cluster id. A graceful shutdown waits for it.
+/// The timeout for an attempt to agree on the cluster id. A graceful shutdown waits for the attempt.
 const NAMING: Duration = Duration::from_secs(3);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 pub(super) type Shared = Arc<dyn QuorumSystem + Send + Sync>;
-/// The future of a handler. It is boxed so that the server's generic code does not compile its body again.
+/// A handler's future, boxed so that its body is not recompiled as part of the server's generic code.
 pub(super) type HandlerFuture<T> = BoxFuture<'static, Result<T, Status>>;
 type Transfer = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
 
@@ -75,7 +76,7 @@ pub struct Member {
     disk: Arc<BlockingMutex<Disk>>,
     may_block: bool,
     gate: Mutex<Gate>,
-    /// Who is connected to the server of this node.
+    /// The registry of peers connected to this node's server.
     registry: OnceLock<Arc<Registry>>,
     /// Held while the node asks the others for their view.
     asks: Semaphore,
@@ -83,7 +84,7 @@ pub struct Member {
     pub(super) copies: Semaphore,
     pub(super) transfer: Option<Transfer>,
     on_lost_storage: Option<Box<dyn Fn() + Send + Sync>>,
-    /// Those for reads and those for writes.
+    /// The read quorums and the write quorums.
     pub(super) quorums: Option<[Shared; 2]>,
 }
 
@@ -118,15 +119,18 @@ impl Member {
         if first.epoch == 1 && first.lineage().is_anonymous() {
             first.origin = first.lineage().fingerprint;
         }
+
         let saved = storage.load()?.map(|state| format::decode(&state)).transpose()?;
         let mut is_new = saved.is_none() && first.epoch > 0;
         let mut acceptor = saved.unwrap_or_else(|| Acceptor::new(first));
+
         let view = &mut acceptor.view;
-        // A single founder has nobody to agree with.
+        // A single initial member needs no agreement, so it picks the cluster id itself.
         if view.is_lone_founder() && view.contains(id) && view.cluster_id().is_none() {
             view.cluster = members.new_id();
             is_new = true;
         }
+
         if !members.bind(view).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))? {
             let reason = format!("the storage is of {}, and the `Members` of another", view.lineage());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
@@ -134,6 +138,7 @@ impl Member {
         if is_new {
             storage.save(&format::encode(&acceptor))?;
         }
+
         let gate = Gate::new(id, acceptor.view.clone());
         Ok(Self {
             id,
@@ -217,7 +222,7 @@ impl Member {
         self
     }
 
-    /// Accepts or rejects a request, and starts to find out what the node lacks.
+    /// Accepts or rejects a request. Starts a background task if the node needs a newer view or a cluster id.
     fn admit(self: &Arc<Self>, call: &ServerCall) -> Result<Option<Running>, Status> {
         let caller = Caller::of(call);
         let mut gate = self.gate.lock();
@@ -225,8 +230,9 @@ impl Member {
         let (is_behind, is_lost) = (gate.is_behind(&caller), gate.has_founded_twice(&caller));
         let needs_id = caller.epoch.is_some() && !caller.is_internal && gate.try_begin_naming();
         drop(gate);
+
         if is_behind {
-            // Not every caller may teach it the view.
+            // Fetch the view from the other members, because the caller may not be allowed to send it.
             drop(call.context().detach::<_, Task>(Duration::MAX, Box::pin(self.clone().catch_up())));
         }
         if needs_id {
@@ -238,15 +244,17 @@ impl Member {
         admitted
     }
 
-    /// Asks the other members for the newest view, unless it is asking already.
+    /// Asks the other members for the newest view, unless the node is already doing so.
     async fn catch_up(self: Arc<Self>) {
         let Ok(_asks) = self.asks.try_acquire() else { return };
         let asked = self.members.ask_for_view().await;
-        // Also a call that fails may have met a newer view.
+        // Even a failed call may have discovered a newer view.
         let learned = self.learn(self.members.view()).await;
+
         if let (Err(error), _) | (_, Err(error)) = (asked.map_err(Status::from), learned) {
             tracing::warn!(%error, "the node is behind the other members, and cannot learn their view");
-            // The node has asked itself, too. Without a pause, that request would start the next attempt, without end.
+            // The node also sent the request to itself. Without a pause, that request would trigger another
+            // attempt, in an endless loop.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
@@ -255,8 +263,8 @@ impl Member {
         self.gate.lock().view.clone()
     }
 
-    /// Changes and saves the persistent state. Returns the new state, and what `change` has returned: whether the acceptor has
-    /// done as it was asked.
+    /// Applies `change` to the persistent state, and saves the result. Returns the new state and the result
+    /// of `change`, which indicates whether the acceptor granted the request.
     pub(super) async fn update(
         &self,
         change: Box<dyn FnOnce(&mut Acceptor) -> bool + Send>,
@@ -264,8 +272,10 @@ impl Member {
         let disk = self.disk.clone();
         let update = move || {
             let mut disk = disk.lock().map_err(|_| io::Error::other("it has panicked before"))?;
+
             let mut acceptor = disk.acceptor.clone();
             let is_granted = change(&mut acceptor);
+
             let state = format::encode(&acceptor);
             if state != format::encode(&disk.acceptor) {
                 disk.storage.save(&state)?;
@@ -273,6 +283,7 @@ impl Member {
             }
             Ok((acceptor, is_granted))
         };
+
         let updated = if self.may_block {
             spawn_blocking(update).await.unwrap_or_else(|error| Err(io::Error::other(error)))
         } else {
@@ -281,12 +292,14 @@ impl Member {
         updated.map_err(|error| Status::unavailable(format!("the storage of the membership failed: {error}")))
     }
 
-    /// Adopts what is new in a view of its cluster. From then on, the node rejects requests with other epochs.
+    /// Adopts any new information in a view of this node's cluster. From then on, the node rejects requests
+    /// from other epochs.
     pub(super) async fn learn(&self, view: View) -> Result<(), Status> {
         let own = self.view();
         if own.relation(&view) != Relation::Same {
             return Err(foreign(self.id, &own, view.lineage()));
         }
+
         let Some(view) = own.merged(&view) else { return Ok(()) };
         if view.members.is_empty() || view.epoch == u64::MAX {
             return Err(Status::invalid_argument("a view needs members, and an epoch below the maximum"));
@@ -298,33 +311,38 @@ impl Member {
             );
             return Err(Status::failed_precondition(reason));
         }
+
         if !self.members.adopt(&view).map_err(|error| Status::invalid_argument(error.to_string()))? {
-            // The node waits to join another cluster.
+            // The node is waiting to join a different cluster.
             return Err(foreign(self.id, &self.members.view(), view.lineage()));
         }
+
         let learn = move |acceptor: &mut Acceptor| {
             acceptor.learn(&view);
             true
         };
         let (Acceptor { view, .. }, _) = self.update(Box::new(learn)).await?;
-        // Before the new members may call this node.
+
+        // Update the server's peers first, because new members may call this node as soon as the gate enters
+        // the view.
         self.follow(&view);
         self.gate.lock().enter(&view);
         Ok(())
     }
 
-    /// The peers of the server are the members of the view.
+    /// Sets the server's peers to the members of `view`.
     fn follow(&self, view: &View) {
         if let Some(registry) = self.registry.get() {
             registry.follow(view.epoch, ids(&view.nodes()).into_iter());
-            // A lone founder refuses other clusters request by request, so that it notices the loss of its storage.
+            // A single initial member rejects other clusters per request rather than per stream, so that it
+            // can detect the loss of its storage.
             if let Some(cluster) = view.cluster_id().filter(|_| !view.is_lone_founder()) {
                 registry.set_cluster_id(cluster);
             }
         }
     }
 
-    /// Waits until the node has handled these requests of older epochs.
+    /// Waits for these requests from older epochs to finish.
     async fn finish(&self, older: &[TaskTracker]) {
         for running in older {
             running.wait().await;
@@ -337,6 +355,7 @@ impl Member {
         Box::pin(async move {
             self.learn(view).await?;
             ctx.release();
+
             let older = self.gate.lock().older.clone();
             self.finish(&older).await;
             Ok(Learned { id: self.id, view: self.view() })
@@ -346,11 +365,14 @@ impl Member {
     /// Handles [`VOTE`].
     fn handle_vote(self: Arc<Self>, ctx: ServerContext, vote: Vote) -> HandlerFuture<Accepted> {
         Box::pin(async move {
-            // The node may call itself meanwhile. Ballots order the votes.
+            // Release the turn, because the node may call itself below. Votes are ordered by their ballots
+            // anyway.
             ctx.release();
+
             let (id, epoch) = (self.id, vote.epoch);
             let overtaken =
                 || Status::failed_precondition("another node changes the members at the same time");
+
             if let Some(next) = &vote.view {
                 let (own, _) = self.update(Box::new(|_| true)).await?;
                 if own.view.epoch != epoch {
@@ -360,6 +382,7 @@ impl Member {
                     self.hand_over_id(own, &next.members).await?;
                 }
             }
+
             let may_vote = move |view: &View| view.epoch != epoch || view.contains(id);
             let vote =
                 move |acceptor: &mut Acceptor| may_vote(&acceptor.view) && acceptor.vote(vote).is_some();
@@ -395,13 +418,15 @@ impl Service for Member {
             async move {
                 let admitted = admitted?;
                 if let (Some(gate), Some((_running, older))) = (transfers, &admitted) {
-                    // The older requests may wait for calls behind this one.
+                    // Release the turn, because the older requests may be waiting for calls queued behind
+                    // this one.
                     call.context().release();
                     gate.finish(older).await;
                 }
                 next.run(call).await
             }
         });
+
         let follower = member.clone();
         methods.on_offer(move |registry| {
             follower.registry.get_or_init(|| registry.clone());
@@ -410,6 +435,7 @@ impl Service for Member {
             }
             follower.follow(&follower.view());
         });
+
         methods.two_way(&VIEW, &member, |member, _, ()| async move { Ok(member.view()) });
         methods.two_way(&LEARN, &member, Self::handle_learn);
         methods.two_way(&VOTE, &member, Self::handle_vote);

@@ -1,4 +1,4 @@
-//! The handle with which callers reach the members.
+//! The handle that callers use to call the current members.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ use crate::membership::view::{Nodes, View};
 use crate::peer::identity::differ;
 use crate::util::sync::{Mutex, watch};
 
-/// How long a member may take to begin a change before the next one is asked, too. Beginning takes a few round trips and syncs.
+/// How long a member has to start a change before the next member is asked as well. Starting takes a few
+/// round trips and disk syncs.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A handle for calls to the current members of a system.
@@ -55,7 +56,8 @@ pub struct Members {
 
 #[derive(Default)]
 struct Shared {
-    /// Whether the seeds were all nodes of their builder. Otherwise, its other nodes may be of other clusters.
+    /// Whether the seeds include every node from their builder. If not, the builder's other nodes may belong
+    /// to other clusters.
     owns_pool: bool,
     /// Whether a [`Member`](crate::membership::Member) keeps the view up to date.
     is_of_member: AtomicBool,
@@ -65,14 +67,14 @@ struct Shared {
     probes_seeds: Mutex<Pace>,
 }
 
-// No code of the user runs under the lock.
+// No user code runs while these locks are held.
 impl std::panic::RefUnwindSafe for Shared {}
 
 /// A view and its nodes.
 #[derive(Clone)]
 pub(super) struct Current {
     pub(super) view: Arc<View>,
-    /// Their calls carry the epoch.
+    /// The view's nodes. Calls on this configuration carry the view's epoch.
     pub(super) nodes: Configuration,
 }
 
@@ -84,7 +86,7 @@ impl Current {
     }
 }
 
-/// When a change is requested of all these nodes again.
+/// Returns the retry policy for a change that has failed on all of these nodes.
 fn retry_of_rounds(nodes: &Configuration) -> Retry {
     let options = nodes.members().call_options().cloned().unwrap_or_default();
     match (&options.retry, options.wait_for_ready) {
@@ -96,7 +98,7 @@ fn retry_of_rounds(nodes: &Configuration) -> Retry {
 
 fn cluster_metadata(view: &View) -> MetadataMap {
     let mut metadata = MetadataMap::new();
-    // Hexadecimal digits are a valid value.
+    // The lineage contains only hex digits and slashes, so it is always a valid metadata value.
     if view.epoch > 0
         && let Ok(lineage) = view.lineage().encode().parse()
     {
@@ -125,16 +127,17 @@ impl Members {
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
         let owns_pool = seeds.members().directory().is_some_and(|all| all.nodes().len() == seeds.len());
         let shared = Shared { owns_pool, seeds: view.nodes(), ..Shared::default() };
+
         Self { current: Arc::new(watch::Sender::new(Current::new(view, &seeds))), shared: Arc::new(shared) }
     }
 
-    /// The newest view known to this handle. Its epoch is 0 before the first call.
+    /// Returns the newest view known to this handle. Its epoch is 0 before the first call.
     pub fn view(&self) -> View {
         (*self.current.borrow().view).clone()
     }
 
-    /// The current members and, during a change, the next members. Use it for one-way messages, streaming calls, and calls
-    /// to one node.
+    /// Returns the current members and, during a change, the next members. Use this configuration for one-way
+    /// messages, streaming calls, and calls to one node.
     ///
     /// For quorum calls, uploads and `each`, use [`call`](Self::call) instead: on this configuration, they fail after a
     /// change, because nodes reject their requests. Nodes handle all other calls in any epoch. A call to one
@@ -149,8 +152,9 @@ impl Members {
         CallOptions::new().metadata(cluster_metadata(&self.current.borrow().view))
     }
 
-    /// A stream that yields the newest known view, then each newer one. A slow reader may miss some, but always gets
-    /// the newest. The handle learns about changes only from its calls, such as [`refresh`](Self::refresh).
+    /// Returns a stream that yields the newest known view, then each newer one. A slow reader may miss some,
+    /// but always gets the newest. The handle learns about changes only from its calls, such as
+    /// [`refresh`](Self::refresh).
     pub fn changes(&self) -> impl Stream<Item = View> + Send + Unpin + use<> {
         let mut views = self.subscribe();
         views.mark_changed();
@@ -170,12 +174,13 @@ impl Members {
         self.ask_for_view().await
     }
 
-    /// The body of [`refresh`](Self::refresh). It is boxed so that it is compiled once, and not for each caller.
+    /// Implements [`refresh`](Self::refresh). The future is boxed so that it is compiled once rather than for
+    /// each caller.
     pub(super) fn ask_for_view(&self) -> BoxFuture<'_, Result<View, QuorumError>> {
         Box::pin(async move {
             let call = self.call(|nodes| QuorumTarget::quorum_call(nodes, &VIEW, ()));
             let view = call.newest(View::cluster_id).await?.value;
-            // Only the id can be new.
+            // The call has already adopted any newer epoch, so only the cluster id can be new.
             let _ = self.adopt(&view);
             Ok(view)
         })
@@ -183,11 +188,12 @@ impl Members {
 
     /// Waits until this handle knows a view that is newer than `epoch`.
     pub(super) async fn wait_for_epoch_after(&self, epoch: u64) {
-        // Never an error, because this handle has the sender.
+        // This cannot fail, because this handle owns the sender.
         let _ = self.subscribe().wait_for(|current| current.view.epoch > epoch).await;
     }
 
-    /// Learns a first view from the seeds, if they have one. Fails only if they are of different clusters.
+    /// Learns an initial view from the seeds, if they have one. Fails only if they belong to different
+    /// clusters.
     pub(super) async fn discover(&self) -> Result<(), QuorumError> {
         tokio::select! {
             biased;
@@ -199,8 +205,10 @@ impl Members {
         }
     }
 
-    /// Looks for a newer view at the seeds, as a new handle would, because too few members were reached. Returns whether there
-    /// is one now. It asks only seeds that may be other nodes than the members, and only now and then.
+    /// Asks the seeds for a newer view after a call has reached too few members, as a new handle would.
+    /// Returns whether a newer view is now known.
+    ///
+    /// Probes are rate-limited, and are only sent to addresses where a non-member may be listening.
     pub(super) fn rediscover<'a>(
         &'a self,
         failures: &'a [NodeError],
@@ -211,15 +219,17 @@ impl Members {
             let addresses = addresses_to_probe(&self.shared.seeds, &view, failures);
             if view.epoch > 0 && !addresses.is_empty() && self.shared.probes_seeds.lock().try_begin() {
                 for (_, found) in probe(&nodes, &addresses, deadline).await {
-                    // A view of another cluster changes nothing.
+                    // `adopt` ignores views from other clusters.
                     let _ = self.adopt(&found);
                 }
             }
+
             self.current().view.epoch > view.epoch
         })
     }
 
-    /// Asks for the cluster id in the background, now and then: it comes without a new epoch, so no node reports it.
+    /// Fetches the cluster id in the background, at a limited rate. Assigning the id does not change the
+    /// epoch, so nodes never report it by rejecting a call.
     pub(super) fn look_for_id(&self) {
         if !self.shared.is_of_member.load(Relaxed)
             && self.shared.asks_for_id.lock().try_begin()
@@ -263,23 +273,28 @@ impl Members {
         let start = Instant::now();
         let left = || timeout.saturating_sub(start.elapsed());
         let nodes = self.configuration();
-        // If the time is up, the calls below say so.
+        // A timeout here is ignored, because the calls below report it.
         tokio::time::timeout(timeout, self.discover()).await.unwrap_or(Ok(()))?;
+
         let retry = retry_of_rounds(&nodes);
-        // A call that stayed with a member that is down would leave no time for the others.
+        // Disable per-call retries: waiting for a member that is down would leave no time for the others.
         let once = self.cluster_options().retry(Retry::up_to(1)).wait_for_ready(false);
         let nodes = nodes.with_options(once);
         let is_permanent = |error: &NodeError| error.class() == ErrorClass::Permanent;
+
         let (mut errors, mut may_have_run, mut kind) = (Vec::new(), false, QuorumErrorKind::Incomplete);
         'rounds: for round in 1.. {
             may_have_run |= errors.drain(..).any(|error: NodeError| error.is_ambiguous());
+
             let order = nodes.sorted_by(latency);
             let (mut unasked, mut asked) = (order.nodes().iter(), FuturesUnordered::new());
+
             loop {
                 if let Some(node) = unasked.next() {
                     let call = QuorumTarget::quorum_call(&nodes.only([node.id()]), &CHANGE, change.clone());
                     asked.push(call.timeout(left()).first());
                 }
+
                 let answer = tokio::select! {
                     biased;
                     answer = asked.next() => answer,
@@ -294,11 +309,13 @@ impl Members {
                     Some(Err(error)) => errors.extend(error.nodes().iter().cloned()),
                     None => break,
                 }
+
                 if errors.iter().any(is_permanent) {
                     may_have_run |= !asked.is_empty();
                     break 'rounds;
                 }
             }
+
             if !errors.iter().any(|error| retry.wants_retry(error, round)) {
                 break;
             }
@@ -308,13 +325,15 @@ impl Members {
                 break;
             }
         }
+
         if may_have_run {
             errors = errors.into_iter().map(NodeError::after_earlier).collect();
         }
         Err(QuorumError::new(kind.given(&errors).0, CHANGE.name(), (1, 0, nodes.len()), errors))
     }
 
-    /// Resolves when no change is under way after some patience. One that is may copy data for hours, and one copy is enough.
+    /// Checks the view every [`CHANGE_PATIENCE`], and resolves if no change is in progress. A change in
+    /// progress may copy data for hours, and asking another member would only duplicate that work.
     async fn change_has_not_begun(&self) {
         loop {
             sleep(CHANGE_PATIENCE).await;
@@ -339,11 +358,12 @@ impl Members {
         MembersCall { members: self, make }
     }
 
-    /// The same members for a transfer. What a node handles in older views may still count there, and so the node finishes
-    /// it before it handles their requests.
+    /// Returns a handle to the same members, for use by a transfer. Nodes finish requests from older views
+    /// before handling its calls, because those requests may still count towards a quorum.
     pub(super) fn for_transfer(&self) -> Self {
         let mut metadata = MetadataMap::new();
         metadata.insert(TRANSFER, MetadataValue::from_static("yes"));
+
         let Current { view, nodes } = self.current();
         let nodes = nodes.with_options(CallOptions::new().metadata(metadata));
         Self { current: Arc::new(watch::Sender::new(Current { view, nodes })), shared: self.shared.clone() }
@@ -367,18 +387,20 @@ impl Members {
         self.adopt_if(view, Relation::Same)
     }
 
-    /// The id for a cluster that has none: that of the builder, if the program has chosen one.
+    /// Returns an id for a cluster that has none: the one set on the builder, if any, or else a random one.
     pub(super) fn new_id(&self) -> Vec<u8> {
         self.configuration().cluster_id().unwrap_or_else(ClusterId::random).to_bytes().to_vec()
     }
 
-    /// Makes this the handle of a member that has this view. Returns false if it is that of another cluster.
+    /// Marks this handle as belonging to a member, and adopts the member's view. Returns false if the view
+    /// belongs to another cluster.
     pub(super) fn bind(&self, view: &View) -> Result<bool, ConfigError> {
         self.shared.is_of_member.store(true, Relaxed);
         self.adopt(view)
     }
 
-    /// Adopts a newer view that cannot be checked, because this caller has its own from before the cluster had an id.
+    /// Adopts a newer view whose cluster cannot be verified, because this caller's view predates the cluster
+    /// id.
     pub(super) fn adopt_unchecked(&self, view: &View) -> bool {
         let own = self.current().view;
         !self.shared.is_of_member.load(Relaxed)
@@ -394,22 +416,27 @@ impl Members {
             {
                 return Ok(false);
             }
+
             let Some(view) = before.view.merged(view) else { return Ok(true) };
             let (is_newer, cluster) = (view.epoch > before.view.epoch, view.cluster_id());
             let nodes = {
-                // The connections to new members have to outlive the runtime of the call that has learned of them.
+                // Connections to new members must outlive the runtime of the call that discovered them.
                 let _runtime = before.nodes.pool().enter_home_runtime();
                 before.nodes.with_members(&view.nodes())?
             };
+
+            // Publish the new view only if no other task has replaced `before`. Otherwise, try again.
             let (mut after, mut is_adopted) = (Current::new(view, &nodes), false);
             self.current.send_if_modified(|current| {
                 is_adopted = Arc::ptr_eq(&current.view, &before.view);
                 if is_adopted {
                     std::mem::swap(current, &mut after);
                 }
-                // An id alone is no change: calls continue.
+                // Learning only the cluster id does not notify subscribers, so their calls continue
+                // undisturbed.
                 is_adopted && is_newer
             });
+
             if is_adopted {
                 if let Some(cluster) = cluster.filter(|_| self.shared.owns_pool) {
                     nodes.set_cluster_id(cluster);

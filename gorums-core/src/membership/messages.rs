@@ -10,23 +10,24 @@ use crate::membership::lineage::Lineage;
 use crate::membership::view::View;
 use crate::method::{CallType, Method};
 
-/// The metadata entry that has the epoch of the caller.
+/// The metadata key for the caller's epoch.
 pub(super) const EPOCH: &str = "gorums-epoch";
-/// The metadata entry that has the [`Lineage`] of the caller.
+/// The metadata key for the caller's [`Lineage`].
 pub(super) const LINEAGE: &str = "gorums-lineage";
-/// The metadata entry of requests before which a node finishes what it handles in older epochs.
+/// The metadata key that marks a transfer request. A node finishes requests from older epochs before handling
+/// one.
 pub(super) const TRANSFER: &str = "gorums-transfer";
 
-/// Tells the view of the node.
+/// Returns the node's view.
 pub(super) static VIEW: Method<(), View> =
     Method::prost("gorums.Membership.View", CallType::QuorumCall).idempotent();
-/// Teaches a node a view, and gives the newest that it knows. By the time of the reply, the node has finished all requests of
-/// older epochs.
+/// Sends a view to a node, which returns the newest view it knows. The node replies only after it has
+/// finished all requests from older epochs.
 pub(super) static LEARN: Method<View, Learned> =
     Method::prost("gorums.Membership.Learn", CallType::QuorumCall).idempotent();
 pub(super) static VOTE: Method<Vote, Accepted> =
     Method::prost("gorums.Membership.Vote", CallType::QuorumCall).idempotent();
-/// Makes the node change the members, and returns the view after the change.
+/// Asks the node to coordinate a change, and returns the resulting view.
 pub(super) static CHANGE: Method<Change, View> =
     Method::prost("gorums.Membership.Change", CallType::QuorumCall).idempotent();
 /// One step of the [agreement on the cluster id](super::naming).
@@ -35,19 +36,19 @@ pub(super) static NAME: Method<Name, Named> =
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Name {
-    /// The view of the caller, with the id once it is chosen.
+    /// The caller's view, which includes the cluster id once one is chosen.
     #[prost(message, required, tag = "1")]
     pub(super) view: View,
     #[prost(message, optional, tag = "2")]
     pub(super) vote: Option<Claim>,
-    /// What the caller has accepted, for a next member.
+    /// The claim that the caller has accepted, which it hands over to a next member.
     #[prost(message, optional, tag = "3")]
     pub(super) inherited: Option<Claim>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Named {
-    /// The id of the node that answers.
+    /// The id of the replying node.
     #[prost(uint32, tag = "1")]
     pub(super) id: u32,
     #[prost(message, required, tag = "2")]
@@ -62,7 +63,7 @@ pub(super) struct Named {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Learned {
-    /// The id of the node that answers.
+    /// The id of the replying node.
     #[prost(uint32, tag = "1")]
     pub(super) id: u32,
     #[prost(message, required, tag = "2")]
@@ -71,14 +72,15 @@ pub(super) struct Learned {
 
 const TYPE: &str = "type.googleapis.com/gorums.Membership.View";
 
-/// The status of a request that the node has rejected because it knows this view, and not that of the caller. Its code says
-/// that the request has not taken effect, and must not be resent unchanged.
+/// Returns the status that rejects a request from another epoch, with the node's `view` attached. The status
+/// code indicates that the request had no effect, and must not be resent unchanged.
 pub(super) fn refusal(view: &View) -> Status {
     let text = format!("the node knows epoch {} of the membership, not that of the caller", view.epoch);
     with_detail(Code::FailedPrecondition, text, TYPE, view)
 }
 
-/// The status of a request from another cluster. The node that was meant counts as down.
+/// Returns the status that rejects a request from another cluster. The caller treats the intended node as
+/// down.
 pub(super) fn foreign(id: u32, own: &View, caller: Lineage) -> Status {
     let text =
         format!("this is node {id} of {}, but the caller is of {caller}: check the address", own.lineage());
@@ -89,7 +91,7 @@ pub(super) fn no_member(id: u32) -> String {
     format!("node {id} is no member, but answers at the address of one")
 }
 
-/// The view of a node that has rejected a request because of its epoch or cluster.
+/// Extracts the node's view from an error, if the node rejected the request because of its epoch or cluster.
 pub(super) fn refused_by(error: &NodeError) -> Option<View> {
     details(error.status()?).filter(|any| any.type_url == TYPE).find_map(|any| View::decode(any.value).ok())
 }

@@ -1,8 +1,11 @@
-//! How the members agree on the id of their cluster, at its founding or after an upgrade.
+//! Agreement on the cluster id, when a cluster is bootstrapped or upgraded.
 //!
-//! This is an instance of single-decree Paxos of its own, so it takes no epoch. It needs a majority of the members, and rests
-//! while they change. Nodes of release 0.1.1 take no part, but may change the members. So before a node votes for other
-//! members, it hands the id that it has accepted to half of them: every later majority then finds an id that was chosen.
+//! The members run a separate instance of single-decree Paxos, so choosing the id does not consume an epoch.
+//! The protocol needs a majority of the members, and pauses during a membership change.
+//!
+//! Nodes running release 0.1.1 do not participate, but they can change the membership. Before a node votes
+//! for a new set of members, it therefore hands its accepted id over to half of them. If an id was chosen,
+//! every later majority then finds it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +20,13 @@ use crate::membership::member::{HandlerFuture, Member};
 use crate::membership::messages::{NAME, Name, Named, foreign};
 use crate::membership::view::{Nodes, View, ids};
 
-/// Members propose one after the other, this far apart.
+/// The delay between proposals from consecutive members.
 const STAGGER: Duration = Duration::from_millis(20);
 const ATTEMPTS: usize = 4;
 
 impl Member {
-    /// Learns the id from the others, or makes them agree on one. After a failure, a later request starts it again.
+    /// Learns the cluster id from the other members, or gets them to agree on one. If this attempt fails, a
+    /// later request triggers another.
     pub(super) async fn name_cluster(self: Arc<Self>) {
         let rank = self.view().members.keys().take_while(|id| **id < self.id).count().min(8);
         for _ in 0..ATTEMPTS {
@@ -37,30 +41,38 @@ impl Member {
         }
     }
 
-    /// Runs one ballot. It ends early if the id turns up, or another ballot overtakes it.
+    /// Runs one ballot. Returns early if the id is already known, or if a higher ballot preempts this one.
     async fn propose_id(&self) -> Result<(), Status> {
         self.learn(self.members.view()).await?;
         let (view, id) = (self.view(), self.id);
         if view.cluster_id().is_some() {
             return Ok(());
         }
+
         let ask = |name| self.ask_about_id(name, &view.members, view.members.len() / 2 + 1);
         let query = Name { view: view.clone(), ..Name::default() };
-        // This writes nothing, however long most members stay old.
+        // Start with a read-only query, so that no votes are written while most members still run an old
+        // release.
         let seen = ask(query.clone()).await?.iter().map(|named| named.promised).max().unwrap_or_default();
+
         let epoch = view.epoch;
         let begin = move |acceptor: &mut Acceptor| acceptor.id_ballot(epoch, id, seen).is_some();
         let (Acceptor { id_promised: Some(ballot), .. }, true) = self.update(Box::new(begin)).await? else {
             return Ok(());
         };
+
+        // Phase 1: collect promises from a majority.
         let promises =
             ask(Name { vote: Some(Claim { ballot, cluster: Vec::new() }), ..query.clone() }).await?;
         if !promises.iter().all(|named| named.has_voted) {
             return Ok(());
         }
+
+        // Phase 2: propose the most recently accepted id, or a new one.
         let latest = promises.into_iter().filter_map(|named| named.accepted).max_by_key(|claim| claim.ballot);
         let cluster = latest.map_or_else(|| self.members.new_id(), |claim| claim.cluster);
         let votes = ask(Name { vote: Some(Claim { ballot, cluster: cluster.clone() }), ..query }).await?;
+
         if votes.iter().all(|named| named.has_voted) {
             let view = View { cluster, ..view.clone() };
             self.learn(view.clone()).await?;
@@ -69,10 +81,11 @@ impl Member {
         Ok(())
     }
 
-    /// Returns the first `needed` answers of these nodes, and learns from them.
+    /// Sends `name` to `nodes`, and returns the first `needed` replies after learning the views they contain.
     async fn ask_about_id(&self, name: Name, nodes: &Nodes, needed: usize) -> Result<Vec<Named>, Status> {
         let nodes = self.members.configuration().only(ids(nodes));
         let mut replies = QuorumTarget::quorum_call(&nodes, &NAME, name).send();
+
         let (mut answers, mut failures) = (Vec::new(), Vec::new());
         while answers.len() < needed {
             let Some(reply) = replies.next().await else {
@@ -87,7 +100,8 @@ impl Member {
                 Err(error) => failures.push(error.to_string()),
             }
         }
-        // The other nodes still get the request.
+
+        // Detach the call so that the remaining nodes still receive the request.
         replies.detach().await;
         Ok(answers)
     }
@@ -99,12 +113,15 @@ impl Member {
             if own.epoch == 0 || own.strict_relation(&view) != Relation::Same {
                 return Err(foreign(id, &own, view.lineage()));
             }
+
             let epoch = view.epoch;
             self.learn(view).await?;
+
             let vote = move |acceptor: &mut Acceptor| {
                 acceptor.inherit_id(inherited);
                 vote.is_some_and(|vote| acceptor.vote_on_id(epoch, id, vote))
             };
+
             let (Acceptor { view, id_promised, id_accepted, .. }, has_voted) =
                 self.update(Box::new(vote)).await?;
             Ok(Named {
@@ -117,12 +134,14 @@ impl Member {
         })
     }
 
-    /// Makes sure that every majority of the `next` members has what this node knows about the id.
+    /// Ensures that every majority of the `next` members includes a node that stores this node's chosen or
+    /// accepted id.
     pub(super) async fn hand_over_id(&self, own: Acceptor, next: &Nodes) -> Result<(), Status> {
         let knows_nothing = own.view.cluster_id().is_none() && own.id_accepted.is_none();
         if knows_nothing || next.keys().eq(own.view.members.keys()) {
             return Ok(());
         }
+
         let name = Name { view: own.view, vote: None, inherited: own.id_accepted };
         self.ask_about_id(name, next, next.len().div_ceil(2)).await.map(drop).map_err(|error| {
             Status::unavailable(format!(

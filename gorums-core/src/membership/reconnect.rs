@@ -1,7 +1,8 @@
-//! Finds the nodes that have started since their last dial failed, before a change fails for lack of them.
+//! Redials nodes that appear to be down, so that a change does not fail because of nodes that have just
+//! started.
 //!
-//! Calls fail at once on a node that is known to be down, until the next dial. That suits a stream of calls. But a change is
-//! requested once, and often right after a node has started.
+//! Calls to a node that is known to be down fail immediately until the next dial. That works well for a
+//! steady stream of calls, but a change is requested only once, often right after a node starts.
 
 use std::time::Duration;
 
@@ -17,12 +18,15 @@ use crate::link::node::directory::Directory;
 use crate::membership::seeds::time_left;
 use crate::quorum::QuorumSystem;
 
-/// How long a change waits for nodes that are known to be down, and silent. A node that runs connects within a few round trips.
+/// How long a change waits for unresponsive nodes that are known to be down. A running node connects within a
+/// few round trips.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// It also waits for at most this part of the caller's time, because the caller goes on to the other members.
+/// The wait is also limited to the caller's remaining time divided by this number, which leaves the caller
+/// time to try the other members.
 const SHARE_OF_DEADLINE: u32 = 4;
 
-/// Dials the nodes that are known to be down, if the others contain no quorum. So a dead node delays only a step that would fail.
+/// Redials the nodes that are known to be down, unless the other nodes already form a quorum. A dead node
+/// therefore only delays a step that would fail without it.
 pub(super) async fn reconnect(
     nodes: &Configuration,
     quorums: &(dyn QuorumSystem + Sync),
@@ -31,23 +35,27 @@ pub(super) async fn reconnect(
     let is_down = |node: &Node| node.connect_error().is_some();
     let ids: Vec<_> = nodes.node_ids().collect();
     let has_quorum = || quorums.is_quorum(&ids, &|id| nodes.node(id).is_some_and(|node| !is_down(node)));
+
     let mut dials = FuturesUnordered::new();
     for node in nodes.iter().filter(|node| is_down(node)) {
         dials.push(redial_if_running(nodes, node));
     }
+
     let limit = PATIENCE.min(time_left(deadline, Instant::now()) / SHARE_OF_DEADLINE);
-    // The step itself reports the nodes that are still down.
+    // The caller's next step reports any nodes that are still down.
     let _ = timeout(limit, async { while !has_quorum() && dials.next().await.is_some() {} }).await;
 }
 
-/// Ends the back-off of a node if a server accepts a connection at its address, and waits for the node's next dial.
+/// Ends a node's backoff if a server accepts connections at its address, and waits for the node's next dial.
 ///
-/// The trial has its own connection. Once the back-off has ended, all calls to the node wait for the dial, however long it hangs.
+/// The probe uses a separate connection, because once the backoff ends, all calls to the node wait for the
+/// dial, even if it hangs.
 async fn redial_if_running(nodes: &Configuration, node: &Node) {
     let Some(directory) = nodes.members().directory() else { return };
     let settings = DialSettings { connector: directory.lock_for_adding().connector.clone(), callbacks: None };
-    // In a directory of its own, no other configuration takes the trial for the node. As a seed, it accepts any server, so that
-    // the node's own dial reports a wrong one.
+
+    // A separate directory keeps other configurations from mistaking the probe for the real node. The probe
+    // is a seed, so it accepts any server, and leaves it to the node's own dial to report a wrong one.
     let apart = Directory::new(nodes.pool().clone(), IdSource::Seed, settings.clone());
     let trial = apart.add_remote(&settings, node.id(), node.address(), IdSource::Seed);
     if Configuration::from_nodes(nodes.pool().clone(), vec![trial]).wait_connected().await.is_ok() {

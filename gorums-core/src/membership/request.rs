@@ -1,4 +1,5 @@
-//! The kinds of calls that [`Members::call`](super::Members::call) takes, and what it needs from each.
+//! The kinds of calls that [`Members::call`](super::Members::call) accepts, and the traits that abstract over
+//! them.
 
 use std::error::Error;
 use std::task::{Context, Poll};
@@ -28,29 +29,32 @@ impl<F: FnMut(&Configuration) -> C, C: MemberRequest> MakeCall<C::Request, C::Re
 pub trait MemberRequest {
     type Request;
     type Reply: 'static;
-    /// The call after it was sent. Each kind has its own type, so that a program compiles only the kinds that it uses.
+    /// The call once it is sent. Each kind has its own type, so that an application compiles only the kinds
+    /// it uses.
     type Source;
 
-    /// Sends the call. `timeout` replaces its own, if it is given.
+    /// Sends the call. If `timeout` is given, it overrides the call's own timeout.
     fn send_within(self, timeout: Option<Duration>) -> (Self::Source, CallFacts);
 }
 
-/// The properties of a call that decide how it continues in another view.
+/// The call properties that determine how a call continues in a new view.
 #[derive(Default)]
 pub struct CallFacts {
     pub(super) method: &'static str,
     pub(super) deadline: Option<Instant>,
-    /// Whether the call may start again in a new view.
+    /// Whether the call can be restarted in a new view.
     pub(super) is_repeatable: bool,
     pub(super) order_key: u8,
 }
 
 /// Yields the results of a call that was sent. Users cannot name this trait.
 pub trait ReplySource<Resp> {
-    /// The result of the next node; `None` after the last. `rule` tells an upload which nodes it can do without.
+    /// Polls for the next node's result, and yields `None` after the last one. An upload uses `rule` to
+    /// decide which nodes it can drop.
     fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>>;
 
-    /// Marks the call as a success, so that the other nodes still get it. With `keeps_stragglers`, their results can still be read.
+    /// Marks the call as successful, so that the remaining nodes still receive the request. If
+    /// `keeps_stragglers` is set, their results can still be read.
     fn poll_succeed(&mut self, keeps_stragglers: bool, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Records the failure in the call's span and metrics, if it has any.
@@ -122,10 +126,12 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> MemberRequ
             Some(timeout) => self.timeout(timeout),
             None => self,
         };
+
         let mut run = call.into_run();
         run.start(None, &|_, _| None);
+
         let (deadline, order_key) = (run.deadline(), run.order_key());
-        // Any step of a function may be the one that a node refuses, so the function can only start again.
+        // A node may reject any step of a function, so the only way to continue is to restart the function.
         (Functions(run), CallFacts { method: "each", deadline, is_repeatable: true, order_key })
     }
 }

@@ -1,5 +1,5 @@
-//! How a caller gets a view from its seeds: at first, and again if it has lost the members. Any answer may come from a node
-//! of another cluster.
+//! Discovers a view from a caller's seeds, on the first call and whenever the caller loses contact with the
+//! members. Any reply may come from a node in another cluster.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ use crate::transport::TransportError;
 use crate::util::alarm::earlier;
 use crate::util::ordered::sort_by_key;
 
-/// How long a caller waits for silent seeds once most seeds agree, and while they do not.
+/// How long a caller waits for the remaining seeds once a majority has sent a view.
 const WITH_MAJORITY: Duration = Duration::from_millis(100);
 const WITHOUT_MAJORITY: Duration = Duration::from_secs(1);
 
-/// The views that the seeds have sent.
+/// The views received from the seeds.
 #[derive(Default)]
 pub(super) struct Offers {
     views: Vec<(NodeId, View)>,
@@ -33,9 +33,11 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    /// Adds the view of one of so many `seeds`. Most of the time before the `deadline` is left for the call itself.
+    /// Records a view from one seed, out of `seeds` in total. The wait for the other seeds leaves most of the
+    /// time before `deadline` for the call itself.
     pub(super) fn add(&mut self, node: NodeId, view: View, seeds: usize, deadline: Option<Instant>) {
         self.views.push((node, view));
+
         let now = Instant::now();
         let left = time_left(deadline, now);
         let has_majority = 2 * self.views.len() > seeds;
@@ -44,14 +46,18 @@ impl Offers {
         self.until = earlier(self.until, Some(until));
     }
 
-    /// The newest view of those that most seeds support, or else the default view. Fails if the seeds are, or may be, of
-    /// different clusters, and the caller has not said which one it expects.
+    /// Returns the newest view of the cluster that most seeds belong to, or the default view if no seed sent
+    /// one.
+    ///
+    /// Fails if the seeds may belong to different clusters, and the caller has not specified which one it
+    /// expects.
     pub(super) fn choose(mut self, seeds: &Configuration) -> Result<View, String> {
         let expected = seeds.cluster_id();
         sort_by_node(&mut self.views);
         if expected.is_some() && self.views.iter().any(|(_, view)| view.cluster_id() == expected) {
             self.views.retain(|(_, view)| view.cluster_id() == expected);
         }
+
         let views = || self.views.iter().map(|(_, view)| view);
         let count = |view: &View, relation| views().filter(|other| view.relation(other) == relation).count();
         if views().any(|view| count(view, Relation::Foreign) > 0) {
@@ -61,6 +67,7 @@ impl Offers {
                 "the list of nodes mixes clusters: {nodes}; list the nodes of one cluster only"
             ));
         }
+
         let rank = |view: &&View| (count(view, Relation::Same), view.epoch, view.cluster_id().is_some());
         let Some(view) = views().max_by_key(rank) else { return Ok(View::default()) };
         if expected.is_none() || view.cluster_id() != expected {
@@ -69,8 +76,9 @@ impl Offers {
         Ok(view.clone())
     }
 
-    /// Fails if the view has half of the seeds elsewhere, and they are silent: those that have answered may be the strangers.
-    /// A seed whose id is not in the view may just have left.
+    /// Fails if at least half of the seeds are unresponsive and appear in `view` at other addresses. In that
+    /// case, the seeds that replied may belong to another cluster. A seed whose id is not in the view is not
+    /// counted, because it may simply have left.
     fn check_silent(&self, view: &View, seeds: &Configuration) -> Result<(), String> {
         let members = view.nodes();
         let is_elsewhere = |seed: &&Node| {
@@ -82,6 +90,7 @@ impl Offers {
         if 2 * elsewhere.len() < seeds.len() {
             return Ok(());
         }
+
         Err(format!(
             "the nodes may be of different clusters: those that answer are of {}, which has no member at {}; if that \
              is the right cluster, list its members at their own addresses",
@@ -91,8 +100,8 @@ impl Offers {
     }
 }
 
-/// The addresses that may lead to other nodes than the members, in ascending order: seeds that are not in the view, and members
-/// at whose address another server has answered.
+/// Returns the addresses where a non-member may be listening, in ascending order. These are seeds that are
+/// not in the view, and member addresses at which the wrong server answered.
 pub(super) fn addresses_to_probe<'a>(
     seeds: &'a Nodes,
     view: &View,
@@ -104,6 +113,7 @@ pub(super) fn addresses_to_probe<'a>(
             addresses.insert(place, address);
         }
     };
+
     for seed in seeds.values().filter(|seed| members.values().all(|member| member != *seed)) {
         add(seed);
     }
@@ -113,16 +123,19 @@ pub(super) fn addresses_to_probe<'a>(
     addresses
 }
 
-/// Whether the address of a member leads to another server, which may have replaced it.
+/// Returns whether a different server answered at a member's address. That server may have replaced the
+/// member.
 fn is_wrong_server(error: &NodeError) -> bool {
     error.stream_status().is_some_and(|status| status.code() == Code::FailedPrecondition)
         || matches!(error.find_source(), Some(TransportError::WrongServer(_)))
         || error.find_source::<NodeError>().is_some_and(is_wrong_server)
 }
 
-/// The views of the servers at these addresses, whatever their ids are. The calls have the options of `members`.
+/// Fetches the views of the servers at these addresses, regardless of their ids. The calls use the options of
+/// `members`.
 ///
-/// Each failed call may get here, and few do. The box keeps the future of the others small.
+/// Any failed call can reach this function, but few do, so the future is boxed to keep the callers' futures
+/// small.
 pub(super) fn probe<'a>(
     members: &'a Configuration,
     addresses: &'a [&str],
@@ -137,6 +150,7 @@ pub(super) fn probe<'a>(
                 views.push((node, view));
             }
         }
+
         sort_by_node(&mut views);
         views
     })

@@ -9,8 +9,8 @@ use crate::membership::format;
 use crate::membership::view::View;
 use crate::util::sync::Mutex;
 
-/// The errors of a directory that cannot be synced at all, such as a read-only copy. No [`File`] can be saved there, but a tool may
-/// load one.
+/// The errors returned for a directory that cannot be synced at all, such as a read-only copy. A [`File`]
+/// cannot be saved there, but a tool may still load one.
 const CANNOT_SYNC: [io::ErrorKind; 4] = [
     io::ErrorKind::PermissionDenied,
     io::ErrorKind::ReadOnlyFilesystem,
@@ -64,8 +64,8 @@ pub trait Storage: Send + 'static {
     /// Fails if the state may not have been saved. The node then does not take part in the change.
     fn save(&mut self, state: &[u8]) -> io::Result<()>;
 
-    /// Whether the other methods may block; true by default. If they do not block, they are called directly instead of
-    /// on another thread, so that a test with a paused clock is deterministic.
+    /// Returns whether the other methods may block. The default is true. If they do not block, they are
+    /// called directly instead of on another thread, so that a test with a paused clock is deterministic.
     fn may_block(&self) -> bool {
         true
     }
@@ -104,7 +104,7 @@ impl File {
         Self { path: path.into() }
     }
 
-    /// On Unix, a rename survives a power failure only after a sync of the directory.
+    /// Syncs the parent directory. On Unix, a rename may not survive a power failure until this is done.
     fn sync_folder(&self) -> io::Result<()> {
         let Some(folder) = self.path.parent().filter(|_| cfg!(unix)) else { return Ok(()) };
         let folder = if folder.as_os_str().is_empty() { ".".as_ref() } else { folder };
@@ -128,9 +128,11 @@ impl Storage for File {
     fn save(&mut self, state: &[u8]) -> io::Result<()> {
         let mut new = self.path.clone().into_os_string();
         new.push(".new");
+
         let mut file = fs::File::create(&new)?;
         file.write_all(state)?;
         file.sync_all()?;
+
         fs::rename(&new, &self.path)?;
         self.sync_folder()
     }

@@ -8,7 +8,7 @@ use crate::id::{AsNodeId, NodeId};
 use crate::quorum::QuorumSystem;
 use crate::quorum::tally::Quorum;
 
-/// Ids and addresses of nodes.
+/// Maps node ids to addresses.
 pub(crate) type Nodes = BTreeMap<u32, String>;
 
 /// The members of a system at a point in time. Each change creates new views with higher epochs.
@@ -35,26 +35,28 @@ pub struct View {
     pub(super) epoch: u64,
     #[prost(btree_map = "uint32, string", tag = "2")]
     pub(super) members: Nodes,
-    /// Empty unless a change is under way.
+    /// The members after the pending change. Empty unless a change is in progress.
     #[prost(btree_map = "uint32, string", tag = "3")]
     pub(super) next: Nodes,
-    /// Empty until the members have agreed on it.
+    /// The cluster id. Empty until the members have agreed on one.
     #[prost(bytes = "vec", tag = "4")]
     pub(super) cluster: Vec<u8>,
-    /// A hash of the first view; 0 if it is not known.
+    /// A hash of the first view, or 0 if unknown.
     #[prost(fixed64, tag = "5")]
     pub(super) origin: u64,
 }
 
 impl View {
-    /// The first view of a new system, with epoch 1. Each member has an id, from 1 to 2^20 - 1, and an address.
+    /// Creates the first view of a new system, with epoch 1. Each member has an id, from 1 to 2^20 - 1, and
+    /// an address.
     pub fn first<I: AsNodeId, A: ToString>(members: impl IntoIterator<Item = (I, A)>) -> Self {
         let mut view = Self { epoch: 1, ..Self::default() };
         view.members.extend(members.into_iter().map(|(id, address)| (id.number(), address.to_string())));
         view
     }
 
-    /// The cluster's random id, or `None` until the members agree on it, which they do on receiving their first calls.
+    /// Returns the cluster's random id, or `None` until the members agree on it, which they do on receiving
+    /// their first calls.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.cluster.as_slice().try_into().ok().map(ClusterId::from_bytes)
     }
@@ -66,43 +68,46 @@ impl View {
         Self { cluster: id.to_bytes().to_vec(), ..self }
     }
 
-    /// The view's number. A higher epoch means a newer view.
+    /// Returns the view's number. A higher epoch means a newer view.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The members and their addresses, in ascending id order.
+    /// Returns the members and their addresses, in ascending id order.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, &str)> {
         named(&self.members)
     }
 
-    /// The members after the pending change, in ascending id order; empty if no change is pending.
+    /// Returns the members after the pending change, in ascending id order. The iterator is empty if no
+    /// change is pending.
     pub fn next_members(&self) -> impl Iterator<Item = (NodeId, &str)> {
         named(&self.next)
     }
 
-    /// Whether a change is in progress.
+    /// Returns whether a change is in progress.
     pub fn is_changing(&self) -> bool {
         !self.next.is_empty()
     }
 
-    /// The quorums of `system` in this view: each contains a quorum of the members and, during a change, a quorum of the next
-    /// members. Use them for your own rules in [`MembersCall::decide`](crate::membership::MembersCall::decide).
+    /// Returns the quorums of `system` in this view: each contains a quorum of the members and, during a
+    /// change, a quorum of the next members. Use them for your own rules in
+    /// [`MembersCall::decide`](crate::membership::MembersCall::decide).
     pub fn quorums<S: QuorumSystem>(&self, system: S) -> ViewQuorums<S> {
         let sets = [&self.members, &self.next].into_iter().filter(|set| !set.is_empty());
         ViewQuorums { sets: sets.map(ids).collect(), system }
     }
 
-    /// The majorities of the members, without the next members. They decide on the next view.
+    /// Returns the quorums that choose the next view: majorities of the current members only.
     pub(super) fn deciders(&self) -> ViewQuorums<Quorum> {
         ViewQuorums { sets: vec![ids(&self.members)], system: Quorum::Majority }
     }
 
-    /// The members and the next members that can be called. If another node joins at the address of a member, that member
-    /// has gone.
+    /// Returns the current and next members that can be called. A member is omitted if another node is
+    /// joining at its address.
     pub(super) fn nodes(&self) -> Nodes {
         let has_gone =
             |id: &u32, address: &String| self.next.iter().any(|(next, at)| next != id && at == address);
+
         let mut nodes = self.next.clone();
         for (id, address) in self.members.iter().filter(|(id, address)| !has_gone(id, address)) {
             nodes.entry(*id).or_insert_with(|| address.clone());
@@ -110,18 +115,18 @@ impl View {
         nodes
     }
 
-    /// Whether this node is a member or a next member.
+    /// Returns whether the node is a current or next member.
     pub(super) fn contains(&self, id: u32) -> bool {
         self.members.contains_key(&id) || self.next.contains_key(&id)
     }
 
-    /// The members after the change that is under way, if there is one.
+    /// Returns the next members during a change, and the current members otherwise.
     pub(super) fn latest(&self) -> &Nodes {
         if self.is_changing() { &self.next } else { &self.members }
     }
 
-    /// The next view, which starts a change to these members. If only addresses change, no quorums of both are needed, and
-    /// this view also ends the change.
+    /// Returns the next view, which starts a change to these members. If only addresses change, joint quorums
+    /// are unnecessary, so that view also completes the change.
     pub(super) fn towards(&self, next: Nodes) -> Self {
         if next.keys().eq(self.members.keys()) {
             return self.settled(next);
@@ -129,12 +134,12 @@ impl View {
         Self { epoch: self.epoch + 1, next, ..self.clone() }
     }
 
-    /// The next view, with these members and no change under way.
+    /// Returns the next view, with these members and no change in progress.
     pub(super) fn settled(&self, members: Nodes) -> Self {
         Self { epoch: self.epoch + 1, members, next: Nodes::new(), ..self.clone() }
     }
 
-    /// Whether this is the first view of a cluster that began with one node.
+    /// Returns whether this is the first view of a cluster with a single initial member.
     pub(super) fn is_lone_founder(&self) -> bool {
         self.epoch == 1 && self.members.len() == 1
     }

@@ -8,7 +8,7 @@ fn ballot(round: u64, proposer: u32) -> Ballot {
     Ballot { round, proposer }
 }
 
-/// The view that a proposer wants.
+/// Returns the view that `proposer` proposes.
 fn wanted(proposer: u32) -> View {
     View { epoch: 8, ..View::first([(proposer + 1, "a:1")]) }
 }
@@ -22,6 +22,7 @@ fn an_acceptor_keeps_its_promises() {
     let mut acceptor = acceptor();
     let nothing = Accepted::default();
     let accepted = Accepted { ballot: ballot(2, 1), view: Some(wanted(1)) };
+
     for (epoch, ballot, view, expected) in [
         (7, ballot(1, 2), None, Some(nothing.clone())),
         (6, ballot(9, 1), None, None),
@@ -37,6 +38,7 @@ fn an_acceptor_keeps_its_promises() {
         assert_eq!(acceptor.vote(Vote { epoch, ballot, view }), expected, "{ballot:?} of epoch {epoch}");
     }
     assert_eq!(acceptor.ballot(7, 1), Some(ballot(4, 1)), "above all that it has promised");
+
     acceptor.learn(&wanted(2));
     acceptor.learn(&View { epoch: 7, ..wanted(1) });
     assert_eq!(acceptor, Acceptor::new(wanted(2)), "the next decree begins, and no older one comes back");
@@ -46,10 +48,11 @@ fn an_acceptor_keeps_its_promises() {
 fn no_ballot_follows_the_last_round() {
     let (mut acceptor, last) = (acceptor(), ballot(u64::MAX, 2));
     assert!(acceptor.vote(Vote { epoch: 7, ballot: last, view: None }).is_some());
+
     assert_eq!((acceptor.ballot(7, 1), acceptor.promised), (None, last));
 }
 
-/// A node that proposes and accepts.
+/// A node that is both a proposer and an acceptor.
 struct Node {
     acceptor: Acceptor,
     ballot: Ballot,
@@ -64,26 +67,31 @@ proptest! {
         let node = || Node { acceptor: acceptor(), ballot: Ballot::default(), view: None, agree: BTreeMap::new() };
         let mut nodes: Vec<Node> = (0..size).map(|_| node()).collect();
         let (mut sent, mut agreed) = (Vec::new(), BTreeSet::new());
+
         for (proposer, step) in steps {
             let proposer = proposer % size;
             let Some(to) = (step < size).then_some(step) else {
                 if step == 7 {
-                    // A new attempt, also after a restart that has forgotten the last.
+                    // Start a new attempt. This also models a restart that loses the previous attempt.
                     let node = &mut nodes[proposer];
                     let ballot = node.acceptor.ballot(7, proposer as u32).unwrap();
                     (node.ballot, node.view, node.agree) = (ballot, None, BTreeMap::new());
                 } else if let Some(late) = sent.get(proposer * sent.len() / size) {
+                    // Deliver a late copy of an earlier message.
                     let _ = nodes[step % size].acceptor.vote(Vote::clone(late));
                 }
                 continue;
             };
+
             let Node { ballot, view, .. } = &nodes[proposer];
             if ballot.round == 0 {
                 continue;
             }
+
             let vote = Vote { epoch: 7, ballot: *ballot, view: view.clone() };
             sent.push(vote.clone());
             let Some(accepted) = nodes[to].acceptor.vote(vote) else { continue };
+
             let node = &mut nodes[proposer];
             node.agree.insert(to, accepted);
             if node.agree.len() > size / 2 {
@@ -95,6 +103,7 @@ proptest! {
                 }
             }
         }
+
         prop_assert!(agreed.len() <= 1, "{agreed:?}");
     }
 }
@@ -106,6 +115,7 @@ fn an_accepted_id_outlasts_its_epoch_and_gives_way_only_to_later_ballots() {
     let [first, second] = [(); 2].map(|()| acceptor.id_ballot(7, 1, Ballot::default()).unwrap());
     assert!(!acceptor.vote_on_id(7, 1, claim(first, 1)), "it has promised");
     assert!(acceptor.vote_on_id(7, 1, claim(second, 2)));
+
     let changing = acceptor.view.towards([(2, "b:1".to_owned())].into());
     acceptor.learn(&changing);
     assert_eq!(acceptor.id_ballot(8, 1, second), None, "nothing is accepted after the handover");
