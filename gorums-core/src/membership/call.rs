@@ -105,8 +105,8 @@ where
         self,
         rule: impl FnMut(&View) -> R,
     ) -> Result<R::Output, QuorumError> {
-        let (output, asked) = self.reach(rule).await?;
-        for (_, mut sent) in asked.sent {
+        let (output, state) = self.run(rule).await?;
+        for (_, mut sent) in state.sent {
             poll_fn(|cx| sent.poll_succeed(false, cx)).await;
         }
         Ok(output)
@@ -126,15 +126,15 @@ where
         C: 'static,
         S: Send + 'static,
     {
-        let (output, mut asked) = self.reach(rule).await?;
-        for (_, sent) in &mut asked.sent {
+        let (output, mut state) = self.run(rule).await?;
+        for (_, sent) in &mut state.sent {
             poll_fn(|cx| sent.poll_succeed(true, cx)).await;
         }
 
         let failures =
-            asked.failures.into_iter().map(|error| NodeReply { node: error.node(), result: Err(error) });
+            state.failures.into_iter().map(|error| NodeReply { node: error.node(), result: Err(error) });
         let results = |(_, mut sent): (_, S)| stream::poll_fn(move |cx| sent.poll_result(&|_, _| None, cx));
-        let others = select_all(asked.sent.into_iter().map(results));
+        let others = select_all(state.sent.into_iter().map(results));
         let stragglers = stream::iter(failures).chain(others);
 
         #[cfg(feature = "testing")]
@@ -143,12 +143,12 @@ where
     }
 
     /// Runs the call until the rule decides or the call fails, moving to each newer view as it becomes known.
-    async fn reach<R: QuorumRule<Resp>>(
+    async fn run<R: QuorumRule<Resp>>(
         mut self,
         mut rule: impl FnMut(&View) -> R,
-    ) -> Result<(R::Output, Asked<Resp, S>), QuorumError> {
+    ) -> Result<(R::Output, CallState<Resp, S>), QuorumError> {
         let mut views = self.members.subscribe();
-        let mut asked = Asked::new();
+        let mut state = CallState::new();
 
         loop {
             let current = views.borrow_and_update().clone();
@@ -156,14 +156,14 @@ where
             let ids = current.nodes.members().ids();
             let mut verdict = rule.begin(ids);
 
-            for NodeReply { node, result } in asked.enter(&current.view) {
+            for NodeReply { node, result } in state.enter(&current.view) {
                 verdict = rule.reply(node, result);
             }
-            asked.ask(&current.nodes, &mut self.make);
+            state.ask(&current.nodes, &mut self.make);
 
             let mut early = Vec::new().into_iter();
             if current.view.epoch == 0 {
-                early = Box::pin(asked.hear_seeds(self.members, &mut views)).await?.into_iter();
+                early = Box::pin(state.learn_from_seeds(self.members, &mut views)).await?.into_iter();
                 if self.members.current().view.epoch > 0 {
                     continue;
                 }
@@ -171,10 +171,12 @@ where
 
             while verdict != Verdict::Decided {
                 // Capture the rule by mutable reference, because it need not be `Sync`.
-                let (lent, from, early) = (&mut rule, &mut asked, &mut early);
+                let lent_rule = &mut rule;
+                let lent_state = &mut state;
+                let early = &mut early;
                 let next_reply = poll_fn(move |cx| match early.next() {
                     Some(reply) => Poll::Ready(Some((0, reply))),
-                    None => from.poll_next(&|_, has| lent.would_decide(ids, has), cx),
+                    None => lent_state.poll_next(&|_, has| lent_rule.would_decide(ids, has), cx),
                 });
                 let next = tokio::select! {
                     biased;
@@ -184,9 +186,9 @@ where
                 };
 
                 match next {
-                    Some((epoch, reply)) if self.asks_again(&mut asked, &current, epoch, &reply) => {}
+                    Some((epoch, reply)) if self.try_resend(&mut state, &current, epoch, &reply) => {}
                     Some((_, reply)) => {
-                        asked.heard(&reply);
+                        state.record_reply(&reply);
                         if reply.result.is_err() && views.has_changed().unwrap_or(false) {
                             // The node may have rejected the request because of its epoch, which must not
                             // count as a failure.
@@ -195,9 +197,9 @@ where
                         verdict = rule.reply(reply.node, reply.result);
                     }
                     None if views.has_changed().unwrap_or(false) => break,
-                    None if asked.unconfirmed().any(|view| self.members.adopt_unchecked(&view)) => break,
-                    None if self.members.rediscover(&asked.failures, asked.facts.deadline).await => break,
-                    None => return Err(asked.failed(current.nodes.len(), verdict)),
+                    None if state.unconfirmed().any(|view| self.members.adopt_unchecked(&view)) => break,
+                    None if self.members.rediscover(&state.failures, state.facts.deadline).await => break,
+                    None => return Err(state.failed(current.nodes.len(), verdict)),
                 }
             }
 
@@ -206,8 +208,8 @@ where
                     self.members.look_for_id();
                 }
                 return match rule.output() {
-                    Some(output) => Ok((output, asked)),
-                    None => Err(asked.failed(current.nodes.len(), verdict)),
+                    Some(output) => Ok((output, state)),
+                    None => Err(state.failed(current.nodes.len(), verdict)),
                 };
             }
         }
@@ -215,9 +217,9 @@ where
 
     /// Resends the request to a node in the current view, if the node did not handle it and may accept it
     /// now. Returns false otherwise, in which case the failure counts until a newer view arrives.
-    fn asks_again(
+    fn try_resend(
         &mut self,
-        asked: &mut Asked<Resp, S>,
+        state: &mut CallState<Resp, S>,
         current: &Current,
         epoch: u64,
         reply: &NodeReply<Resp>,
@@ -226,20 +228,20 @@ where
         let known = refused_by(error).filter(|known| self.members.adopt(known).unwrap_or(false));
         let is_behind = known.is_some_and(|known| known.epoch < current.view.epoch);
         let is_of_older_view = epoch < current.view.epoch && !error.is_ambiguous();
-        let was_taught = asked.lessons.iter().any(|(node, _)| *node == reply.node);
-        if !is_behind && !is_of_older_view || was_taught {
+        let was_updated = state.view_updates.iter().any(|(node, _)| *node == reply.node);
+        if !is_behind && !is_of_older_view || was_updated {
             return false;
         }
 
         let node = current.nodes.only([reply.node]);
         if is_behind {
             // Requests with the same order key are handled in order, so the node learns the view before it sees the resent request.
-            let lesson = QuorumTarget::quorum_call(&node, &LEARN, (*current.view).clone());
-            asked.lessons.push((reply.node, lesson.order_key(asked.facts.order_key).send()));
+            let update = QuorumTarget::quorum_call(&node, &LEARN, (*current.view).clone());
+            state.view_updates.push((reply.node, update.order_key(state.facts.order_key).send()));
         }
 
-        asked.forget(reply.node);
-        asked.ask(&node, &mut self.make);
+        state.forget(reply.node);
+        state.ask(&node, &mut self.make);
         true
     }
 }
@@ -247,7 +249,7 @@ where
 impl_debug! { MembersCall<'_, F>, |call| members = call.members }
 
 /// The requests and replies of a call.
-struct Asked<Resp, S> {
+struct CallState<Resp, S> {
     epoch: u64,
     /// The nodes that were sent the request, and must not receive it again.
     nodes: Vec<NodeId>,
@@ -257,14 +259,14 @@ struct Asked<Resp, S> {
     successes: Vec<NodeReply<Resp>>,
     failures: Vec<NodeError>,
     /// The nodes that had an outdated view, and the calls that send them the current one.
-    lessons: Vec<(NodeId, Replies<Learned>)>,
+    view_updates: Vec<(NodeId, Replies<Learned>)>,
     /// The properties of the latest call, except that the deadline comes from the first call.
     facts: CallFacts,
     /// Whether nodes may have handled requests in older views, whose replies no longer count.
     may_have_run: bool,
 }
 
-impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
+impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
     fn new() -> Self {
         Self {
             epoch: 0,
@@ -272,7 +274,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
             sent: Vec::new(),
             successes: Vec::new(),
             failures: Vec::new(),
-            lessons: Vec::new(),
+            view_updates: Vec::new(),
             facts: CallFacts::default(),
             may_have_run: false,
         }
@@ -280,12 +282,13 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
 
     /// Waits for the seeds to reject a first call with their views, and adopts one of those views. Returns
     /// the seeds' replies.
-    async fn hear_seeds(
+    async fn learn_from_seeds(
         &mut self,
         members: &Members,
         views: &mut watch::Receiver<Current>,
     ) -> Result<Vec<NodeReply<Resp>>, QuorumError> {
-        let (mut offers, mut replies) = (Offers::default(), Vec::<NodeReply<Resp>>::new());
+        let mut offers = Offers::default();
+        let mut replies = Vec::<NodeReply<Resp>>::new();
 
         loop {
             let next = tokio::select! {
@@ -325,7 +328,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         self.failures.iter().filter(|_| self.failures.len() == self.nodes.len()).filter_map(refused_by)
     }
 
-    fn heard(&mut self, reply: &NodeReply<Resp>) {
+    fn record_reply(&mut self, reply: &NodeReply<Resp>) {
         match &reply.result {
             Ok(_) if self.facts.is_repeatable => {}
             Ok(_) => self.successes.push(reply.clone()),
@@ -340,11 +343,13 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
         if self.facts.is_repeatable || self.epoch == 0 {
             let refused = self.failures.iter().filter(|error| !error.is_ambiguous()).count();
             self.may_have_run |= self.epoch > 0 && self.nodes.len() > refused;
-            (self.nodes, self.sent, self.failures) = (Vec::new(), Vec::new(), Vec::new());
+            self.nodes = Vec::new();
+            self.sent = Vec::new();
+            self.failures = Vec::new();
         }
 
         self.epoch = view.epoch;
-        self.lessons.clear();
+        self.view_updates.clear();
 
         let mut replies = self.successes.clone();
         for error in mem::take(&mut self.failures) {
@@ -360,7 +365,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> Asked<Resp, S> {
 
     /// Makes the next [`ask`](Self::ask) include this node.
     fn forget(&mut self, node: NodeId) {
-        self.nodes.retain(|asked| *asked != node);
+        self.nodes.retain(|id| *id != node);
     }
 
     /// Sends the request to the nodes that have not received it yet.

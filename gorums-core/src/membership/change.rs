@@ -60,23 +60,23 @@ impl Change {
 
         let has_left = !members.contains_key(leaves);
         let has_joined = members.get(joins) == Some(address);
-        let refuse = |reason: String| Err(Status::invalid_argument(reason));
+        let reject = |reason: String| Err(Status::invalid_argument(reason));
         if *joins == 0 && (*leaves == 0 || !address.is_empty()) {
-            return refuse("node id 0 is not allowed: ids are numbers from 1 up".to_owned());
+            return reject("node id 0 is not allowed: ids are numbers from 1 up".to_owned());
         }
 
         if *joins != 0 {
             if *leaves != 0 && has_left && !has_joined {
-                return refuse(format!("node {leaves} is not a member, so it cannot be replaced"));
+                return reject(format!("node {leaves} is not a member, so it cannot be replaced"));
             }
             if *leaves != 0 && !has_left && members.contains_key(joins) {
-                return refuse(format!("node {joins} is already a member: use a new id for the new node"));
+                return reject(format!("node {joins} is already a member: use a new id for the new node"));
             }
             changed.insert(*joins, address.clone());
         }
 
         if changed.is_empty() {
-            return refuse(format!("node {leaves} is the last member and cannot leave"));
+            return reject(format!("node {leaves} is the last member and cannot leave"));
         }
         Ok(changed)
     }
@@ -88,7 +88,7 @@ mod tests {
     use crate::membership::view::View;
 
     #[test]
-    fn changes_are_made_once_and_as_a_whole() {
+    fn changes_are_idempotent_and_atomic() {
         let nodes = |nodes: &[(u32, &str)]| View::first(nodes.iter().copied()).members;
         let members = nodes(&[(1, "a"), (2, "b")]);
 
@@ -108,6 +108,6 @@ mod tests {
             assert_eq!(change.apply(&members).ok(), expected, "{change:?}");
         }
 
-        assert!(Change::leave(1).apply(&nodes(&[(1, "a")])).is_err(), "somebody has to stay");
+        assert!(Change::leave(1).apply(&nodes(&[(1, "a")])).is_err(), "the last member cannot leave");
     }
 }

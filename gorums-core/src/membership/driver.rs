@@ -46,7 +46,9 @@ impl Member {
         deadline: Option<Instant>,
         was_proposed: &mut bool,
     ) -> Result<View, Status> {
-        let (mut failures, mut has_begun, mut is_made) = (0, false, false);
+        let mut failures = 0;
+        let mut has_begun = false;
+        let mut is_made = false;
         // Keeps the connections to joining nodes open until those nodes are members.
         let mut _joining;
 
@@ -124,7 +126,8 @@ impl Member {
             reconnect(&current.nodes, &view.deciders(), deadline).await;
             let call = QuorumTarget::quorum_call(&current.nodes, &LEARN, view.clone());
             // Before the first view is known, node ids are only positions in the seed list.
-            let (knows_ids, own) = (view.epoch > 0, current.view.clone());
+            let knows_ids = view.epoch > 0;
+            let own = current.view.clone();
             let call = call.map_reply(move |reply, node| match reply {
                 Ok(learned) if knows_ids && node.id() != learned.id => {
                     let reason = format!("node {} answers at the address of node {}", learned.id, node.id());
@@ -179,14 +182,14 @@ impl Member {
             }
 
             let majority: Shared = Arc::new(Quorum::Majority);
-            for (first, second, must) in [
+            for (first, second, requirement) in [
                 (read, write, "each read quorum has to intersect each write quorum"),
                 (read, &majority, "each read quorum has to intersect each majority"),
                 (write, &majority, "each write quorum has to intersect each majority"),
             ] {
                 let found = disjoint_quorums((first, &nodes), (second, &nodes));
                 if let Some(disjoint) = found.map_err(|error| invalid(error.to_string()))? {
-                    return Err(invalid(format!("{must}, but {disjoint}")));
+                    return Err(invalid(format!("{requirement}, but {disjoint}")));
                 }
             }
         }
@@ -246,7 +249,8 @@ impl Member {
     /// Runs a Paxos ballot on the next view, and returns the chosen view. Returns `None` if another node is
     /// proposing concurrently, or if the members have already agreed.
     async fn agree(&self, current: &Current, own: View) -> Result<Option<View>, Status> {
-        let (epoch, id) = (current.view.epoch, self.id);
+        let epoch = current.view.epoch;
+        let id = self.id;
         let begin = move |acceptor: &mut Acceptor| acceptor.ballot(epoch, id).is_some();
         let ballot = match self.update(Box::new(begin)).await? {
             (acceptor, true) => acceptor.promised,

@@ -36,7 +36,7 @@ pub(super) fn encode(acceptor: &Acceptor) -> Vec<u8> {
 }
 
 pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
-    let refuse = |reason: &str| io::Error::other(format!("what the membership has stored {reason}"));
+    let reject = |reason: &str| io::Error::other(format!("what the membership has stored {reason}"));
 
     // Protobuf omits a version of 0, so `header(0)` encodes only the name.
     let is_named = state.starts_with(&header(0));
@@ -44,23 +44,23 @@ pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
         && let Some(Ok(Header { version, .. })) = state.get(..header(VERSION).len()).map(Header::decode)
         && version > VERSION
     {
-        return Err(refuse(&format!(
+        return Err(reject(&format!(
             "has format {version}, and this release reads up to {VERSION}: run a newer release"
         )));
     }
     if !is_named && state.first().is_some_and(|first| *first != UNNAMED) {
-        return Err(refuse("is the data of another program: give the member a storage of its own"));
+        return Err(reject("is the data of another program: give the member a storage of its own"));
     }
 
     // Decode from `Bytes`, as the wire code does, because prost compiles its decoders separately for each
     // buffer type.
     let acceptor = Acceptor::decode(Bytes::copy_from_slice(state))
-        .map_err(|error| refuse(&format!("is damaged: {error}")))?;
+        .map_err(|error| reject(&format!("is damaged: {error}")))?;
 
     // Protobuf cannot detect truncation at a field boundary, so compare against the re-encoded length.
     let whole = if is_named { encode(&acceptor) } else { acceptor.encode_to_vec() };
     if whole.len() > state.len() {
-        return Err(refuse("is damaged: its end is missing"));
+        return Err(reject("is damaged: its end is missing"));
     }
     Ok(acceptor)
 }
@@ -71,7 +71,7 @@ mod tests {
     use crate::membership::view::View;
 
     #[test]
-    fn other_data_is_refused_with_its_cause() {
+    fn rejects_newer_foreign_and_truncated_state() {
         let error = |state: &[u8]| decode(state).unwrap_err().to_string();
         assert!(error(&[header(3), vec![0xff; 3]].concat()).contains("has format 3"));
         assert!(error(b"redb\x1a\n").contains("another program"));

@@ -72,8 +72,14 @@ pub(super) struct Gate {
 
 impl Gate {
     pub(super) fn new(id: u32, view: View) -> Self {
-        let (running, older, naming) = Default::default();
-        Self { id, lineage: view.lineage(), view, running, older, naming }
+        Self {
+            id,
+            lineage: view.lineage(),
+            view,
+            running: TaskTracker::new(),
+            older: Vec::new(),
+            naming: Pace::default(),
+        }
     }
 
     /// Merges in any new information from a view of the same cluster.
@@ -85,7 +91,8 @@ impl Gate {
             self.older.push(older);
         }
 
-        (self.lineage, self.view) = (view.lineage(), view);
+        self.lineage = view.lineage();
+        self.view = view;
     }
 
     pub(super) fn admit(&self, caller: &Caller) -> Result<Option<Running>, Status> {

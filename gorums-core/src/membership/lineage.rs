@@ -38,7 +38,8 @@ impl Lineage {
     pub(super) fn decode(text: &str) -> Option<Self> {
         let mut parts = text.split('/');
         let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
-        let (fingerprint, origin) = (number()?, number()?);
+        let fingerprint = number()?;
+        let origin = number()?;
         let cluster = parts.next().filter(|id| !id.is_empty()).map(str::parse).transpose().ok()?;
         Some(Self { fingerprint, origin, cluster })
     }
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_decide_and_then_origins_and_then_members() {
+    fn views_are_compared_by_id_then_origin_then_members() {
         for (one, other, expected) in [
             (view(1, "abc", 1, 1), view(1, "abc", 1, 2), Foreign),
             (view(1, "abc", 0, 1), view(9, "def", 0, 1), Same),
@@ -156,14 +157,15 @@ mod tests {
     }
 
     #[test]
-    fn a_view_that_has_passed_an_old_node_gets_its_id_back() {
+    fn merge_restores_id_dropped_by_older_release() {
         let merged = view(1, "abc", 7, 1).merged(&view(3, "abd", 0, 0)).unwrap();
-        assert_eq!((merged.epoch, merged.lineage()), (3, view(3, "abd", 7, 1).lineage()));
+        assert_eq!(merged.epoch, 3);
+        assert_eq!(merged.lineage(), view(3, "abd", 7, 1).lineage());
         assert_eq!(merged.merged(&view(3, "abd", 0, 0)), None);
     }
 
     #[test]
-    fn the_metadata_entry_is_fixed() {
+    fn metadata_encoding_is_stable() {
         let lineage = view(1, "abc", 0x2a, 1).lineage();
         assert_eq!(lineage.encode(), "21ad21007437bb54/2a/01010101010101010101010101010101");
         assert_eq!(Lineage::decode(&(lineage.encode() + "/later")), Some(lineage));

@@ -32,7 +32,7 @@ use crate::util::sync::Mutex;
 use crate::util::task::Task;
 
 /// The timeout for an attempt to agree on the cluster id. A graceful shutdown waits for the attempt.
-const NAMING: Duration = Duration::from_secs(3);
+const NAMING_TIMEOUT: Duration = Duration::from_secs(3);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 pub(super) type Shared = Arc<dyn QuorumSystem + Send + Sync>;
@@ -79,7 +79,7 @@ pub struct Member {
     /// The registry of peers connected to this node's server.
     registry: OnceLock<Arc<Registry>>,
     /// Held while the node asks the others for their view.
-    asks: Semaphore,
+    catch_up_lock: Semaphore,
     /// Held while the node copies data to the next members.
     pub(super) copies: Semaphore,
     pub(super) transfer: Option<Transfer>,
@@ -147,7 +147,7 @@ impl Member {
             disk: Arc::new(BlockingMutex::new(Disk { acceptor, storage: Box::new(storage) })),
             gate: Mutex::new(gate),
             registry: OnceLock::new(),
-            asks: Semaphore::new(1),
+            catch_up_lock: Semaphore::new(1),
             copies: Semaphore::new(1),
             transfer: None,
             on_lost_storage: None,
@@ -227,7 +227,8 @@ impl Member {
         let caller = Caller::of(call);
         let mut gate = self.gate.lock();
         let admitted = gate.admit(&caller);
-        let (is_behind, is_lost) = (gate.is_behind(&caller), gate.has_founded_twice(&caller));
+        let is_behind = gate.is_behind(&caller);
+        let is_lost = gate.has_founded_twice(&caller);
         let needs_id = caller.epoch.is_some() && !caller.is_internal && gate.try_begin_naming();
         drop(gate);
 
@@ -236,7 +237,7 @@ impl Member {
             drop(call.context().detach::<_, Task>(Duration::MAX, Box::pin(self.clone().catch_up())));
         }
         if needs_id {
-            drop(call.context().detach::<_, Task>(NAMING, Box::pin(self.clone().name_cluster())));
+            drop(call.context().detach::<_, Task>(NAMING_TIMEOUT, Box::pin(self.clone().name_cluster())));
         }
         if is_lost && let Some(notify) = &self.on_lost_storage {
             notify();
@@ -246,12 +247,12 @@ impl Member {
 
     /// Asks the other members for the newest view, unless the node is already doing so.
     async fn catch_up(self: Arc<Self>) {
-        let Ok(_asks) = self.asks.try_acquire() else { return };
-        let asked = self.members.ask_for_view().await;
+        let Ok(_permit) = self.catch_up_lock.try_acquire() else { return };
+        let refreshed = self.members.ask_for_view().await;
         // Even a failed call may have discovered a newer view.
         let learned = self.learn(self.members.view()).await;
 
-        if let (Err(error), _) | (_, Err(error)) = (asked.map_err(Status::from), learned) {
+        if let (Err(error), _) | (_, Err(error)) = (refreshed.map_err(Status::from), learned) {
             tracing::warn!(%error, "the node is behind the other members, and cannot learn their view");
             // The node also sent the request to itself. Without a pause, that request would trigger another
             // attempt, in an endless loop.
@@ -369,7 +370,8 @@ impl Member {
             // anyway.
             ctx.release();
 
-            let (id, epoch) = (self.id, vote.epoch);
+            let id = self.id;
+            let epoch = vote.epoch;
             let overtaken =
                 || Status::failed_precondition("another node changes the members at the same time");
 

@@ -60,7 +60,7 @@ struct Shared {
     /// to other clusters.
     owns_pool: bool,
     /// Whether a [`Member`](crate::membership::Member) keeps the view up to date.
-    is_of_member: AtomicBool,
+    belongs_to_member: AtomicBool,
     asks_for_id: Mutex<Pace>,
     /// The ids and addresses with which the handle was created.
     seeds: Nodes,
@@ -87,7 +87,7 @@ impl Current {
 }
 
 /// Returns the retry policy for a change that has failed on all of these nodes.
-fn retry_of_rounds(nodes: &Configuration) -> Retry {
+fn change_retry_policy(nodes: &Configuration) -> Retry {
     let options = nodes.members().call_options().cloned().unwrap_or_default();
     match (&options.retry, options.wait_for_ready) {
         (Some(retry), _) => Retry::clone(retry),
@@ -198,7 +198,7 @@ impl Members {
         tokio::select! {
             biased;
             () = self.wait_for_epoch_after(0) => Ok(()),
-            asked = self.ask_for_view() => match asked {
+            result = self.ask_for_view() => match result {
                 Err(error) if matches!(error.reason(), Some(Reason::Other(_))) => Err(error),
                 _ => Ok(()),
             },
@@ -231,7 +231,7 @@ impl Members {
     /// Fetches the cluster id in the background, at a limited rate. Assigning the id does not change the
     /// epoch, so nodes never report it by rejecting a call.
     pub(super) fn look_for_id(&self) {
-        if !self.shared.is_of_member.load(Relaxed)
+        if !self.shared.belongs_to_member.load(Relaxed)
             && self.shared.asks_for_id.lock().try_begin()
             && let Some(runtime) = self.configuration().pool().home_runtime()
         {
@@ -276,18 +276,21 @@ impl Members {
         // A timeout here is ignored, because the calls below report it.
         tokio::time::timeout(timeout, self.discover()).await.unwrap_or(Ok(()))?;
 
-        let retry = retry_of_rounds(&nodes);
+        let retry = change_retry_policy(&nodes);
         // Disable per-call retries: waiting for a member that is down would leave no time for the others.
         let once = self.cluster_options().retry(Retry::up_to(1)).wait_for_ready(false);
         let nodes = nodes.with_options(once);
         let is_permanent = |error: &NodeError| error.class() == ErrorClass::Permanent;
 
-        let (mut errors, mut may_have_run, mut kind) = (Vec::new(), false, QuorumErrorKind::Incomplete);
+        let mut errors = Vec::new();
+        let mut may_have_run = false;
+        let mut kind = QuorumErrorKind::Incomplete;
         'rounds: for round in 1.. {
             may_have_run |= errors.drain(..).any(|error: NodeError| error.is_ambiguous());
 
             let order = nodes.sorted_by(latency);
-            let (mut unasked, mut asked) = (order.nodes().iter(), FuturesUnordered::new());
+            let mut unasked = order.nodes().iter();
+            let mut asked = FuturesUnordered::new();
 
             loop {
                 if let Some(node) = unasked.next() {
@@ -329,7 +332,8 @@ impl Members {
         if may_have_run {
             errors = errors.into_iter().map(NodeError::after_earlier).collect();
         }
-        Err(QuorumError::new(kind.given(&errors).0, CHANGE.name(), (1, 0, nodes.len()), errors))
+        let (kind, _) = kind.given(&errors);
+        Err(QuorumError::new(kind, CHANGE.name(), (1, 0, nodes.len()), errors))
     }
 
     /// Checks the view every [`CHANGE_PATIENCE`], and resolves if no change is in progress. A change in
@@ -395,7 +399,7 @@ impl Members {
     /// Marks this handle as belonging to a member, and adopts the member's view. Returns false if the view
     /// belongs to another cluster.
     pub(super) fn bind(&self, view: &View) -> Result<bool, ConfigError> {
-        self.shared.is_of_member.store(true, Relaxed);
+        self.shared.belongs_to_member.store(true, Relaxed);
         self.adopt(view)
     }
 
@@ -403,7 +407,7 @@ impl Members {
     /// id.
     pub(super) fn adopt_unchecked(&self, view: &View) -> bool {
         let own = self.current().view;
-        !self.shared.is_of_member.load(Relaxed)
+        !self.shared.belongs_to_member.load(Relaxed)
             && own.lineage().is_anonymous()
             && view.epoch > own.epoch
             && self.adopt_if(view, Relation::Unknown).unwrap_or(false)
@@ -418,7 +422,8 @@ impl Members {
             }
 
             let Some(view) = before.view.merged(view) else { return Ok(true) };
-            let (is_newer, cluster) = (view.epoch > before.view.epoch, view.cluster_id());
+            let is_newer = view.epoch > before.view.epoch;
+            let cluster = view.cluster_id();
             let nodes = {
                 // Connections to new members must outlive the runtime of the call that discovered them.
                 let _runtime = before.nodes.pool().enter_home_runtime();
@@ -426,7 +431,8 @@ impl Members {
             };
 
             // Publish the new view only if no other task has replaced `before`. Otherwise, try again.
-            let (mut after, mut is_adopted) = (Current::new(view, &nodes), false);
+            let mut after = Current::new(view, &nodes);
+            let mut is_adopted = false;
             self.current.send_if_modified(|current| {
                 is_adopted = Arc::ptr_eq(&current.view, &before.view);
                 if is_adopted {

@@ -44,7 +44,8 @@ impl Member {
     /// Runs one ballot. Returns early if the id is already known, or if a higher ballot preempts this one.
     async fn propose_id(&self) -> Result<(), Status> {
         self.learn(self.members.view()).await?;
-        let (view, id) = (self.view(), self.id);
+        let view = self.view();
+        let id = self.id;
         if view.cluster_id().is_some() {
             return Ok(());
         }
@@ -86,7 +87,8 @@ impl Member {
         let nodes = self.members.configuration().only(ids(nodes));
         let mut replies = QuorumTarget::quorum_call(&nodes, &NAME, name).send();
 
-        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut failures = Vec::new();
         while answers.len() < needed {
             let Some(reply) = replies.next().await else {
                 return Err(Status::unavailable(failures.join("; ")));
@@ -109,7 +111,9 @@ impl Member {
     /// Handles [`NAME`].
     pub(super) fn answer_about_id(self: Arc<Self>, name: Name) -> HandlerFuture<Named> {
         Box::pin(async move {
-            let (Name { view, vote, inherited }, own, id) = (name, self.view(), self.id);
+            let Name { view, vote, inherited } = name;
+            let own = self.view();
+            let id = self.id;
             if own.epoch == 0 || own.strict_relation(&view) != Relation::Same {
                 return Err(foreign(id, &own, view.lineage()));
             }

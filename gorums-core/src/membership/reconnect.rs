@@ -23,7 +23,7 @@ use crate::quorum::QuorumSystem;
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The wait is also limited to the caller's remaining time divided by this number, which leaves the caller
 /// time to try the other members.
-const SHARE_OF_DEADLINE: u32 = 4;
+const DEADLINE_DIVISOR: u32 = 4;
 
 /// Redials the nodes that are known to be down, unless the other nodes already form a quorum. A dead node
 /// therefore only delays a step that would fail without it.
@@ -41,7 +41,7 @@ pub(super) async fn reconnect(
         dials.push(redial_if_running(nodes, node));
     }
 
-    let limit = PATIENCE.min(time_left(deadline, Instant::now()) / SHARE_OF_DEADLINE);
+    let limit = PATIENCE.min(time_left(deadline, Instant::now()) / DEADLINE_DIVISOR);
     // The caller's next step reports any nodes that are still down.
     let _ = timeout(limit, async { while !has_quorum() && dials.next().await.is_some() {} }).await;
 }
@@ -56,9 +56,10 @@ async fn redial_if_running(nodes: &Configuration, node: &Node) {
 
     // A separate directory keeps other configurations from mistaking the probe for the real node. The probe
     // is a seed, so it accepts any server, and leaves it to the node's own dial to report a wrong one.
-    let apart = Directory::new(nodes.pool().clone(), IdSource::Seed, settings.clone());
-    let trial = apart.add_remote(&settings, node.id(), node.address(), IdSource::Seed);
-    if Configuration::from_nodes(nodes.pool().clone(), vec![trial]).wait_connected().await.is_ok() {
+    let probe_directory = Directory::new(nodes.pool().clone(), IdSource::Seed, settings.clone());
+    let probe = probe_directory.add_remote(&settings, node.id(), node.address(), IdSource::Seed);
+
+    if Configuration::from_nodes(nodes.pool().clone(), vec![probe]).wait_connected().await.is_ok() {
         node.redial_if_unreachable();
         let _ = nodes.only([node.id()]).wait_connected().await;
     }

@@ -67,8 +67,8 @@ impl<Req, Resp> MemberRequest for QuorumCall<Req, Resp> {
     type Source = Replies<Resp>;
 
     fn send_within(self, timeout: Option<Duration>) -> (Replies<Resp>, CallFacts) {
-        let (is_repeatable, order_key) =
-            (self.description().setup.method.idempotent, self.description().setup.order_key());
+        let is_repeatable = self.description().setup.method.idempotent;
+        let order_key = self.description().setup.order_key();
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
@@ -93,7 +93,8 @@ impl<Resp> MemberRequest for QuorumUpload<Resp> {
 }
 
 fn with_facts<T>(replies: Replies<T>, is_repeatable: bool, order_key: u8) -> (Replies<T>, CallFacts) {
-    let (method, deadline) = (replies.flight().method, replies.flight().deadline());
+    let method = replies.flight().method;
+    let deadline = replies.flight().deadline();
     (replies, CallFacts { method, deadline, is_repeatable, order_key })
 }
 
@@ -130,7 +131,8 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> MemberRequ
         let mut run = call.into_run();
         run.start(None, &|_, _| None);
 
-        let (deadline, order_key) = (run.deadline(), run.order_key());
+        let deadline = run.deadline();
+        let order_key = run.order_key();
         // A node may reject any step of a function, so the only way to continue is to restart the function.
         (Functions(run), CallFacts { method: "each", deadline, is_repeatable: true, order_key })
     }

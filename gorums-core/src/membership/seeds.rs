@@ -21,8 +21,9 @@ use crate::util::alarm::earlier;
 use crate::util::ordered::sort_by_key;
 
 /// How long a caller waits for the remaining seeds once a majority has sent a view.
-const WITH_MAJORITY: Duration = Duration::from_millis(100);
-const WITHOUT_MAJORITY: Duration = Duration::from_secs(1);
+const WAIT_WITH_MAJORITY: Duration = Duration::from_millis(100);
+/// How long a caller waits for the remaining seeds before a majority has sent a view.
+const WAIT_WITHOUT_MAJORITY: Duration = Duration::from_secs(1);
 
 /// The views received from the seeds.
 #[derive(Default)]
@@ -41,9 +42,9 @@ impl Offers {
         let now = Instant::now();
         let left = time_left(deadline, now);
         let has_majority = 2 * self.views.len() > seeds;
-        let until =
-            now + if has_majority { WITH_MAJORITY.min(left / 8) } else { WITHOUT_MAJORITY.min(left / 2) };
-        self.until = earlier(self.until, Some(until));
+        let wait =
+            if has_majority { WAIT_WITH_MAJORITY.min(left / 8) } else { WAIT_WITHOUT_MAJORITY.min(left / 2) };
+        self.until = earlier(self.until, Some(now + wait));
     }
 
     /// Returns the newest view of the cluster that most seeds belong to, or the default view if no seed sent
@@ -107,10 +108,11 @@ pub(super) fn addresses_to_probe<'a>(
     view: &View,
     failures: &'a [NodeError],
 ) -> Vec<&'a str> {
-    let (members, mut addresses) = (view.nodes(), Vec::new());
+    let members = view.nodes();
+    let mut addresses = Vec::new();
     let mut add = |address: &'a str| {
-        if let Err(place) = addresses.binary_search(&address) {
-            addresses.insert(place, address);
+        if let Err(index) = addresses.binary_search(&address) {
+            addresses.insert(index, address);
         }
     };
 
@@ -143,8 +145,10 @@ pub(super) fn probe<'a>(
 ) -> BoxFuture<'a, Successes<View>> {
     Box::pin(async move {
         let call = QuorumTarget::quorum_call(&members.with_seeds(addresses), &VIEW, ());
-        let call = call.timeout(WITHOUT_MAJORITY.min(time_left(deadline, Instant::now()) / 2));
-        let (mut replies, mut views) = (call.wait_for_ready(false).send(), Vec::new());
+        let call = call.timeout(WAIT_WITHOUT_MAJORITY.min(time_left(deadline, Instant::now()) / 2));
+        let mut replies = call.wait_for_ready(false).send();
+
+        let mut views = Vec::new();
         while let Some(NodeReply { node, result }) = replies.next().await {
             if let Some(view) = result.map_or_else(|error| refused_by(&error), Some) {
                 views.push((node, view));

@@ -105,10 +105,10 @@ impl File {
     }
 
     /// Syncs the parent directory. On Unix, a rename may not survive a power failure until this is done.
-    fn sync_folder(&self) -> io::Result<()> {
-        let Some(folder) = self.path.parent().filter(|_| cfg!(unix)) else { return Ok(()) };
-        let folder = if folder.as_os_str().is_empty() { ".".as_ref() } else { folder };
-        fs::File::open(folder)?.sync_all()
+    fn sync_directory(&self) -> io::Result<()> {
+        let Some(directory) = self.path.parent().filter(|_| cfg!(unix)) else { return Ok(()) };
+        let directory = if directory.as_os_str().is_empty() { ".".as_ref() } else { directory };
+        fs::File::open(directory)?.sync_all()
     }
 }
 
@@ -118,7 +118,7 @@ impl Storage for File {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
             // The previous process may have died between its rename and its sync.
-            Ok(state) => match self.sync_folder() {
+            Ok(state) => match self.sync_directory() {
                 Err(error) if !CANNOT_SYNC.contains(&error.kind()) => Err(error),
                 _ => Ok(Some(state)),
             },
@@ -134,7 +134,7 @@ impl Storage for File {
         file.sync_all()?;
 
         fs::rename(&new, &self.path)?;
-        self.sync_folder()
+        self.sync_directory()
     }
 }
 

@@ -105,11 +105,11 @@ impl View {
     /// Returns the current and next members that can be called. A member is omitted if another node is
     /// joining at its address.
     pub(super) fn nodes(&self) -> Nodes {
-        let has_gone =
+        let is_replaced =
             |id: &u32, address: &String| self.next.iter().any(|(next, at)| next != id && at == address);
 
         let mut nodes = self.next.clone();
-        for (id, address) in self.members.iter().filter(|(id, address)| !has_gone(id, address)) {
+        for (id, address) in self.members.iter().filter(|(id, address)| !is_replaced(id, address)) {
             nodes.entry(*id).or_insert_with(|| address.clone());
         }
         nodes

@@ -18,7 +18,7 @@ fn acceptor() -> Acceptor {
 }
 
 #[test]
-fn an_acceptor_keeps_its_promises() {
+fn acceptor_keeps_its_promises() {
     let mut acceptor = acceptor();
     let nothing = Accepted::default();
     let accepted = Accepted { ballot: ballot(2, 1), view: Some(wanted(1)) };
@@ -37,19 +37,25 @@ fn an_acceptor_keeps_its_promises() {
     ] {
         assert_eq!(acceptor.vote(Vote { epoch, ballot, view }), expected, "{ballot:?} of epoch {epoch}");
     }
-    assert_eq!(acceptor.ballot(7, 1), Some(ballot(4, 1)), "above all that it has promised");
+    assert_eq!(acceptor.ballot(7, 1), Some(ballot(4, 1)), "a new ballot exceeds all promised ballots");
 
     acceptor.learn(&wanted(2));
     acceptor.learn(&View { epoch: 7, ..wanted(1) });
-    assert_eq!(acceptor, Acceptor::new(wanted(2)), "the next decree begins, and no older one comes back");
+    assert_eq!(
+        acceptor,
+        Acceptor::new(wanted(2)),
+        "a newer view resets the votes, and an older one is ignored"
+    );
 }
 
 #[test]
-fn no_ballot_follows_the_last_round() {
-    let (mut acceptor, last) = (acceptor(), ballot(u64::MAX, 2));
+fn ballot_round_does_not_overflow() {
+    let mut acceptor = acceptor();
+    let last = ballot(u64::MAX, 2);
     assert!(acceptor.vote(Vote { epoch: 7, ballot: last, view: None }).is_some());
 
-    assert_eq!((acceptor.ballot(7, 1), acceptor.promised), (None, last));
+    assert_eq!(acceptor.ballot(7, 1), None);
+    assert_eq!(acceptor.promised, last);
 }
 
 /// A node that is both a proposer and an acceptor.
@@ -57,16 +63,17 @@ struct Node {
     acceptor: Acceptor,
     ballot: Ballot,
     view: Option<View>,
-    agree: BTreeMap<usize, Accepted>,
+    votes: BTreeMap<usize, Accepted>,
 }
 
 proptest! {
     /// The nodes agree on at most one view, even with concurrent proposers and lost, late or repeated messages.
     #[test]
-    fn one_view_is_agreed_on(size in 1..6_usize, steps in prop::collection::vec((0..5_usize, 0..8_usize), 0..300)) {
-        let node = || Node { acceptor: acceptor(), ballot: Ballot::default(), view: None, agree: BTreeMap::new() };
+    fn at_most_one_view_is_chosen(size in 1..6_usize, steps in prop::collection::vec((0..5_usize, 0..8_usize), 0..300)) {
+        let node = || Node { acceptor: acceptor(), ballot: Ballot::default(), view: None, votes: BTreeMap::new() };
         let mut nodes: Vec<Node> = (0..size).map(|_| node()).collect();
-        let (mut sent, mut agreed) = (Vec::new(), BTreeSet::new());
+        let mut sent = Vec::new();
+        let mut agreed = BTreeSet::new();
 
         for (proposer, step) in steps {
             let proposer = proposer % size;
@@ -75,7 +82,9 @@ proptest! {
                     // Start a new attempt. This also models a restart that loses the previous attempt.
                     let node = &mut nodes[proposer];
                     let ballot = node.acceptor.ballot(7, proposer as u32).unwrap();
-                    (node.ballot, node.view, node.agree) = (ballot, None, BTreeMap::new());
+                    node.ballot = ballot;
+                    node.view = None;
+                    node.votes = BTreeMap::new();
                 } else if let Some(late) = sent.get(proposer * sent.len() / size) {
                     // Deliver a late copy of an earlier message.
                     let _ = nodes[step % size].acceptor.vote(Vote::clone(late));
@@ -93,12 +102,12 @@ proptest! {
             let Some(accepted) = nodes[to].acceptor.vote(vote) else { continue };
 
             let node = &mut nodes[proposer];
-            node.agree.insert(to, accepted);
-            if node.agree.len() > size / 2 {
+            node.votes.insert(to, accepted);
+            if node.votes.len() > size / 2 {
                 if let Some(view) = &node.view {
                     agreed.insert(format!("{view:?}"));
                 } else {
-                    let promises = std::mem::take(&mut node.agree).into_values();
+                    let promises = std::mem::take(&mut node.votes).into_values();
                     node.view = Some(proposal(promises, wanted(proposer as u32)));
                 }
             }
@@ -109,21 +118,21 @@ proptest! {
 }
 
 #[test]
-fn an_accepted_id_outlasts_its_epoch_and_gives_way_only_to_later_ballots() {
+fn accepted_id_survives_epochs_and_only_higher_ballots_replace_it() {
     let mut acceptor = acceptor();
     let claim = |ballot, id| Claim { ballot, cluster: vec![id; 16] };
     let [first, second] = [(); 2].map(|()| acceptor.id_ballot(7, 1, Ballot::default()).unwrap());
-    assert!(!acceptor.vote_on_id(7, 1, claim(first, 1)), "it has promised");
+    assert!(!acceptor.vote_on_id(7, 1, claim(first, 1)), "the acceptor promised a higher ballot");
     assert!(acceptor.vote_on_id(7, 1, claim(second, 2)));
 
     let changing = acceptor.view.towards([(2, "b:1".to_owned())].into());
     acceptor.learn(&changing);
     assert_eq!(acceptor.id_ballot(8, 1, second), None, "nothing is accepted after the handover");
 
-    let mut heir = Acceptor::new(changing.settled(changing.next.clone()));
-    for handed in [acceptor.id_accepted, Some(claim(first, 1)), None] {
-        heir.inherit_id(handed);
+    let mut successor = Acceptor::new(changing.settled(changing.next.clone()));
+    for inherited in [acceptor.id_accepted, Some(claim(first, 1)), None] {
+        successor.inherit_id(inherited);
     }
-    assert_eq!(heir.id_accepted, Some(claim(second, 2)));
-    assert!(heir.id_ballot(9, 2, Ballot::default()) > Some(second));
+    assert_eq!(successor.id_accepted, Some(claim(second, 2)));
+    assert!(successor.id_ballot(9, 2, Ballot::default()) > Some(second));
 }
