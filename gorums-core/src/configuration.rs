@@ -1,4 +1,4 @@
-//! A configuration: the nodes that calls are made on.
+//! Configurations: the sets of nodes that calls are made on.
 
 mod addition;
 mod algebra;
@@ -62,15 +62,17 @@ pub struct Configuration {
 
 #[cfg(any(test, feature = "bench"))]
 impl Node {
-    /// Nodes with ids from 1 to `size`, without the tasks that drive them.
+    /// Creates a configuration of nodes with ids from 1 to `size`, without starting their driver tasks.
     pub(crate) fn detached(size: u32) -> Configuration {
         use crate::link::dial::{DialSettings, claims::IdSource};
+
         let directory = Directory::new(Pool::for_tests(), IdSource::Position, DialSettings::default());
         let nodes = (1..=size).filter_map(NodeId::new).map(|id| {
             let address = format!("node{id}:1").into();
             directory.add(crate::link::channel::Channel::new(directory.pool.clone(), id, address), None, None)
         });
         let nodes = nodes.collect();
+
         Configuration::from_directory(directory, nodes)
     }
 }
@@ -103,17 +105,17 @@ impl Configuration {
         &self.members
     }
 
-    /// The nodes, in order.
+    /// Returns the nodes, in order.
     pub fn nodes(&self) -> &[Node] {
         self.members.nodes()
     }
 
-    /// The nodes, in order.
+    /// Returns an iterator over the nodes, in order.
     pub fn iter(&self) -> std::slice::Iter<'_, Node> {
         self.nodes().iter()
     }
 
-    /// The node with this id, if there is one.
+    /// Returns the node with this id, if there is one.
     ///
     /// ```
     /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
@@ -125,22 +127,22 @@ impl Configuration {
         self.iter().find(|node| node.id() == id.number())
     }
 
-    /// The nodes' ids, in order.
+    /// Returns the nodes' ids, in order.
     pub fn node_ids(&self) -> impl ExactSizeIterator<Item = NodeId> + '_ {
         self.iter().map(Node::id)
     }
 
-    /// The number of nodes.
+    /// Returns the number of nodes.
     pub fn len(&self) -> usize {
         self.nodes().len()
     }
 
-    /// Whether there are no nodes. Calls on an empty configuration fail immediately.
+    /// Returns whether there are no nodes. Calls on an empty configuration fail immediately.
     pub fn is_empty(&self) -> bool {
         self.nodes().is_empty()
     }
 
-    /// Whether a node with this id belongs to the configuration.
+    /// Returns whether a node with this id belongs to the configuration.
     pub fn contains(&self, id: impl AsNodeId) -> bool {
         self.node(id).is_some()
     }
@@ -167,8 +169,8 @@ impl Configuration {
         Self::from_members(self.members().with_nodes(self.nodes().to_vec(), Some(Arc::new(options))))
     }
 
-    /// The number of calls in flight, including awaited one-way calls and calls on other configurations that share
-    /// nodes with this one.
+    /// Returns the number of calls in flight, including awaited one-way calls and calls on other
+    /// configurations that share nodes with this one.
     pub fn pending(&self) -> usize {
         self.pool().pending().calls_in_flight()
     }
@@ -211,7 +213,7 @@ impl Configuration {
         }
     }
 
-    /// Returns the pool that now closes; `None` for the peers and clients of a server.
+    /// Starts closing the pool and returns it. Returns `None` for a server's peers and clients.
     pub(crate) fn begin_close(&self) -> Option<&Arc<Pool>> {
         self.members().directory()?.begin_close();
         Some(self.pool())

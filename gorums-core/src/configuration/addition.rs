@@ -1,4 +1,4 @@
-//! Adds nodes to a pool: checks their ids and addresses, and finds those that it has already.
+//! Adds nodes to a pool, validating their ids and addresses and reusing the nodes that it already contains.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -13,15 +13,16 @@ use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::util::ordered::OrderedMap;
 
-/// A node that is to be added.
+/// A node to add to a configuration.
 pub(crate) struct NodeSpec {
     pub(crate) id: u32,
     pub(crate) address: String,
-    /// Absent if the id means as much as those of the first nodes.
+    /// Where the id came from. If `None`, the node uses the same source as the pool's initial nodes.
     pub(crate) naming: Option<IdSource>,
-    /// Whether the address may be malformed, or that of another node. Of new nodes, only those with pinned keys may have this set.
+    /// Whether the address may be malformed or shared with another node. A new node may set this only if its
+    /// key is pinned.
     pub(crate) is_lenient: bool,
-    /// For a node in this process.
+    /// Creates the task that handles requests, if the node runs in this process.
     pub(crate) handles: Option<ChannelTaskFactory>,
 }
 
@@ -40,7 +41,7 @@ impl NodeSpec {
         Self { naming: Some(naming), ..self }
     }
 
-    /// Adds nodes with these addresses. Their ids follow the highest id so far.
+    /// Appends nodes with these addresses, numbering them after the highest id so far.
     pub(crate) fn append<A: ToString>(nodes: &mut Vec<Self>, addresses: impl IntoIterator<Item = A>) {
         let highest = nodes.iter().map(|node| node.id).max().unwrap_or(0);
         for (id, address) in (highest.saturating_add(1)..).zip(addresses) {
@@ -49,34 +50,38 @@ impl NodeSpec {
     }
 }
 
-/// A node of a configuration that is being made.
+/// A node in a configuration that is being built.
 struct Member {
     id: NodeId,
     spec: NodeSpec,
-    /// `None` if the pool does not have the node yet.
+    /// The existing node, or `None` if the pool does not contain it yet.
     known: Option<Node>,
-    /// Whether the node is one of those to add.
+    /// Whether the caller passed this node in `specs`.
     is_given: bool,
 }
 
-/// Adds nodes to `nodes`. One that has the id of a present node takes its place. Connections that the pool has
-/// already are shared: a node is dialled only if its id or its address is new. Nothing is opened if there is an error.
+/// Returns `nodes` plus the nodes in `specs`. A spec with the same id as an existing node replaces that node.
+///
+/// The pool's existing connections are reused, so a node is dialled only if its id or address is new. On
+/// error, no connection is opened.
 pub(super) fn add_nodes(
     directory: &Arc<Directory>,
     nodes: &[Node],
     specs: Vec<NodeSpec>,
 ) -> Result<Vec<Node>, ConfigError> {
     let settings = directory.lock_for_adding();
+
     let (mut members, mut places) = (Vec::new(), OrderedMap::default());
     for node in nodes {
         let (id, address) = (node.id(), node.address());
-        // The local node keeps its first address, which another node may have taken over since.
+        // The local node keeps its original address, which another node may have taken over since.
         let is_taken_over = node.channel().is_local()
             && nodes.iter().any(|other| other.id() != id && other.address() == address);
         let spec = NodeSpec { is_lenient: is_taken_over, ..NodeSpec::new(id.get(), address.to_owned()) };
         places.insert(id, members.len());
         members.push(Member { id, spec, known: Some(node.clone()), is_given: false });
     }
+
     for spec in specs {
         let Some(id) = NodeId::new(spec.id) else {
             return Err(ConfigError::ZeroId { address: spec.address });
@@ -84,10 +89,12 @@ pub(super) fn add_nodes(
         if !spec.is_lenient && spec.handles.is_none() && directory.uses_tcp {
             check_address(&spec.address)?;
         }
-        // The node in this process is called here, at whatever address others reach it.
+
+        // The local node is called in-process, so it matches regardless of its address.
         let is_it = |node: &Node| node.channel().is_local() || node.address() == spec.address;
         let known = directory.nodes_with_id(id).into_iter().find(is_it);
         let member = Member { id, spec, known, is_given: true };
+
         let place = *places.get_or_insert_with(id, || members.len());
         match members.get_mut(place) {
             Some(first) if first.is_given => {
@@ -98,8 +105,10 @@ pub(super) fn add_nodes(
             None => members.push(member),
         }
     }
+
     let checked = members.iter().filter(|member| !member.spec.is_lenient);
     check_distinct(checked.map(|member| (member.id, member.spec.address.as_str())))?;
+
     let mut nodes = Vec::with_capacity(members.len());
     for Member { id, spec: NodeSpec { address, naming, handles, .. }, known, .. } in members {
         nodes.push(match known {
@@ -113,7 +122,7 @@ pub(super) fn add_nodes(
     Ok(nodes)
 }
 
-/// Refuses two nodes with one address.
+/// Rejects two nodes with the same address.
 pub(super) fn check_distinct<'a>(
     nodes: impl IntoIterator<Item = (NodeId, &'a str)>,
 ) -> Result<(), ConfigError> {
@@ -127,13 +136,14 @@ pub(super) fn check_distinct<'a>(
     Ok(())
 }
 
-/// Whether an address has the form `host:port`.
+/// Checks that an address has the form `host:port`.
 fn check_address(address: &str) -> Result<(), ConfigError> {
     let bad = |reason| Err(ConfigError::BadAddress { address: address.to_owned(), reason });
-    // `contains` would compile a large search for substrings.
+    // Avoid `str::contains`, which would compile in a large substring search routine.
     if address.as_bytes().windows(3).any(|bytes| bytes == b"://") {
         return bad("it has a scheme: only `host:port` is wanted");
     }
+
     let Some((host, port)) = address.rsplit_once(':') else {
         return bad("it has no port");
     };
@@ -142,12 +152,14 @@ fn check_address(address: &str) -> Result<(), ConfigError> {
         Ok(_) => {}
         Err(_) => return bad("its port is not a number from 1 to 65535"),
     }
+
     if host.is_empty() {
         return bad("it has no host");
     }
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
         return bad("an IPv6 address needs brackets");
     }
+
     match address.parse::<http::uri::Authority>() {
         Ok(authority) if authority.as_str().contains('@') => bad("it must not have a user"),
         Ok(_) => Ok(()),
@@ -164,6 +176,7 @@ mod tests {
         for good in ["10.0.0.1:80", "localhost:65535", "[::1]:8080", "a-b.example.org:1"] {
             assert!(check_address(good).is_ok(), "{good}");
         }
+
         for (bad, reason) in [
             ("", "it has no port"),
             ("localhost", "it has no port"),

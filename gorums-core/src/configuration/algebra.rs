@@ -1,4 +1,5 @@
-//! New configurations from old ones. Nodes are shared, never dialled again.
+//! Derives new configurations from existing ones. Derived configurations share their nodes instead of
+//! dialling them again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +17,13 @@ impl Configuration {
         Self::from_members(self.members().with_nodes(nodes, self.members().call_options().cloned()))
     }
 
-    /// A configuration of the same pool, with `nodes` and the added ones.
+    /// Returns a configuration in the same pool that contains `nodes` plus the nodes in `specs`.
     pub(super) fn with_added(&self, nodes: &[Node], specs: Vec<NodeSpec>) -> Result<Self, ConfigError> {
         let directory = self.members().directory().ok_or(ConfigError::Inbound)?;
         Ok(self.with_nodes(add_nodes(directory, nodes, specs)?))
     }
 
-    /// The nodes whose ids are among `ids` if `keeps_them`, and otherwise the others.
+    /// Returns the nodes whose ids are in `ids` if `keep_matches` is true, and the other nodes if it is false.
     fn filter_by_id(&self, ids: &OrderedSet<u32>, keeps_them: bool) -> Self {
         let nodes = self.iter().filter(|node| ids.contains_key(&node.id().get()) == keeps_them);
         self.with_nodes(nodes.cloned().collect())
@@ -41,13 +42,16 @@ impl Configuration {
         if !Arc::ptr_eq(self.pool(), other.pool()) {
             return Err(ConfigError::SeparatePools);
         }
+
         let nodes: Vec<_> = self.iter().chain(&other.difference(self)).cloned().collect();
-        // Clients have the addresses that their connections come from.
+        // Skip the check for a server's clients, whose addresses are only the source addresses of their
+        // connections.
         if !self.pool().is_inbound() {
-            // Another node may have taken over the first address of the local one.
+            // Skip the local node, because another node may have taken over its original address.
             let dialled = nodes.iter().filter(|node| !node.channel().is_local());
             check_distinct(dialled.map(|node| (node.id(), node.address())))?;
         }
+
         Ok(self.with_nodes(nodes))
     }
 
@@ -131,7 +135,8 @@ impl Configuration {
         self.with_added(self.nodes(), specs.collect())
     }
 
-    /// The nodes with these ids and addresses. Those that are in use keep their connections.
+    /// Returns a configuration with exactly these ids and addresses. Nodes that are already in use keep their
+    /// connections.
     pub(crate) fn with_members(&self, members: &BTreeMap<u32, String>) -> Result<Self, ConfigError> {
         let specs =
             members.iter().map(|(id, address)| NodeSpec::new(*id, address.clone()).named(IdSource::Member));
@@ -140,19 +145,23 @@ impl Configuration {
         Ok(members)
     }
 
-    /// New nodes at these addresses, which accept a server with any id. Their connections close when they are dropped.
+    /// Creates new nodes at these addresses, which accept a server with any id. Their connections close when
+    /// they are dropped.
     pub(crate) fn with_seeds(&self, addresses: &[&str]) -> Self {
         let Some(directory) = self.members().directory() else { return self.with_nodes(Vec::new()) };
-        // From the top, so that no member has the same id, and takes such a node for its own.
+
+        // Count down from the highest id, so that no member shares an id with these nodes and reuses their
+        // connections.
         let ids = (1..=u32::MAX).rev().filter_map(NodeId::new);
         let (settings, mut nodes) = (directory.lock_for_adding().clone(), Vec::new());
         for (id, address) in ids.zip(addresses) {
             nodes.push(directory.add_remote(&settings, id, address, IdSource::Seed));
         }
+
         self.with_nodes(nodes)
     }
 
-    /// Changes what the ids of these nodes say about their servers.
+    /// Sets where these nodes' ids came from, which determines how their servers' ids are checked.
     pub(crate) fn set_id_source(&self, id_source: IdSource) {
         if let Some(directory) = self.members().directory() {
             self.iter().for_each(|node| directory.claims.set_id_source(node.channel(), id_source));
@@ -202,6 +211,7 @@ impl ConfigurationExt {
     ) -> Result<Configuration, ConfigError> {
         let mut ids: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();
         let selected = self.to_configuration().only(ids.iter().copied());
+
         let found: OrderedSet<u32> = selected.node_ids().map(NodeId::get).collect();
         ids.retain(|id| !found.contains_key(id));
         if ids.is_empty() { Ok(selected) } else { Err(ConfigError::UnknownNodes(ids)) }

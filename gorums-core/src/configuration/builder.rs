@@ -1,4 +1,4 @@
-//! Configurations from addresses.
+//! Builds a configuration from node addresses and options.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,17 +99,18 @@ impl ConfigurationBuilder {
         if committee.has_keys() && self.options.security.is_plain() {
             self = self.tls(crate::ClientTls::pinned_anonymous(&crate::PinnedKeys::default()));
         }
+
         self.nodes.extend(committee.specs());
         self.committee = Some(committee.clone());
         self
     }
 
-    /// Adds a node that is in this process.
+    /// Adds a node that runs in this process.
     pub(crate) fn here(self, id: u32, address: String, handles: ChannelTaskFactory) -> Self {
         self.add(NodeSpec { handles: Some(handles), ..NodeSpec::new(id, address) })
     }
 
-    /// Offers services to the nodes.
+    /// Offers callback services that the nodes can call.
     pub(crate) fn offers(mut self, callbacks: impl Callbacks + 'static) -> Self {
         self.settings.callbacks = Some(Arc::new(callbacks));
         self
@@ -217,8 +218,9 @@ impl ConfigurationBuilder {
     /// A token bucket limits these dials to a burst of 16, and then to one per second. While the bucket is empty, calls fail with
     /// the node's last [status](crate::NodeError::stream_status), and their error says that the latest token has not been tried yet.
     ///
-    /// `Unavailable`, which is also the status of a connect hook that times out, is not a verdict on a token. If a
-    /// node has answered a renewed token with it in the last second, calls do not wait for the next renewal's dial.
+    /// An `Unavailable` status, which is also returned when a connect hook times out, says nothing about the
+    /// token's validity. If a node has returned it for a renewed token in the last second, calls do not wait
+    /// for the next renewal's dial.
     ///
     /// A node in this process has no stream, so its handlers always see the latest value.
     pub fn metadata_from(mut self, metadata: watch::Receiver<MetadataMap>) -> Self {
@@ -279,7 +281,7 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Connects over the network of a test. Unless there is a seed for the jitter, it gets this one.
+    /// Connects over a test network, and uses `seed` as the jitter seed unless one is already set.
     #[cfg(feature = "testing")]
     pub(crate) fn on_network(mut self, network: impl Connector, seed: u64) -> Self {
         self.options.jitter_seed.get_or_insert(seed);
@@ -305,18 +307,21 @@ impl ConfigurationBuilder {
         if self.nodes.is_empty() {
             return Err(ConfigError::NoNodes);
         }
+
         let has_positions = self.nodes.iter().any(|node| node.naming == Some(IdSource::Position));
         let naming = if has_positions { IdSource::Position } else { IdSource::Given };
         let directory = Directory::new(Pool::new(Initiator::Client, self.options), naming, self.settings);
         if let Some(cluster) = self.cluster {
             directory.claims.set_cluster(cluster);
         }
+
         let nodes = add_nodes(&directory, &[], self.nodes)?;
         if let Some(committee) = self.committee {
             let pins = directory.pool.options().security.pins();
             committee.check_pins(pins)?;
             committee.pin(pins);
         }
+
         #[cfg(feature = "_metrics")]
         directory.pool.publish_metrics();
         Ok(Configuration::from_directory(directory, nodes))

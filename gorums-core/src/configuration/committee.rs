@@ -1,4 +1,4 @@
-//! A committee: the members of a system, as decided outside of gorums.
+//! Committees: member lists that are decided outside of gorums.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use crate::transport::Pins;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::{KeyMap, PublicKey};
 
-/// The longest DNS name has 253 characters. With its port, no usable address is longer than this.
+/// An upper bound on the length of a usable address: a DNS name has at most 253 characters, plus the port.
 #[cfg(feature = "_tls")]
 const MAX_ADDRESS_LEN: usize = 260;
 
-/// There are no keys without TLS.
+/// A placeholder for builds without TLS, which have no keys.
 #[cfg(not(feature = "_tls"))]
 type KeyMap = std::convert::Infallible;
 
@@ -33,7 +33,7 @@ type KeyMap = std::convert::Infallible;
 pub struct Committee {
     ids: Arc<[NodeId]>,
     addresses: Arc<HashMap<NodeId, String>>,
-    /// Whether malformed and repeated addresses are accepted.
+    /// Whether malformed and duplicate addresses are accepted.
     is_lenient: bool,
     keys: Option<Arc<KeyMap>>,
 }
@@ -68,7 +68,7 @@ impl Committee {
     pub fn new_lenient<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
     ) -> Result<Self, ConfigError> {
-        // Addresses appear in errors, logs and metrics.
+        // Sanitize the addresses, because they appear in errors, logs and metrics.
         let printable =
             |address: A| format!("{:.MAX_ADDRESS_LEN$}", address.to_string().replace(char::is_control, "?"));
         Self::with_keys(members.into_iter().map(|(id, address, key)| (id, printable(address), key)), true)
@@ -81,6 +81,7 @@ impl Committee {
     ) -> Result<Self, ConfigError> {
         let (addresses, keys): (Vec<_>, Vec<_>) =
             members.into_iter().map(|(id, address, key)| ((id.number(), address), (id, key))).unzip();
+
         let committee = Self::with_addresses(addresses, is_lenient)?;
         let keys = KeyMap::new(keys).map_err(ConfigError::bad_committee)?;
         Ok(Self { keys: Some(Arc::new(keys)), ..committee })
@@ -97,7 +98,8 @@ impl Committee {
         Self::with_addresses(members, false)
     }
 
-    /// Checks the ids and, unless `is_lenient`, that the addresses differ.
+    /// Creates a committee without keys. Validates the ids and, unless `is_lenient` is set, checks that the
+    /// addresses are distinct.
     fn with_addresses<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A)>,
         is_lenient: bool,
@@ -111,37 +113,39 @@ impl Committee {
             }
             ids.push(id);
         }
+
         if ids.is_empty() {
             return Err(ConfigError::bad_committee("it needs at least one member"));
         }
         if !is_lenient {
             check_distinct(ids.iter().map(|id| (*id, addresses[id].as_str())))?;
         }
+
         Ok(Self { ids: ids.into(), addresses: Arc::new(addresses), is_lenient, keys: None })
     }
 
-    /// The members' ids, in the order they were given.
+    /// Returns the members' ids, in the order they were given.
     pub fn node_ids(&self) -> impl ExactSizeIterator<Item = NodeId> + '_ {
         self.ids.iter().copied()
     }
 
-    /// Whether this node is a member.
+    /// Returns whether this node is a member.
     pub fn contains(&self, id: impl AsNodeId) -> bool {
         self.address(id).is_some()
     }
 
-    /// A member's address.
+    /// Returns a member's address.
     pub fn address(&self, id: impl AsNodeId) -> Option<&str> {
         self.addresses.get(&NodeId::new(id.number())?).map(String::as_str)
     }
 
-    /// A member's public key.
+    /// Returns a member's public key.
     #[cfg(feature = "_tls")]
     pub fn key(&self, id: impl AsNodeId) -> Option<&PublicKey> {
         self.keys.as_ref()?.key(NodeId::new(id.number())?)
     }
 
-    /// The member with the given key.
+    /// Returns the id of the member with the given key.
     #[cfg(feature = "_tls")]
     pub fn node_id(&self, key: &PublicKey) -> Option<NodeId> {
         self.keys.as_ref()?.node_id(key)
@@ -158,7 +162,7 @@ impl Committee {
         self.keys.is_some()
     }
 
-    /// Refuses keys that nothing would check, and members whose keys are needed but missing.
+    /// Checks that the committee has keys if and only if this process pins keys.
     pub(crate) fn check_pins(&self, pins: Option<&Pins>) -> Result<(), ConfigError> {
         match (self.has_keys(), pins) {
             (true, None) => Err(ConfigError::bad_committee(
@@ -171,7 +175,7 @@ impl Committee {
         }
     }
 
-    /// Replaces the pinned keys by those of the members.
+    /// Replaces the pinned keys with the members' keys.
     #[cfg_attr(not(feature = "_tls"), allow(unused_variables, clippy::unused_self))]
     pub(crate) fn pin(&self, pins: Option<&Pins>) {
         #[cfg(feature = "_tls")]
@@ -180,7 +184,7 @@ impl Committee {
         }
     }
 
-    /// Shuts out those of the `previous` nodes that are no members, and pins the keys of the members.
+    /// Revokes access for the `previous` nodes that are no longer members, and pins the members' keys.
     pub(crate) fn enforce(
         &self,
         previous: impl Iterator<Item = NodeId>,
@@ -194,6 +198,7 @@ impl Committee {
             }
             format!("node {id} has left the committee")
         };
+
         let left = previous.filter(|id| !self.contains(id)).map(|id| (id, refusal(id)));
         access.change_committee(left.collect(), &self.ids);
         self.pin(pins);
@@ -221,6 +226,7 @@ impl ConfigurationExt {
                     "this configuration belongs to a server; call `set_committee` on its system",
                 )
             })?;
+
         let new = old.of_committee(committee)?;
         committee.enforce(directory.nodes().iter().map(Node::id), &options.access, options.security.pins());
         new.iter().for_each(Node::redial_if_unreachable);
@@ -229,7 +235,8 @@ impl ConfigurationExt {
 }
 
 impl Configuration {
-    /// The members of a committee, which share the connections of this configuration. Nothing is dialled or disconnected.
+    /// Returns a configuration of the committee's members that shares this configuration's connections. No
+    /// node is dialled or disconnected.
     pub(crate) fn of_committee(&self, committee: &Committee) -> Result<Self, ConfigError> {
         tokio::runtime::Handle::try_current().map_err(|_| ConfigError::NoRuntime)?;
         committee.check_pins(self.pool().options().security.pins())?;

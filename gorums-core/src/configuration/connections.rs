@@ -1,4 +1,4 @@
-//! Waits for the connections to nodes: for the first ones, and for those that replace them.
+//! Waits for nodes to connect, and reports new connections.
 
 use std::sync::Arc;
 
@@ -29,12 +29,13 @@ impl Configuration {
     }
 }
 
-/// Waits until the node is connected or known not to be.
+/// Waits until the node is connected, or returns an error once it is known to be down or closed.
 async fn wait_one(node: &Node) -> Option<NodeError> {
     let mut connectivity = node.channel().endpoint().connectivity();
     node.channel().request_connection();
     let error = |kind, source| Some(Fault::unsent(kind, source).into_node_error(node));
-    // A node that is already down gets one more dial.
+
+    // If the node is already down, wait for the result of one more dial.
     let mut was_down = matches!(*connectivity.borrow(), Connectivity::Down { .. });
     loop {
         match &*connectivity.borrow_and_update() {
@@ -82,7 +83,6 @@ impl ConfigurationExt {
     /// # Cancel safety
     ///
     /// You can stop waiting for the next item and start again later. No item is lost.
-    // Inlined, so that only programs which use it compile it.
     pub fn new_connections(&self) -> impl Stream<Item = NodeId> + Send + Unpin + use<> {
         let remote = self.members.nodes().iter().filter(|node| !node.channel().is_local());
         stream::select_all(remote.map(new_connections_to))
@@ -92,6 +92,7 @@ impl ConfigurationExt {
 fn new_connections_to(node: &Node) -> impl Stream<Item = NodeId> + Send + Unpin + use<> {
     let (id, endpoint) = (node.id(), node.channel().endpoint());
     let start = (Arc::downgrade(endpoint), endpoint.connectivity(), 0);
+
     Box::pin(stream::unfold(start, move |(endpoint, mut connectivity, reported)| async move {
         while !matches!(*connectivity.borrow_and_update(), Connectivity::Closed) {
             let opened = endpoint.upgrade()?.opened_stream_count();

@@ -37,14 +37,17 @@ impl ConfigurationExt {
             Some(Timeout::After(timeout)) => Some(timeout),
             Some(Timeout::Never) => None,
         };
+
         let key = options.and_then(|options| options.order_key);
         let members = key.map_or_else(|| self.members.clone(), |key| self.members.with_order_key(key));
         let peers = members.nodes().iter().cloned().map(Peer::Node).collect();
-        // The metadata has the epoch of a view, without which members could not fence the calls.
+
+        // Pass the metadata on, because it carries the view's epoch, which members need to fence the calls.
         let with_metadata = options.and_then(|options| options.metadata.clone()).map(|metadata| {
             let of_pool = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
             Arc::new(CallOptions { metadata: Some(metadata), ..of_pool })
         });
+
         let short_pauses = members.pool().options().short_pauses;
         let name = std::any::type_name_of_val(&function);
         let admission = Admission::new(members.clone(), name);
@@ -54,6 +57,7 @@ impl ConfigurationExt {
                 with_metadata.clone().map_or_else(|| node.clone(), |options| node.with_call_options(options)),
             ))
         };
+
         Each::new(peers, timeout, name, Box::new(start)).with_admission(admission).short_pauses(short_pauses)
     }
 }

@@ -1,4 +1,4 @@
-//! The methods of a configuration that give way to those of a service.
+//! Configuration methods that a service's methods can shadow.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ pub struct ConfigurationExt {
 }
 
 impl ConfigurationExt {
-    /// The [cluster](crate::ConfigurationBuilder::cluster_id) whose servers this configuration uses, if one was set.
+    /// Returns the [cluster](crate::ConfigurationBuilder::cluster_id) whose servers this configuration uses,
+    /// if one was set.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.members.directory()?.claims.cluster()
     }

@@ -1,4 +1,4 @@
-//! Rpcs that try the nodes of a configuration one after the other.
+//! Failover: RPCs that try a configuration's nodes one at a time.
 
 use crate::call::Rpc;
 use crate::configuration::Configuration;

@@ -21,7 +21,7 @@ pub fn last_error(node: &Node) -> bool {
     node.last_error().is_some()
 }
 
-/// After `TestNodeSort` and `TestConfigurationSortBy` of Go Gorums.
+/// Based on `TestNodeSort` and `TestConfigurationSortBy` in Go Gorums.
 #[cfg(test)]
 mod tests {
     use std::cmp::Reverse;
@@ -30,7 +30,7 @@ mod tests {
     use crate::configuration::Configuration;
     use crate::error::NodeErrorKind;
 
-    /// Nodes with ids from 1 up, and these latencies in milliseconds, or none.
+    /// Creates nodes with ids from 1 up and these latencies in milliseconds. `None` leaves a node unmeasured.
     fn nodes(latencies: &[Option<u64>]) -> Configuration {
         let nodes = Node::detached(latencies.len() as u32);
         for (node, latency) in nodes.iter().zip(latencies) {
@@ -50,6 +50,7 @@ mod tests {
         let nodes = nodes(&[None; 4]);
         let mixed = nodes.sorted_by(|node| node.id().get() % 3);
         assert_eq!(mixed.node_ids().map(u32::from).collect::<Vec<_>>(), [3, 1, 4, 2]);
+
         assert_eq!(ids(&mixed, id), [1, 2, 3, 4]);
         assert_eq!(ids(&mixed, |node| Reverse(id(node))), [4, 3, 2, 1]);
         assert_eq!(mixed, nodes, "the same nodes");
@@ -61,6 +62,7 @@ mod tests {
         for failed in [1, 3] {
             nodes.nodes()[failed].counters().record_failure(NodeErrorKind::ConnectionLost);
         }
+
         assert_eq!(ids(&nodes, last_error), [1, 3, 2, 4]);
         assert_eq!(ids(&nodes, |node| (last_error(node), Reverse(id(node)))), [3, 1, 4, 2]);
         assert_eq!(ids(&nodes, |node| (last_error(node), latency(node))), [3, 1, 4, 2]);
@@ -70,6 +72,7 @@ mod tests {
     fn by_latency_with_the_unmeasured_last() {
         assert_eq!(ids(&nodes(&[Some(30), Some(10), None, Some(20)]), latency), [2, 4, 1, 3]);
         assert_eq!(ids(&nodes(&[None; 3]), latency), [1, 2, 3], "equal ones keep their order");
+
         let equal = nodes(&[Some(20), Some(10), Some(20)]);
         assert_eq!(ids(&equal, latency), [2, 1, 3]);
         assert_eq!(ids(&equal, |node| (latency(node), Reverse(id(node)))), [2, 3, 1]);

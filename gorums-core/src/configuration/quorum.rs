@@ -1,4 +1,4 @@
-//! A configuration with the quorum of its calls.
+//! A configuration with a preset quorum.
 
 use crate::configuration::{Configuration, ConfigurationExt};
 use crate::quorum::tally::Quorum;
@@ -22,7 +22,8 @@ use crate::quorum::tally::Quorum;
 #[derive(Clone, PartialEq, Eq)]
 pub struct QuorumConfiguration(pub(crate) Chosen);
 
-/// A type of its own, because the code of earlier generators makes its calls on it: see the module `compat`.
+/// The contents of a [`QuorumConfiguration`]. This is a separate type because code from older generators
+/// makes its calls on it. See the `compat` module.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Chosen {
     pub(crate) configuration: Configuration,
@@ -30,12 +31,12 @@ pub struct Chosen {
 }
 
 impl QuorumConfiguration {
-    /// The nodes.
+    /// Returns the underlying configuration.
     pub fn configuration(&self) -> &Configuration {
         &self.0.configuration
     }
 
-    /// The quorum for calls without a terminal.
+    /// Returns the quorum for calls without a terminal.
     pub fn quorum(&self) -> Quorum {
         self.0.quorum
     }

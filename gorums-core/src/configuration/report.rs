@@ -1,5 +1,5 @@
-//! A snapshot of a configuration for people: which nodes are connected, how fast they are, and what waits or
-//! was lost.
+//! A human-readable snapshot of a configuration: which nodes are connected, how fast they are, and how many
+//! requests are queued or lost.
 
 use std::fmt;
 use std::time::Duration;
@@ -65,11 +65,12 @@ impl Configuration {
                 last_error: node.last_error(),
             }
         };
+
         ConfigurationStats { nodes: self.iter().map(report).collect(), pending: self.pending() }
     }
 }
 
-/// The heading of a column, and its cell for a node.
+/// A column's heading, and the function that formats its cell for a node.
 type Column = (&'static str, fn(&NodeReport) -> String);
 
 const COLUMNS: [Column; 18] = [
@@ -93,7 +94,7 @@ const COLUMNS: [Column; 18] = [
     ("last error", |node| node.last_error.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)),
 ];
 
-/// A duration with three digits.
+/// Formats a duration with three digits, or `-` if there is none.
 fn time(duration: Option<Duration>) -> String {
     let Some(duration) = duration else { return "-".to_owned() };
     let micros = duration.as_secs_f64() * 1e6;
@@ -102,6 +103,7 @@ fn time(duration: Option<Duration>) -> String {
         1e3..1e6 => (micros / 1e3, "ms"),
         _ => (micros / 1e6, "s"),
     };
+
     let digits = if value < 10.0 { 2 } else { usize::from(value < 100.0) };
     format!("{value:.digits$} {unit}")
 }
@@ -110,8 +112,10 @@ impl fmt::Display for ConfigurationStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rows = vec![COLUMNS.map(|(heading, _)| heading.to_owned())];
         rows.extend(self.nodes.iter().map(|node| COLUMNS.map(|(_, cell)| cell(node))));
+
         let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let widths: [usize; COLUMNS.len()] = std::array::from_fn(width);
+
         for (index, row) in rows.iter().enumerate() {
             if index > 0 {
                 writeln!(f)?;
@@ -142,7 +146,7 @@ mod tests {
     #[tokio::test]
     async fn each_counter_has_its_column() {
         let mut all = Node::detached(1).stats();
-        // Names all fields, so that a new one is not left without a column.
+        // List every field, so that adding one fails to compile until it has a column.
         all.nodes[0].stats = NodeStats {
             queue: all.nodes[0].stats.queue,
             pending: 2,
@@ -155,6 +159,7 @@ mod tests {
             wait: Duration::from_secs(9),
             window: Some(10),
         };
+
         let row = COLUMNS.map(|(_, cell)| cell(&all.nodes[0])).join("|");
         assert_eq!(row, "1|node1:1|idle|6.00 s|7.00 s|2|0|0|0|0|0|3|4|5|8|9.00 s|10|-");
     }
@@ -164,6 +169,7 @@ mod tests {
         let nodes = Node::detached(12);
         let shown = nodes.stats().to_string();
         let lines: Vec<_> = shown.lines().collect();
+
         assert_eq!(lines.len(), 13);
         assert!(lines[0].starts_with("node  address   state"), "{shown}");
         assert!(lines[12].starts_with("12    node12:1  idle "), "{shown}");

@@ -19,7 +19,7 @@ use crate::quorum::tally::Quorum;
     label = "for calls on one node, import the service's other client trait, whose name ends in `NodeClient`"
 )]
 pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
-    /// The same as `Q`, except for the target of earlier generators in the module `compat`.
+    /// The same as `Q`, except for the `compat` module's target for older generators.
     #[doc(hidden)]
     type Quorum: Choice<Q> + Choice<Self::Quorum> + Into<Option<Quorum>>;
 

@@ -1,4 +1,4 @@
-//! Configurations that are derived again and again, such as that of the fastest nodes.
+//! Periodically derives a configuration, for example to track the fastest nodes.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,8 +20,8 @@ impl Configuration {
     /// # async fn run(nodes: gorums::Configuration) {
     /// use gorums::{Configuration, latency};
     ///
-    /// let seconds = Duration::from_secs(5);
-    /// let mut fastest = Configuration::watch(&nodes, seconds, |all| all.sorted_by(latency).take(3));
+    /// let interval = Duration::from_secs(5);
+    /// let mut fastest = Configuration::watch(&nodes, interval, |all| all.sorted_by(latency).take(3));
     /// while let Some(nodes) = fastest.next().await {
     ///     println!("now on {nodes}");
     /// }
@@ -55,7 +55,8 @@ impl Configuration {
         F: FnMut(&Self) -> Self + Send + Unpin,
     {
         let interval = interval.max(Duration::from_millis(1));
-        // The pool and the ordinals identify the nodes that were yielded last, without keeping their connections open.
+
+        // Identify the last yielded nodes by pool and ordinal, so that their connections are not kept open.
         let state = (this.clone(), derive, None, (Weak::new(), Vec::new()));
         let changes =
             unfold(state, move |(source, mut derive, mut due, (last_pool, last_ordinals))| async move {
@@ -66,6 +67,7 @@ impl Configuration {
                         () = source.pool().abort_signal.token().cancelled() => return None,
                         _ = OptionFuture::from(due) => due = Some(sleep(interval)),
                     }
+
                     let derived = derive(&source);
                     let pool = Arc::downgrade(derived.pool());
                     let ordinals: Vec<_> = derived.iter().map(|node| node.channel().ordinal()).collect();
@@ -74,6 +76,7 @@ impl Configuration {
                     }
                 }
             });
+
         Box::pin(changes.fuse())
     }
 }

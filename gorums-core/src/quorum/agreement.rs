@@ -16,7 +16,7 @@ pub struct Agreement<S, F, K, Resp> {
     key: F,
     nodes: Outstanding,
     candidates: Vec<Agreed<K, Resp>>,
-    /// The candidate for which each node has voted.
+    /// The index of the candidate that each node voted for.
     votes: BTreeMap<NodeId, usize>,
     winner: Option<usize>,
     verdict: Verdict,
@@ -60,21 +60,23 @@ where
 }
 
 impl<S: QuorumSystem, F, K, Resp> Agreement<S, F, K, Resp> {
-    /// Whether the candidate has a quorum if `others` vote for it too.
+    /// Returns whether the candidate would have a quorum if the nodes selected by `others` also voted for it.
     fn wins(&self, candidate: usize, others: impl Fn(NodeId) -> bool) -> bool {
         let has = |node| self.votes.get(&node).map_or_else(|| others(node), |vote| *vote == candidate);
         self.system.is_quorum(self.nodes.nodes(), &has)
     }
 
-    /// `voted` is the candidate that has just got a vote.
+    /// Updates and returns the verdict. `voted` is the candidate that just received a vote, if any.
     fn judge(&mut self, voted: Option<usize>) -> Verdict {
         if self.verdict == Verdict::Undecided {
             self.winner = voted.filter(|candidate| self.wins(*candidate, |_| false));
-            // The last candidate stands for a value that no node has named yet.
+
+            // The extra candidate at index `len()` represents a value that no node has returned yet.
             let can_win = |again: &[NodeId]| {
                 let may_vote = |node| self.nodes.has(node) || again.contains(&node);
                 (0..=self.candidates.len()).any(|candidate| self.wins(candidate, may_vote))
             };
+
             if self.winner.is_some() {
                 self.verdict = Verdict::Decided;
             } else if !can_win(&[]) {
@@ -102,6 +104,7 @@ impl<S: QuorumSystem, F: Fn(&Resp) -> K, K: PartialEq, Resp> QuorumRule<Resp> fo
                 self.candidates.push(Agreed { value, votes: Vec::new() });
                 self.candidates.len() - 1
             });
+
             self.candidates[candidate].votes.push((node, reply));
             self.votes.insert(node, candidate);
             candidate

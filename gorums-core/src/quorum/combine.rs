@@ -1,4 +1,4 @@
-//! Rules that combine or change other rules.
+//! Rules that combine or transform other rules.
 
 use std::fmt;
 
@@ -120,7 +120,7 @@ pub struct Or<A, B> {
     first: A,
     second: B,
     verdict: Verdict,
-    /// Whether the second rule has decided, and not the first.
+    /// Whether the second rule decided before the first.
     is_second: bool,
 }
 

@@ -50,14 +50,15 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
     }
 }
 
-/// The part of the rule that does not depend on the type of the replies.
+/// The part of the rule that does not depend on the reply type.
 #[derive(Clone, Debug)]
 struct Count {
     quorum: Quorum,
     tally: Tally,
     /// The nodes that have not replied.
     left: SmallVec<[NodeId; 4]>,
-    /// Nodes that have succeeded or failed before. They count, but their replies are gone.
+    /// The nodes whose results were read before this rule started, and whether each succeeded. They count
+    /// towards the quorum, but their replies are no longer available.
     before: Vec<(NodeId, bool)>,
 }
 
@@ -76,7 +77,7 @@ impl Count {
         }
     }
 
-    /// Returns whether the result counts. Each node counts once.
+    /// Counts a node's result, and returns true. Returns false if the node is unknown or was already counted.
     #[inline]
     fn add(&mut self, node: NodeId, succeeded: bool) -> bool {
         let Some(place) = self.left.iter().position(|left| *left == node) else { return false };

@@ -69,12 +69,12 @@ impl<Resp> ReplySet<Resp> {
         }
     }
 
-    /// How many nodes were called.
+    /// Returns the number of nodes that were called.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// The successful replies, in order of arrival.
+    /// Returns the successful replies, in order of arrival.
     pub fn successes(&self) -> impl ExactSizeIterator<Item = (NodeId, &Resp)> {
         self.successes.iter().map(|(node, value)| (*node, value))
     }
@@ -84,29 +84,29 @@ impl<Resp> ReplySet<Resp> {
         std::mem::take(&mut self.successes)
     }
 
-    /// The failures, in order of arrival.
+    /// Returns the failures, in order of arrival.
     pub fn failures(&self) -> &[NodeError] {
         &self.failures
     }
 
-    /// How many replies were successful. In a streaming call this is not the number of nodes, because each
-    /// node may reply more than once.
+    /// Returns the number of successful replies. In a streaming call this is not the number of nodes, because
+    /// each node may reply more than once.
     pub fn success_count(&self) -> usize {
         self.successes.len()
     }
 
-    /// How many nodes failed.
+    /// Returns the number of nodes that failed.
     pub fn failure_count(&self) -> usize {
         self.failures.len()
     }
 
-    /// The errors for nodes that the call's interceptors skipped or filtered out. These nodes count as neither
-    /// successes nor failures.
+    /// Returns the errors for nodes that the call's interceptors skipped or filtered out. These nodes count
+    /// as neither successes nor failures.
     pub fn left_out(&self) -> &[NodeError] {
         &self.left_out
     }
 
-    /// How many nodes may still reply. Only useful for calls with one reply per node.
+    /// Returns the number of nodes that may still reply. Only useful for calls with one reply per node.
     pub fn outstanding(&self) -> usize {
         self.size.saturating_sub(self.successes.len() + self.failures.len() + self.left_out.len())
     }
@@ -233,6 +233,7 @@ impl<Resp, F: QuorumFunction<Resp>> QuorumRule<Resp> for FunctionRule<Resp, F> {
             self.replies.add(node, reply);
             self.decision = self.function.decide(&mut self.replies);
         }
+
         match self.decision {
             Decision::Pending => Verdict::Undecided,
             Decision::Reached(_) => Verdict::Decided,

@@ -1,4 +1,4 @@
-//! The rule that gathers replies until they are from a quorum.
+//! The rule that gathers successful replies from a quorum.
 
 use crate::error::NodeError;
 use crate::id::NodeId;
@@ -72,6 +72,7 @@ impl<S: QuorumSystem, Resp> Gather<S, Resp> {
             let nodes = self.nodes.nodes();
             let has = |node| self.successes.iter().any(|(success, _)| *success == node);
             let may_have = |node| has(node) || self.nodes.has(node);
+
             if self.system.is_quorum(nodes, &has) {
                 self.verdict = Verdict::Decided;
             } else if !self.system.is_quorum(nodes, &may_have) {

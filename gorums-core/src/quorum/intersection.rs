@@ -3,7 +3,8 @@
 use crate::id::NodeId;
 use crate::quorum::system::QuorumSystem;
 
-/// The most common nodes that are checked. All ways to divide them in two are tried: a million.
+/// The maximum number of common nodes to search. The search tries every way to split them in two, which is about a
+/// million ways for 20 nodes.
 const MOST: usize = 20;
 
 /// Two quorums that have no node in common.
@@ -26,7 +27,7 @@ fn numbers(nodes: &[NodeId]) -> Vec<u32> {
 #[error("{nodes} common nodes are too many to check: the limit is {MOST}")]
 #[non_exhaustive]
 pub struct TooManyNodes {
-    /// How many nodes they have in common.
+    /// The number of nodes that the configurations have in common.
     pub nodes: usize,
 }
 
@@ -61,6 +62,7 @@ pub fn disjoint_quorums(
         first_nodes.iter().copied().partition(|node| second_nodes.contains(node));
     let only_second: Vec<_> =
         second_nodes.iter().copied().filter(|node| !first_nodes.contains(node)).collect();
+
     if let Some(needed) = first.count_among(first_nodes.len()).zip(second.count_among(second_nodes.len())) {
         // The second quorum takes as few of the common nodes as it can.
         let left = common.len().checked_sub(needed.1.saturating_sub(only_second.len()));
@@ -69,9 +71,11 @@ pub fn disjoint_quorums(
             second: [&only_second, &common[left..]].concat(),
         }));
     }
+
     if common.len() > MOST {
         return Err(TooManyNodes { nodes: common.len() });
     }
+
     let mut sides = [
         Side { system: first, nodes: first_nodes, chosen: only_first },
         Side { system: second, nodes: second_nodes, chosen: only_second },
@@ -88,13 +92,16 @@ struct Side<'a> {
     chosen: Vec<NodeId>,
 }
 
-/// Gives each node of `rest` to one side, so that both sides have a quorum. Returns whether there is a way.
+/// Tries to assign each node in `rest` to one side so that both sides contain a quorum. Returns whether it
+/// succeeded.
 fn divide(sides: &mut [Side<'_>; 2], rest: &[NodeId]) -> bool {
+    // Prune the search if a side has no quorum even with all remaining nodes.
     for Side { system, nodes, chosen } in &*sides {
         if !system.is_quorum(nodes, &|node| chosen.contains(&node) || rest.contains(&node)) {
             return false;
         }
     }
+
     let Some((node, rest)) = rest.split_first() else { return true };
     for side in 0..sides.len() {
         sides[side].chosen.push(*node);
@@ -160,12 +167,12 @@ impl<R: QuorumSystem, W: QuorumSystem> ReadWrite<R, W> {
         Ok(Self { read, write })
     }
 
-    /// The system for reads.
+    /// Returns the system for reads.
     pub fn read(&self) -> &R {
         &self.read
     }
 
-    /// The system for writes.
+    /// Returns the system for writes.
     pub fn write(&self) -> &W {
         &self.write
     }

@@ -16,7 +16,7 @@ pub struct Matching<F, K, Resp> {
     key: F,
     nodes: Outstanding,
     groups: Vec<(K, Successes<Resp>)>,
-    /// The first group that was large enough.
+    /// The index of the first group to reach `needed` replies.
     decided: Option<usize>,
     verdict: Verdict,
 }
@@ -75,6 +75,7 @@ impl<F, K, Resp> Matching<F, K, Resp> {
             let largest = self.groups.iter().map(|(_, replies)| replies.len()).max().unwrap_or(0);
             let possible = largest + self.nodes.count();
             self.decided = self.groups.iter().position(|(_, replies)| replies.len() >= self.needed);
+
             if self.decided.is_some() {
                 self.verdict = Verdict::Decided;
             } else if possible < self.needed {

@@ -1,6 +1,6 @@
-//! The rule of replicated registers: the newest reply of a quorum.
+//! The rule for replicated registers, which picks the newest reply from a quorum.
 //!
-//! After "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995).
+//! Based on "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995).
 
 use std::cmp::Reverse;
 use std::fmt::Debug;
@@ -52,7 +52,7 @@ pub trait Versioned {
     /// The version type. The highest version is the newest.
     type Version: Ord;
 
-    /// The version of this reply.
+    /// Returns the version of this reply.
     fn version(&self) -> Self::Version;
 }
 
@@ -88,7 +88,7 @@ pub struct NewestRule<R, W, F, Resp> {
 /// use gorums::quorum::newest;
 ///
 /// let newest = nodes.read(()).decide(newest(|value: &Value| (value.version, value.writer))).await?;
-/// // Makes sure that later reads find it too.
+/// // Ensure that later reads find the value too.
 /// let value = newest.write_back(|value| nodes.write(value).majority()).await?;
 /// # Ok(()) }
 /// ```
@@ -169,6 +169,7 @@ where
         let nodes = gather.nodes().to_vec();
         let replies = gather.output()?;
         let highest = replies.iter().map(|(_, reply)| timestamp(reply)).max()?;
+
         let (mut value, mut holders) = (None, Vec::new());
         for (node, reply) in replies {
             if timestamp(&reply) == highest {
@@ -176,6 +177,7 @@ where
                 holders.push(node);
             }
         }
+
         let needs_write_back = !write.is_quorum(&nodes, &|node| holders.contains(&node));
         Some(Newest { value: value?, holders, needs_write_back })
     }
@@ -204,7 +206,7 @@ impl<Resp: Versioned> NewestReply<Resp> {
         Self { rule: newest_of(read, Quorum::Majority, Resp::version) }
     }
 
-    /// The same rule, which also says who has the reply.
+    /// Returns an equivalent rule that also reports which nodes hold the newest reply.
     pub(crate) fn with_holders(self) -> impl QuorumRule<Resp, Output = Newest<Resp>> {
         self.rule
     }
@@ -223,7 +225,8 @@ impl<Resp: Versioned> QuorumRule<Resp> for NewestReply<Resp> {
 
     fn output(self) -> Option<Resp> {
         let replies = self.rule.gather.output()?;
-        // Of equal replies, the first is returned.
+        // `min_by_key` returns the first of several equal replies, whereas `max_by_key` would return the
+        // last.
         replies.into_iter().map(|(_, reply)| reply).min_by_key(|reply| Reverse(reply.version()))
     }
 

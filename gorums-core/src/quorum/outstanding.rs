@@ -1,17 +1,17 @@
-//! The nodes of a call: which of them may still reply, and which might at another attempt.
+//! Tracks which of a call's nodes may still reply, and which might succeed on a retry.
 
 use smallvec::SmallVec;
 
 use crate::error::{ErrorClass, NodeError, Reason};
 use crate::id::NodeId;
 
-/// Ids that need no allocation for the usual sizes of a configuration.
+/// A list of node ids, stored inline for typical configuration sizes.
 type NodeIds = SmallVec<[NodeId; 7]>;
 
-/// Tells whether a node is in a set.
+/// A predicate that tests whether a node is in a set.
 pub(super) type Has<'a> = &'a dyn Fn(NodeId) -> bool;
 
-/// Counts each node once, and ignores nodes that are not in the call.
+/// Tracks a call's replies. Each node counts once, and nodes outside the call are ignored.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outstanding {
     nodes: NodeIds,
@@ -26,7 +26,7 @@ impl Outstanding {
         self.failed.clear();
     }
 
-    /// The reply, if it is successful and the first from one of the nodes.
+    /// Records a node's result. Returns the reply if it is successful and the node was still outstanding.
     pub(super) fn take<Resp>(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Option<Resp> {
         let place = self.left.iter().position(|left| *left == node)?;
         self.left.swap_remove(place);
@@ -45,7 +45,8 @@ impl Outstanding {
         self.left.len()
     }
 
-    /// Why no quorum is left among the nodes that `may_have` a successful reply. `is_quorum` tests a set of nodes.
+    /// Explains why the nodes that `may_have` a successful reply no longer contain a quorum. `is_quorum`
+    /// tests a set of nodes.
     #[cold]
     pub(super) fn no_quorum(&self, may_have: Has<'_>, is_quorum: &dyn Fn(Has<'_>) -> bool) -> Reason {
         let mut failed = self.nodes.to_vec();
@@ -54,8 +55,10 @@ impl Outstanding {
         Reason::NoQuorum { failed, class }
     }
 
-    /// The class of a quorum that has become impossible: that of the failures that would have to go away.
-    /// `would_do` says whether replies from these nodes, with those that there are, would be enough.
+    /// Returns the error class for a quorum that has become impossible, based on which failures would have to clear
+    /// for a retry to succeed.
+    ///
+    /// `would_suffice` returns whether replies from the given nodes would complete the quorum.
     pub(super) fn class(&self, would_do: &dyn Fn(&[NodeId]) -> bool) -> ErrorClass {
         let mut again = Vec::new();
         for class in [ErrorClass::Transient, ErrorClass::SteppedDown] {

@@ -1,4 +1,4 @@
-//! The rule for one call over several replica sets.
+//! The rule for a call that spans several replica sets.
 
 use std::collections::BTreeSet;
 
@@ -55,12 +55,15 @@ impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PerSet<R> {
             set.verdict = set.rule.begin(&set.members);
             absent.extend(set.members.iter().copied().filter(|node| !nodes.contains(node)));
         }
+
+        // A node that is not in the call counts as failed, so that it does not shrink its set's quorum.
         for node in absent {
             self.reply(
                 node,
                 Err(Fault::unsent(NodeErrorKind::Skipped, None).at(node, "not in the call".into())),
             );
         }
+
         self.verdict()
     }
 

@@ -1,4 +1,4 @@
-//! The trait of quorum rules, and their verdicts.
+//! The `QuorumRule` trait and its verdicts.
 
 use crate::error::NodeError;
 pub use crate::error::Reason;
@@ -112,17 +112,18 @@ pub trait QuorumRule<Resp> {
     /// reply.
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict;
 
-    /// The result, if the rule has decided.
+    /// Returns the result, if the rule has decided.
     fn output(self) -> Option<Self::Output>;
 
-    /// The quorum to wait for, if the rule only counts successes. Such a rule gets no replies until the quorum is
-    /// decided, which is cheaper.
+    /// Returns the quorum to wait for, if the rule only counts successes. In that case, the rule receives no
+    /// replies until the quorum is decided, which is cheaper.
     fn counts(&self) -> Option<Quorum> {
         None
     }
 
-    /// Whether the call would be decided if the `nodes` selected by `has` returned equal, successful replies; `None` if
-    /// the rule cannot tell. [Stages](crate::Stage) use this to choose their nodes. It may be called before `begin`.
+    /// Returns whether the call would be decided if the `nodes` selected by `has` returned equal, successful
+    /// replies, or `None` if the rule cannot tell. [Stages](crate::Stage) use this to choose their nodes. It
+    /// may be called before `begin`.
     fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
         self.counts().map(|quorum| quorum.is_quorum(nodes, has))
     }

@@ -1,4 +1,4 @@
-//! Quorum systems: which sets of nodes are quorums.
+//! Quorum systems, which define the sets of nodes that are quorums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use crate::quorum::tally::Quorum;
 /// }
 /// ```
 pub trait QuorumSystem {
-    /// Whether the nodes for which `has` is true contain a quorum. `nodes` lists the configuration's nodes; `has` is
-    /// false for all others.
+    /// Returns whether the nodes for which `has` is true contain a quorum. `nodes` lists the configuration's
+    /// nodes; `has` is false for all others.
     ///
     /// Adding nodes must never turn the answer from true to false.
     fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool;
 
-    /// The number of nodes that a quorum needs, if any set of that many nodes is a quorum.
+    /// Returns the number of nodes that a quorum needs, if any set of that many nodes is a quorum.
     fn counts(&self) -> Option<Quorum> {
         None
     }

@@ -1,4 +1,4 @@
-//! Counting towards a quorum.
+//! Counts successes and failures towards a quorum.
 
 /// How many nodes in a configuration must answer.
 ///
@@ -22,7 +22,7 @@ pub enum Quorum {
 }
 
 impl Quorum {
-    /// The number of replies required from a configuration of `size` nodes.
+    /// Returns the number of replies required from a configuration of `size` nodes.
     #[inline]
     pub fn needed(self, size: usize) -> usize {
         match self {
@@ -34,7 +34,7 @@ impl Quorum {
     }
 }
 
-/// What is known about a quorum so far. `Reached` and `Impossible` are final.
+/// The state of a quorum so far. `Reached` and `Impossible` are final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Pending,
@@ -42,7 +42,7 @@ pub(crate) enum Outcome {
     Impossible,
 }
 
-/// Successes and failures among `size` nodes, `needed` of which have to succeed.
+/// Counts successes and failures among `size` nodes, of which `needed` must succeed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tally {
     needed: usize,
@@ -57,7 +57,7 @@ impl Tally {
         Self { needed: quorum.needed(size), size, successes: 0, failures: 0 }
     }
 
-    /// How many have to succeed.
+    /// Returns the number of nodes that must succeed.
     pub(crate) fn needed(&self) -> usize {
         self.needed
     }
@@ -72,7 +72,7 @@ impl Tally {
         }
     }
 
-    /// Turns a success into a failure, as its reply was of no use.
+    /// Turns a success into a failure, because its reply turned out to be unusable.
     pub(crate) fn retract(&mut self) {
         self.successes -= 1;
         self.failures += 1;
@@ -114,12 +114,14 @@ mod tests {
     }
 
     proptest! {
-        /// Reached as soon as enough succeeded, impossible as soon as too many failed, and then for good.
+        /// The outcome is `Reached` as soon as enough nodes succeed, and `Impossible` as soon as too many
+        /// fail. It never changes afterwards.
         #[test]
         fn decides_at_the_earliest_reply_and_never_changes(replies: Vec<bool>, needed in 1..10_usize) {
             let size = replies.len();
             let mut tally = Tally::new(Quorum::Threshold(needed), size);
             let mut decided = None;
+
             for seen in 0..=size {
                 let successes = replies[..seen].iter().filter(|&&ok| ok).count();
                 let expected = if successes >= needed {
@@ -129,10 +131,12 @@ mod tests {
                 } else {
                     Outcome::Pending
                 };
+
                 prop_assert_eq!(tally.outcome(), *decided.get_or_insert(expected));
                 if decided == Some(Outcome::Pending) {
                     decided = None;
                 }
+
                 if let Some(&succeeded) = replies.get(seen) {
                     tally.count(succeeded);
                 }

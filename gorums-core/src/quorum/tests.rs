@@ -1,5 +1,5 @@
-//! Every rule against a naive model of it: it decides what the model decides, at the earliest reply possible, finds the
-//! result out of reach at the earliest reply possible, and never changes its mind.
+//! Checks every rule against a naive model. A rule must agree with the model, report success or impossibility
+//! at the earliest possible reply, and never change its verdict afterwards.
 
 mod placement;
 
@@ -14,12 +14,12 @@ use crate::id::NodeId;
 use crate::quorum::newest::Versioned;
 use crate::quorum::outstanding::Has;
 
-/// What a node says, or that it failed.
+/// A node and its reply, or `None` if the node failed.
 type Said = (NodeId, Option<u8>);
 
-/// What nodes may say.
+/// The number of distinct values that a node can reply with.
 const VALUES: u8 = 3;
-/// A node that is in no configuration.
+/// The id of a node that is not in any configuration.
 const STRANGER: u32 = 99;
 
 fn node(id: u32) -> NodeId {
@@ -34,7 +34,7 @@ fn reply((node, value): Said) -> Result<u8, NodeError> {
     value.ok_or_else(|| Fault::sent(NodeErrorKind::ConnectionLost, None).at(node, "host:1".into()))
 }
 
-/// The replies of up to five nodes in any order.
+/// Generates replies from up to five nodes, in any order.
 fn replies() -> impl Strategy<Value = Vec<Said>> {
     (1..=5_u32).prop_flat_map(|size| Just(nodes(size)).prop_shuffle()).prop_flat_map(|nodes| {
         let values = prop::collection::vec(prop::option::weighted(0.7, 0..VALUES), nodes.len());
@@ -42,7 +42,7 @@ fn replies() -> impl Strategy<Value = Vec<Said>> {
     })
 }
 
-/// Whether there is a way to go on after which the model decides.
+/// Returns whether some combination of replies from the `outstanding` nodes would make the model decide.
 fn can_decide(so_far: &mut Vec<Said>, outstanding: &[NodeId], model: &impl Fn(&[Said]) -> bool) -> bool {
     let Some((next, rest)) = outstanding.split_first() else { return model(so_far) };
     std::iter::once(None).chain((0..VALUES).map(Some)).any(|value| {
@@ -53,7 +53,8 @@ fn can_decide(so_far: &mut Vec<Said>, outstanding: &[NodeId], model: &impl Fn(&[
     })
 }
 
-/// Feeds a rule with replies, each of them twice and with strangers in between, and compares each of its verdicts.
+/// Feeds replies to a rule, and compares each verdict with the model. Also checks that the rule ignores
+/// duplicate replies and replies from unknown nodes.
 fn check<R: QuorumRule<u8>>(
     mut rule: R,
     replies: &[Said],
@@ -62,6 +63,7 @@ fn check<R: QuorumRule<u8>>(
     let mut nodes: Vec<_> = replies.iter().map(|(node, _)| *node).collect();
     nodes.sort_unstable();
     let mut last = rule.begin(&nodes);
+
     for seen in 0..=replies.len() {
         let (so_far, to_come) = replies.split_at(seen);
         let outstanding: Vec<_> = to_come.iter().map(|(node, _)| *node).collect();
@@ -77,16 +79,19 @@ fn check<R: QuorumRule<u8>>(
             got.starts_with(expected),
             "{got} instead of {expected} after {so_far:?}, to come: {to_come:?}"
         );
+
         let Some(&next) = to_come.first() else { break };
         let verdict = rule.reply(next.0, reply(next));
         if last != Verdict::Undecided {
             prop_assert_eq!(&verdict, &last, "it changed its mind");
         }
         last = verdict;
+
         for again in [(next.0, Some(0)), (node(STRANGER), Some(0)), (node(STRANGER), None)] {
             prop_assert_eq!(&rule.reply(again.0, reply(again)), &last, "{:?} counted", again);
         }
     }
+
     let output = rule.output();
     prop_assert_eq!(output.is_some(), last == Verdict::Decided);
     Ok(output)
@@ -104,7 +109,7 @@ fn all_of(replies: &[Said], quorum: &[NodeId]) -> bool {
     quorum.iter().all(|node| succeeded(replies, *node))
 }
 
-/// Checks a rule that gathers, and that it gives every success.
+/// Checks the `gather` rule for `system`, including that its output contains every success.
 fn check_gather<S: QuorumSystem>(
     system: S,
     replies: &[Said],
@@ -115,13 +120,13 @@ fn check_gather<S: QuorumSystem>(
     Ok(())
 }
 
-/// How many times the most frequent value was said.
+/// Returns the size of the largest group of successful replies with equal keys.
 fn most(replies: &[Said], key: impl Fn(u8) -> u8) -> usize {
     let of = |wanted| successes(replies).iter().filter(|(_, value)| key(*value) == wanted).count();
     (0..VALUES).map(of).max().unwrap_or(0)
 }
 
-/// A system that is given by a function, and so hides whether it only counts.
+/// A quorum system defined by a function, which hides whether the system only counts nodes.
 struct Opaque<'a>(&'a dyn Fn(&[NodeId], Has<'_>) -> bool);
 
 impl QuorumSystem for Opaque<'_> {
@@ -147,7 +152,7 @@ proptest! {
     #[test]
     fn byzantine(replies in replies(), faults in 0..3_usize) {
         let size = replies.len();
-        // Two sets of so many nodes have more than `faults` nodes in common.
+        // Any two sets of this size have more than `faults` nodes in common.
         let model = |said: &[Said]| size > 3 * faults && 2 * successes(said).len() > size + faults;
         check_gather(Byzantine { faults }, &replies, model)?;
     }
@@ -159,6 +164,7 @@ proptest! {
         };
         let system = Weighted::new((1..).map(node).zip(weights.iter().copied()));
         let total: u64 = weights.iter().sum();
+
         check_gather(system.clone(), &replies, |said| 2 * weight(said) > total)?;
         check_gather(system.needing(needed), &replies, |said| weight(said) >= needed.max(1))?;
     }
@@ -169,6 +175,7 @@ proptest! {
         let grid = Grid::new((0..height).map(|row| (0..width).map(move |column| at(row, column)))).unwrap();
         let row = |said: &[Said]| (0..height).any(|row| (0..width).all(|column| succeeded(said, at(row, column))));
         let column = |said: &[Said]| (0..width).any(|column| (0..height).all(|row| succeeded(said, at(row, column))));
+
         check_gather(grid.rows(), &replies, row)?;
         check_gather(grid.columns(), &replies, column)?;
         check_gather(grid.rows().and(grid.columns()), &replies, |said| row(said) && column(said))?;
@@ -188,11 +195,13 @@ proptest! {
         let by_value = check(matching(needed), &replies, same(|value| value))?;
         let by_hash = check(matching_by_hash(needed), &replies, same(|value| value))?;
         prop_assert_eq!(&by_value, &by_hash);
+
         if let Some(output) = by_value {
             let (_, value) = output[0];
             let same: Vec<_> = successes(&replies).into_iter().filter(|(_, other)| *other == value).collect();
             prop_assert_eq!(output, same, "it gives all that match, and nothing else");
         }
+
         check(matching_by(needed, |value: &u8| value % 2), &replies, same(|value| value % 2))?;
     }
 
@@ -207,6 +216,7 @@ proptest! {
             prop_assert_eq!((newest.value, &newest.holders), (value, &holders));
             prop_assert_eq!(newest.needs_write_back, 2 * holders.len() <= size);
         }
+
         let rule = newest_of(Quorum::First, Quorums::new(quorums.clone()), |value: &u8| *value);
         if let Some(newest) = check(rule, &replies, |said| !successes(said).is_empty())? {
             let is_held = quorums.iter().any(|quorum| quorum.iter().all(|node| newest.holders.contains(node)));
@@ -221,6 +231,7 @@ proptest! {
         let second = |said: &[Said]| most(said, |value| value) >= needed;
         let both = check(listed().and(matching(needed)), &replies, |said| first(said) && second(said))?;
         prop_assert!(both.is_none_or(|(gathered, same)| gathered.len() >= same.len()));
+
         let either = check(listed().or(matching(needed)), &replies, |said| first(said) || second(said))?;
         // The first of the two that has decided, at the reply at which it has.
         let decided = (0..=replies.len()).map(|seen| &replies[..seen]).find(|said| first(said) || second(said));
@@ -228,17 +239,19 @@ proptest! {
             either.map(|output| matches!(output, OneOf::First(_))),
             decided.map(first)
         );
+
         let counted = check(listed().map(|gathered| gathered.len()), &replies, first)?;
         prop_assert!(counted.is_none_or(|count| count == successes(&replies).len()));
     }
 
-    /// Compared with all pairs of subsets.
+    /// Compares `disjoint_quorums` with a brute-force search over all pairs of subsets.
     #[test]
     fn disjoint(first in quorums(), second in quorums(), old in 1..=5_u32, new in 1..=6_u32, weights: [u8; 5]) {
         let weights = weights.iter().map(|weight| u64::from(weight % 4));
         let weighted = Weighted::new((1..).map(node).zip(weights));
         let (first, second) = (Quorums::new(first), Quorums::new(second));
         let (old, new) = (nodes(old), nodes(new).split_off(new as usize / 3));
+
         compare(&first, &old, &second, &new)?;
         compare(&Quorum::Majority, &old, &Quorum::Majority, &new)?;
         compare(&weighted, &old, &first.clone().or(weighted.clone()), &old)?;
@@ -246,12 +259,14 @@ proptest! {
     }
 }
 
+/// Checks that `disjoint_quorums` finds a valid pair exactly when a brute-force search does.
 fn compare<A: QuorumSystem + Debug, B: QuorumSystem + Debug>(
     first: &A,
     first_nodes: &[NodeId],
     second: &B,
     second_nodes: &[NodeId],
 ) -> Result<(), TestCaseError> {
+    // A set is a bit mask, indexed by node id.
     let has = |set: u32, nodes: &[NodeId], node: NodeId| nodes.contains(&node) && set >> node.get() & 1 == 1;
     let is_first = |set: u32| first.is_quorum(first_nodes, &|node| has(set, first_nodes, node));
     let is_second = |set: u32| second.is_quorum(second_nodes, &|node| has(set, second_nodes, node));
@@ -263,6 +278,7 @@ fn compare<A: QuorumSystem + Debug, B: QuorumSystem + Debug>(
             !meet && is_second(other)
         })
     });
+
     let found = disjoint_quorums((first, first_nodes), (second, second_nodes)).unwrap();
     prop_assert_eq!(found.is_some(), exists, "{:?}: {:?} {:?}", found, first, second);
     if let Some(found) = found {
@@ -301,6 +317,7 @@ fn systems_for_reading_and_writing() {
     assert!(ReadWrite::new(&four, grid.rows(), grid.rows().and(grid.columns())).is_ok());
     let error = ReadWrite::new(&four, grid.rows(), grid.columns()).unwrap_err();
     assert!(matches!(error, NoReadWrite::WritesMiss(_)), "{error}");
+
     let error = ReadWrite::new(&four, Quorum::Threshold(2), Quorum::Threshold(2)).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -308,6 +325,8 @@ fn systems_for_reading_and_writing() {
     );
     assert!(ReadWrite::new(&four, Quorum::Threshold(2), Quorum::Threshold(3)).is_ok());
     assert!(ReadWrite::new(&four, Quorum::First, Quorum::All).is_ok());
+
+    // The 20-node limit only applies to systems that do more than count nodes.
     assert!(ReadWrite::new(&nodes(21), Quorum::Majority, Quorum::Majority).is_ok());
     assert!(ReadWrite::new(&nodes(100), Quorum::Threshold(34), Byzantine { faults: 33 }).is_ok());
     let error = ReadWrite::new(&nodes(21), grid.rows(), Quorum::Majority).unwrap_err();
@@ -318,11 +337,13 @@ fn systems_for_reading_and_writing() {
 fn two_byzantine_quorums_have_a_correct_node_in_common() {
     for (faults, size) in [(1, 4), (1, 5), (1, 6), (2, 7), (2, 8)] {
         let nodes = nodes(size);
-        // Even if the nodes that lie are in both, which is as if they were in neither configuration.
+        // Assume the worst case, in which both quorums contain all lying nodes, and check the correct nodes
+        // for overlap.
         let (liars, correct) = nodes.split_at(faults);
         let system = Byzantine { faults };
         let with_liars =
             Opaque(&|_, has| system.is_quorum(&nodes, &|node| liars.contains(&node) || has(node)));
+
         let found = disjoint_quorums((&with_liars, correct), (&with_liars, correct));
         assert_eq!(found, Ok(None), "{faults} of {size}");
         assert!(system.is_quorum(&nodes, &|node| correct.contains(&node)), "liars cannot hold it up");
@@ -347,6 +368,7 @@ fn reasons() {
         reason.to_string(),
         "there is no quorum without node 2, and 2 equal replies were needed, and at most 1 are possible"
     );
+
     let reason = threshold::<u8>(4).begin(&nodes(3));
     let (failed, class) = (Vec::new(), ErrorClass::Permanent);
     assert_eq!(reason, Verdict::Impossible(Reason::NoQuorum { failed, class }));
@@ -355,12 +377,14 @@ fn reasons() {
 #[test]
 fn what_is_impossible_has_the_class_of_the_failures_that_would_have_to_pass() {
     use ErrorClass::{Permanent, SteppedDown, Transient};
+
     fn class(
         mut rule: impl QuorumRule<u8>,
         size: u32,
         replies: &[Result<u8, ErrorClass>],
     ) -> Option<ErrorClass> {
         rule.begin(&nodes(size));
+
         let fault = |class| match class {
             Transient => NodeErrorKind::ConnectionLost,
             SteppedDown => NodeErrorKind::Status(tonic::Status::failed_precondition("")),
@@ -370,26 +394,31 @@ fn what_is_impossible_has_the_class_of_the_failures_that_would_have_to_pass() {
             let error = |class| Fault::sent(fault(class), None).at(node, "host:1".into());
             rule.reply(node, reply.map_err(error))
         });
+
         match verdicts.last() {
             Some(Verdict::Impossible(reason)) => reason.class(),
             verdict => panic!("{verdict:?}"),
         }
     }
+
     let of_majority = |replies: &[_]| class(majority(), 3, replies);
     assert_eq!(of_majority(&[Err(Permanent), Err(Transient)]), Some(Transient));
     assert_eq!(of_majority(&[Err(Permanent), Err(SteppedDown)]), Some(SteppedDown));
     assert_eq!(of_majority(&[Err(SteppedDown), Err(SteppedDown), Err(Transient)]), Some(SteppedDown));
     assert_eq!(of_majority(&[Err(Permanent), Err(Permanent), Err(Transient)]), Some(Permanent));
+
     let heavy = Weighted::new([(node(1), 3), (node(2), 1), (node(3), 1)]);
     assert_eq!(class(gather(heavy), 3, &[Err(SteppedDown), Err(Transient)]), Some(SteppedDown));
-    // That all have said something else does not pass.
+
+    // A disagreement among all nodes is permanent, but a failed node might still agree on a retry.
     assert_eq!(class(matching(2), 3, &[Ok(1), Ok(2), Err(Transient)]), Some(Transient));
     assert_eq!(class(matching(2), 3, &[Ok(1), Ok(2), Ok(3)]), Some(Permanent));
+
     let either = matching(2).or(all());
     assert_eq!(class(either, 3, &[Err(SteppedDown), Err(SteppedDown)]), Some(SteppedDown));
 }
 
-/// Three times the largest weight is more than the largest number.
+/// The total of three maximum weights does not fit in a `u64`.
 #[test]
 fn weights_are_added_up_as_they_are() {
     let heavy = Weighted::new(nodes(3).into_iter().map(|node| (node, u64::MAX)));

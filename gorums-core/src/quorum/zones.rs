@@ -1,4 +1,4 @@
-//! Quorums by failure domain, and the read quorums that meet them.
+//! Quorums that span failure domains, and the read quorums that intersect them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ pub struct Spread {
 impl Spread {
     /// Returns read quorums that intersect every quorum of this system, and so see every write.
     pub fn read_quorums(&self) -> Transversals<Self> {
-        // No node is in two zones, so none is listed twice.
+        // Each node is in exactly one zone, so the list has no duplicates.
         Transversals { write: self.clone(), nodes: self.placement.zones.concat() }
     }
 }
@@ -79,6 +79,7 @@ impl<S: QuorumSystem> Transversals<S> {
 impl<S: QuorumSystem> QuorumSystem for Transversals<S> {
     fn is_quorum(&self, _: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
         let is_known = |node| self.nodes.contains(&node);
+        // A set intersects every write quorum exactly when the other nodes contain no write quorum.
         !self.write.is_quorum(&self.nodes, &|node| is_known(node) && !has(node))
             && self.write.is_quorum(&self.nodes, &is_known)
     }

@@ -1,11 +1,12 @@
-//! Agreement, zones, replica sets and the arithmetic check, against brute force over up to eight nodes.
+//! Checks agreement, zones, replica sets and the arithmetic intersection test against brute force, with up to
+//! eight nodes.
 
 use proptest::collection::vec;
 use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// The nodes whose bits are set.
+/// Returns the nodes whose bits are set in `bits`.
 fn subset(bits: u8) -> Vec<NodeId> {
     nodes(8).into_iter().filter(|node| bits >> (node.get() - 1) & 1 == 1).collect()
 }
@@ -49,10 +50,12 @@ proptest! {
     fn copies_in_zones_and_their_readers(placed in vec(0..4_u8, 1..=8), copies in 0..6_usize, zones in 0..4_usize) {
         let write = Zones::new(nodes(8).into_iter().zip(&placed)).spread(copies, zones);
         let read = write.read_quorums();
+
         let writes: Vec<u8> = (0..=255).filter(|bits| {
             let held: Vec<_> = subset(*bits).iter().filter_map(|node| placed.get(node.get() as usize - 1)).collect();
             held.len() >= copies.max(1) && (0..4).filter(|zone| held.contains(&zone)).count() >= zones
         }).collect();
+
         for bits in 0..=255 {
             let set = subset(bits);
             let meets_all = !writes.is_empty() && writes.iter().all(|write| write & bits != 0);
@@ -69,12 +72,13 @@ proptest! {
             let own: Vec<_> = successes(said).into_iter().filter(|(node, _)| set.contains(node)).collect();
             (2 * own.len() > set.len()).then_some(own)
         };
-        // A set is settled when it has the same outcome whichever of the other nodes succeed.
+        // A set is settled once the remaining nodes cannot change its outcome.
         let is_settled = |said: &[Said]| {
             let others = replies[said.len()..].iter().map(|(node, _)| (*node, Some(0)));
             let best: Vec<_> = said.iter().copied().chain(others).collect();
             sets.iter().all(|set| of_set(said, set).is_some() == of_set(&best, set).is_some())
         };
+
         let rule = per_set(sets.iter().map(|set| (set.repeat(2), majority())));
         let output: Vec<_> = check(rule, &replies, is_settled)?.unwrap().into_iter().map(Result::ok).collect();
         prop_assert_eq!(output, sets.iter().map(|set| of_set(&replies, set)).collect::<Vec<_>>());
@@ -85,6 +89,7 @@ proptest! {
         let (old, new) = (subset(old), subset(new));
         let (a, b) = (Quorum::Threshold(needed), Byzantine { faults });
         let systems: [&dyn QuorumSystem; 6] = [&a, &b, &a.and(b), &a.or(b), &Quorum::Majority, &Quorum::All];
+
         for first in systems {
             prop_assert!(first.count_among(old.len()).is_some());
             for second in systems {
@@ -106,6 +111,7 @@ fn stake_that_disagrees_does_not_count() {
         for node in nodes(3) {
             assert_eq!(rule.reply(node, Ok(1)), Verdict::Undecided);
         }
+
         let verdict = rule.reply(node(4), reply((node(4), last)));
         assert_eq!(verdict, Verdict::Impossible(Reason::NoAgreement { values, class }));
     }
