@@ -163,7 +163,7 @@ impl Configuration {
     #[must_use]
     pub fn with_options(&self, options: CallOptions) -> Self {
         let options = match self.members.call_options() {
-            Some(others) => options.with_defaults(others),
+            Some(defaults) => options.with_defaults(defaults),
             None => options,
         };
         Self::from_members(self.members().with_nodes(self.nodes().to_vec(), Some(Arc::new(options))))

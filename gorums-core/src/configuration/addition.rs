@@ -71,14 +71,16 @@ pub(super) fn add_nodes(
 ) -> Result<Vec<Node>, ConfigError> {
     let settings = directory.lock_for_adding();
 
-    let (mut members, mut places) = (Vec::new(), OrderedMap::default());
+    let mut members = Vec::new();
+    let mut positions = OrderedMap::default();
     for node in nodes {
-        let (id, address) = (node.id(), node.address());
+        let id = node.id();
+        let address = node.address();
         // The local node keeps its original address, which another node may have taken over since.
         let is_taken_over = node.channel().is_local()
             && nodes.iter().any(|other| other.id() != id && other.address() == address);
         let spec = NodeSpec { is_lenient: is_taken_over, ..NodeSpec::new(id.get(), address.to_owned()) };
-        places.insert(id, members.len());
+        positions.insert(id, members.len());
         members.push(Member { id, spec, known: Some(node.clone()), is_given: false });
     }
 
@@ -91,14 +93,15 @@ pub(super) fn add_nodes(
         }
 
         // The local node is called in-process, so it matches regardless of its address.
-        let is_it = |node: &Node| node.channel().is_local() || node.address() == spec.address;
-        let known = directory.nodes_with_id(id).into_iter().find(is_it);
+        let is_same_node = |node: &Node| node.channel().is_local() || node.address() == spec.address;
+        let known = directory.nodes_with_id(id).into_iter().find(is_same_node);
         let member = Member { id, spec, known, is_given: true };
 
-        let place = *places.get_or_insert_with(id, || members.len());
-        match members.get_mut(place) {
+        let position = *positions.get_or_insert_with(id, || members.len());
+        match members.get_mut(position) {
             Some(first) if first.is_given => {
-                let (first, second) = (first.spec.address.clone(), member.spec.address);
+                let first = first.spec.address.clone();
+                let second = member.spec.address;
                 return Err(ConfigError::DuplicateId { id, first, second });
             }
             Some(present) => *present = member,
@@ -172,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn validates_host_and_port() {
         for good in ["10.0.0.1:80", "localhost:65535", "[::1]:8080", "a-b.example.org:1"] {
             assert!(check_address(good).is_ok(), "{good}");
         }
@@ -192,7 +195,8 @@ mod tests {
         ] {
             match check_address(bad) {
                 Err(ConfigError::BadAddress { address, reason: found }) => {
-                    assert_eq!((address.as_str(), found), (bad, reason));
+                    assert_eq!(address, bad);
+                    assert_eq!(found, reason);
                 }
                 other => panic!("{bad:?}: {other:?}"),
             }

@@ -24,8 +24,8 @@ impl Configuration {
     }
 
     /// Returns the nodes whose ids are in `ids` if `keep_matches` is true, and the other nodes if it is false.
-    fn filter_by_id(&self, ids: &OrderedSet<u32>, keeps_them: bool) -> Self {
-        let nodes = self.iter().filter(|node| ids.contains_key(&node.id().get()) == keeps_them);
+    fn filter_by_id(&self, ids: &OrderedSet<u32>, keep_matches: bool) -> Self {
+        let nodes = self.iter().filter(|node| ids.contains_key(&node.id().get()) == keep_matches);
         self.with_nodes(nodes.cloned().collect())
     }
 
@@ -153,7 +153,8 @@ impl Configuration {
         // Count down from the highest id, so that no member shares an id with these nodes and reuses their
         // connections.
         let ids = (1..=u32::MAX).rev().filter_map(NodeId::new);
-        let (settings, mut nodes) = (directory.lock_for_adding().clone(), Vec::new());
+        let settings = directory.lock_for_adding().clone();
+        let mut nodes = Vec::new();
         for (id, address) in ids.zip(addresses) {
             nodes.push(directory.add_remote(&settings, id, address, IdSource::Seed));
         }

@@ -232,7 +232,7 @@ impl ConfigurationBuilder {
     /// is down or its queue is full. If you call this again, the newer options take precedence.
     pub fn call_options(mut self, options: CallOptions) -> Self {
         let options = match self.options.call_options.as_deref() {
-            Some(others) => options.with_defaults(others),
+            Some(defaults) => options.with_defaults(defaults),
             None => options,
         };
         self.options.call_options = Some(Arc::new(options));

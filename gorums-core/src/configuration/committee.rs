@@ -104,7 +104,8 @@ impl Committee {
         members: impl IntoIterator<Item = (I, A)>,
         is_lenient: bool,
     ) -> Result<Self, ConfigError> {
-        let (mut ids, mut addresses) = (Vec::new(), HashMap::new());
+        let mut ids = Vec::new();
+        let mut addresses = HashMap::new();
         for (id, address) in members {
             let address = address.to_string();
             let Some(id) = NodeId::new(id.number()) else { return Err(ConfigError::ZeroId { address }) };

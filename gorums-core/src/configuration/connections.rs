@@ -90,7 +90,8 @@ impl ConfigurationExt {
 }
 
 fn new_connections_to(node: &Node) -> impl Stream<Item = NodeId> + Send + Unpin + use<> {
-    let (id, endpoint) = (node.id(), node.channel().endpoint());
+    let id = node.id();
+    let endpoint = node.channel().endpoint();
     let start = (Arc::downgrade(endpoint), endpoint.connectivity(), 0);
 
     Box::pin(stream::unfold(start, move |(endpoint, mut connectivity, reported)| async move {

@@ -44,8 +44,8 @@ impl ConfigurationExt {
 
         // Pass the metadata on, because it carries the view's epoch, which members need to fence the calls.
         let with_metadata = options.and_then(|options| options.metadata.clone()).map(|metadata| {
-            let of_pool = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
-            Arc::new(CallOptions { metadata: Some(metadata), ..of_pool })
+            let defaults = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
+            Arc::new(CallOptions { metadata: Some(metadata), ..defaults })
         });
 
         let short_pauses = members.pool().options().short_pauses;

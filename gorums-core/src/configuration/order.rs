@@ -46,18 +46,18 @@ mod tests {
     }
 
     #[test]
-    fn by_id() {
+    fn sorts_by_id() {
         let nodes = nodes(&[None; 4]);
         let mixed = nodes.sorted_by(|node| node.id().get() % 3);
         assert_eq!(mixed.node_ids().map(u32::from).collect::<Vec<_>>(), [3, 1, 4, 2]);
 
         assert_eq!(ids(&mixed, id), [1, 2, 3, 4]);
         assert_eq!(ids(&mixed, |node| Reverse(id(node))), [4, 3, 2, 1]);
-        assert_eq!(mixed, nodes, "the same nodes");
+        assert_eq!(mixed, nodes, "equality ignores node order");
     }
 
     #[test]
-    fn by_last_error_and_then_by_another_key() {
+    fn sorts_by_last_error_then_secondary_key() {
         let nodes = nodes(&[Some(30), Some(10), Some(20), Some(5)]);
         for failed in [1, 3] {
             nodes.nodes()[failed].counters().record_failure(NodeErrorKind::ConnectionLost);
@@ -69,9 +69,9 @@ mod tests {
     }
 
     #[test]
-    fn by_latency_with_the_unmeasured_last() {
+    fn sorts_by_latency_with_unmeasured_nodes_last() {
         assert_eq!(ids(&nodes(&[Some(30), Some(10), None, Some(20)]), latency), [2, 4, 1, 3]);
-        assert_eq!(ids(&nodes(&[None; 3]), latency), [1, 2, 3], "equal ones keep their order");
+        assert_eq!(ids(&nodes(&[None; 3]), latency), [1, 2, 3], "ties keep their order");
 
         let equal = nodes(&[Some(20), Some(10), Some(20)]);
         assert_eq!(ids(&equal, latency), [2, 1, 3]);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn leaves_the_old_configuration_as_it_is_and_takes_an_empty_one() {
+    fn sorting_preserves_original_and_accepts_empty_configuration() {
         let nodes = nodes(&[Some(30), Some(10)]);
         assert_eq!(ids(&nodes, latency), [2, 1]);
         assert_eq!(nodes.node_ids().map(u32::from).collect::<Vec<_>>(), [1, 2]);

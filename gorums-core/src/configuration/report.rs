@@ -135,16 +135,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_three_digits() {
-        let shown: Vec<_> = [950, 1_234, 45_678, 987_654, 12_345_678, 4_000_000_000]
+    fn durations_are_formatted_with_three_digits() {
+        let output: Vec<_> = [950, 1_234, 45_678, 987_654, 12_345_678, 4_000_000_000]
             .map(|nanos| time(Some(Duration::from_nanos(nanos))))
             .into();
-        assert_eq!(shown, ["0.95 µs", "1.23 µs", "45.7 µs", "988 µs", "12.3 ms", "4.00 s"]);
+        assert_eq!(output, ["0.95 µs", "1.23 µs", "45.7 µs", "988 µs", "12.3 ms", "4.00 s"]);
         assert_eq!(time(None), "-");
     }
 
     #[tokio::test]
-    async fn each_counter_has_its_column() {
+    async fn every_counter_has_a_column() {
         let mut all = Node::detached(1).stats();
         // List every field, so that adding one fails to compile until it has a column.
         all.nodes[0].stats = NodeStats {
@@ -165,15 +165,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_row_for_each_node_in_aligned_columns() {
+    async fn table_has_one_aligned_row_per_node() {
         let nodes = Node::detached(12);
-        let shown = nodes.stats().to_string();
-        let lines: Vec<_> = shown.lines().collect();
+        let output = nodes.stats().to_string();
+        let lines: Vec<_> = output.lines().collect();
 
         assert_eq!(lines.len(), 13);
-        assert!(lines[0].starts_with("node  address   state"), "{shown}");
-        assert!(lines[12].starts_with("12    node12:1  idle "), "{shown}");
+        assert!(lines[0].starts_with("node  address   state"), "{output}");
+        assert!(lines[12].starts_with("12    node12:1  idle "), "{output}");
         let state = lines[0].find("state").unwrap();
-        assert!(lines[1..].iter().all(|line| line[state..].starts_with("idle")), "{shown}");
+        assert!(lines[1..].iter().all(|line| line[state..].starts_with("idle")), "{output}");
     }
 }

@@ -72,15 +72,16 @@ impl<S: QuorumSystem, F, K, Resp> Agreement<S, F, K, Resp> {
             self.winner = voted.filter(|candidate| self.wins(*candidate, |_| false));
 
             // The extra candidate at index `len()` represents a value that no node has returned yet.
-            let can_win = |again: &[NodeId]| {
-                let may_vote = |node| self.nodes.has(node) || again.contains(&node);
+            let can_win = |retried: &[NodeId]| {
+                let may_vote = |node| self.nodes.has(node) || retried.contains(&node);
                 (0..=self.candidates.len()).any(|candidate| self.wins(candidate, may_vote))
             };
 
             if self.winner.is_some() {
                 self.verdict = Verdict::Decided;
             } else if !can_win(&[]) {
-                let (values, class) = (self.candidates.len(), self.nodes.class(&can_win));
+                let values = self.candidates.len();
+                let class = self.nodes.class(&can_win);
                 self.verdict = Verdict::Impossible(Reason::NoAgreement { values, class });
             }
         }

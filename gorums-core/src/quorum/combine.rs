@@ -75,12 +75,14 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
     type Output = (A::Output, B::Output);
 
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
-        let (first, second) = (self.first.begin(nodes), self.second.begin(nodes));
+        let first = self.first.begin(nodes);
+        let second = self.second.begin(nodes);
         self.judge(first, second)
     }
 
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
-        let (first, second) = (self.first.reply(node, reply.clone()), self.second.reply(node, reply));
+        let first = self.first.reply(node, reply.clone());
+        let second = self.second.reply(node, reply);
         self.judge(first, second)
     }
 
@@ -151,12 +153,14 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
     type Output = OneOf<A::Output, B::Output>;
 
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
-        let (first, second) = (self.first.begin(nodes), self.second.begin(nodes));
+        let first = self.first.begin(nodes);
+        let second = self.second.begin(nodes);
         self.judge(first, second)
     }
 
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
-        let (first, second) = (self.first.reply(node, reply.clone()), self.second.reply(node, reply));
+        let first = self.first.reply(node, reply.clone());
+        let second = self.second.reply(node, reply);
         self.judge(first, second)
     }
 

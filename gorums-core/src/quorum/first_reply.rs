@@ -80,8 +80,8 @@ impl Count {
     /// Counts a node's result, and returns true. Returns false if the node is unknown or was already counted.
     #[inline]
     fn add(&mut self, node: NodeId, succeeded: bool) -> bool {
-        let Some(place) = self.left.iter().position(|left| *left == node) else { return false };
-        self.left.swap_remove(place);
+        let Some(index) = self.left.iter().position(|left| *left == node) else { return false };
+        self.left.swap_remove(index);
         self.tally.count(succeeded);
         true
     }

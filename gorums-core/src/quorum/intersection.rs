@@ -5,7 +5,7 @@ use crate::quorum::system::QuorumSystem;
 
 /// The maximum number of common nodes to search. The search tries every way to split them in two, which is about a
 /// million ways for 20 nodes.
-const MOST: usize = 20;
+const MAX_COMMON_NODES: usize = 20;
 
 /// Two quorums that have no node in common.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +24,7 @@ fn numbers(nodes: &[NodeId]) -> Vec<u32> {
 
 /// The two configurations have more than 20 nodes in common, which is too many to check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{nodes} common nodes are too many to check: the limit is {MOST}")]
+#[error("{nodes} common nodes are too many to check: the limit is {MAX_COMMON_NODES}")]
 #[non_exhaustive]
 pub struct TooManyNodes {
     /// The number of nodes that the configurations have in common.
@@ -63,16 +63,17 @@ pub fn disjoint_quorums(
     let only_second: Vec<_> =
         second_nodes.iter().copied().filter(|node| !first_nodes.contains(node)).collect();
 
-    if let Some(needed) = first.count_among(first_nodes.len()).zip(second.count_among(second_nodes.len())) {
-        // The second quorum takes as few of the common nodes as it can.
-        let left = common.len().checked_sub(needed.1.saturating_sub(only_second.len()));
-        return Ok(left.filter(|left| only_first.len() + left >= needed.0).map(|left| DisjointQuorums {
+    let needed = first.count_among(first_nodes.len()).zip(second.count_among(second_nodes.len()));
+    if let Some((first_needed, second_needed)) = needed {
+        // Give the second quorum as few of the common nodes as possible, and leave the rest to the first.
+        let left = common.len().checked_sub(second_needed.saturating_sub(only_second.len()));
+        return Ok(left.filter(|left| only_first.len() + left >= first_needed).map(|left| DisjointQuorums {
             first: [&only_first, &common[..left]].concat(),
             second: [&only_second, &common[left..]].concat(),
         }));
     }
 
-    if common.len() > MOST {
+    if common.len() > MAX_COMMON_NODES {
         return Err(TooManyNodes { nodes: common.len() });
     }
 

@@ -79,7 +79,7 @@ impl<F, K, Resp> Matching<F, K, Resp> {
             if self.decided.is_some() {
                 self.verdict = Verdict::Decided;
             } else if possible < self.needed {
-                let class = self.nodes.class(&|again| possible + again.len() >= self.needed);
+                let class = self.nodes.class(&|retried| possible + retried.len() >= self.needed);
                 self.verdict = Verdict::Impossible(Reason::NoMatch { needed: self.needed, possible, class });
             }
         }

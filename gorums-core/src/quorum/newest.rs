@@ -170,7 +170,8 @@ where
         let replies = gather.output()?;
         let highest = replies.iter().map(|(_, reply)| timestamp(reply)).max()?;
 
-        let (mut value, mut holders) = (None, Vec::new());
+        let mut value = None;
+        let mut holders = Vec::new();
         for (node, reply) in replies {
             if timestamp(&reply) == highest {
                 value.get_or_insert(reply);

@@ -28,8 +28,8 @@ impl Outstanding {
 
     /// Records a node's result. Returns the reply if it is successful and the node was still outstanding.
     pub(super) fn take<Resp>(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Option<Resp> {
-        let place = self.left.iter().position(|left| *left == node)?;
-        self.left.swap_remove(place);
+        let index = self.left.iter().position(|left| *left == node)?;
+        self.left.swap_remove(index);
         reply.map_err(|error| self.failed.push((node, error.class()))).ok()
     }
 
@@ -51,7 +51,7 @@ impl Outstanding {
     pub(super) fn no_quorum(&self, may_have: Has<'_>, is_quorum: &dyn Fn(Has<'_>) -> bool) -> Reason {
         let mut failed = self.nodes.to_vec();
         failed.retain(|node| !may_have(*node));
-        let class = self.class(&|again| is_quorum(&|node| may_have(node) || again.contains(&node)));
+        let class = self.class(&|retried| is_quorum(&|node| may_have(node) || retried.contains(&node)));
         Reason::NoQuorum { failed, class }
     }
 
@@ -59,11 +59,12 @@ impl Outstanding {
     /// for a retry to succeed.
     ///
     /// `would_suffice` returns whether replies from the given nodes would complete the quorum.
-    pub(super) fn class(&self, would_do: &dyn Fn(&[NodeId]) -> bool) -> ErrorClass {
-        let mut again = Vec::new();
+    pub(super) fn class(&self, would_suffice: &dyn Fn(&[NodeId]) -> bool) -> ErrorClass {
+        let mut retried = Vec::new();
         for class in [ErrorClass::Transient, ErrorClass::SteppedDown] {
-            again.extend(self.failed.iter().filter(|(_, failure)| *failure == class).map(|(node, _)| *node));
-            if would_do(&again) {
+            retried
+                .extend(self.failed.iter().filter(|(_, failure)| *failure == class).map(|(node, _)| *node));
+            if would_suffice(&retried) {
                 return class;
             }
         }

@@ -96,7 +96,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn needed() {
+    fn needed_replies_depend_on_configuration_size() {
         for (size, majority) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
             assert_eq!(Quorum::Majority.needed(size), majority);
             assert_eq!(Quorum::All.needed(size), size);
@@ -105,11 +105,11 @@ mod tests {
     }
 
     #[test]
-    fn decided_from_the_start() {
+    fn unreachable_quorum_is_impossible_before_any_reply() {
         assert_eq!(Quorum::Threshold(0).needed(3), 1);
         assert_eq!(Tally::new(Quorum::Threshold(4), 3).outcome(), Outcome::Impossible);
         for quorum in [Quorum::First, Quorum::Majority, Quorum::All, Quorum::Threshold(0)] {
-            assert_eq!(Tally::new(quorum, 0).outcome(), Outcome::Impossible, "{quorum:?} of nobody");
+            assert_eq!(Tally::new(quorum, 0).outcome(), Outcome::Impossible, "{quorum:?} with no nodes");
         }
     }
 
@@ -117,7 +117,7 @@ mod tests {
         /// The outcome is `Reached` as soon as enough nodes succeed, and `Impossible` as soon as too many
         /// fail. It never changes afterwards.
         #[test]
-        fn decides_at_the_earliest_reply_and_never_changes(replies: Vec<bool>, needed in 1..10_usize) {
+        fn outcome_is_decided_early_and_is_final(replies: Vec<bool>, needed in 1..10_usize) {
             let size = replies.len();
             let mut tally = Tally::new(Quorum::Threshold(needed), size);
             let mut decided = None;

@@ -15,12 +15,12 @@ use crate::quorum::newest::Versioned;
 use crate::quorum::outstanding::Has;
 
 /// A node and its reply, or `None` if the node failed.
-type Said = (NodeId, Option<u8>);
+type Response = (NodeId, Option<u8>);
 
 /// The number of distinct values that a node can reply with.
 const VALUES: u8 = 3;
 /// The id of a node that is not in any configuration.
-const STRANGER: u32 = 99;
+const UNKNOWN_NODE: u32 = 99;
 
 fn node(id: u32) -> NodeId {
     NodeId::new(id).unwrap()
@@ -30,12 +30,12 @@ fn nodes(size: u32) -> Vec<NodeId> {
     (1..=size).map(node).collect()
 }
 
-fn reply((node, value): Said) -> Result<u8, NodeError> {
+fn reply((node, value): Response) -> Result<u8, NodeError> {
     value.ok_or_else(|| Fault::sent(NodeErrorKind::ConnectionLost, None).at(node, "host:1".into()))
 }
 
 /// Generates replies from up to five nodes, in any order.
-fn replies() -> impl Strategy<Value = Vec<Said>> {
+fn replies() -> impl Strategy<Value = Vec<Response>> {
     (1..=5_u32).prop_flat_map(|size| Just(nodes(size)).prop_shuffle()).prop_flat_map(|nodes| {
         let values = prop::collection::vec(prop::option::weighted(0.7, 0..VALUES), nodes.len());
         values.prop_map(move |values| nodes.iter().copied().zip(values).collect())
@@ -43,7 +43,11 @@ fn replies() -> impl Strategy<Value = Vec<Said>> {
 }
 
 /// Returns whether some combination of replies from the `outstanding` nodes would make the model decide.
-fn can_decide(so_far: &mut Vec<Said>, outstanding: &[NodeId], model: &impl Fn(&[Said]) -> bool) -> bool {
+fn can_decide(
+    so_far: &mut Vec<Response>,
+    outstanding: &[NodeId],
+    model: &impl Fn(&[Response]) -> bool,
+) -> bool {
     let Some((next, rest)) = outstanding.split_first() else { return model(so_far) };
     std::iter::once(None).chain((0..VALUES).map(Some)).any(|value| {
         so_far.push((*next, value));
@@ -57,16 +61,16 @@ fn can_decide(so_far: &mut Vec<Said>, outstanding: &[NodeId], model: &impl Fn(&[
 /// duplicate replies and replies from unknown nodes.
 fn check<R: QuorumRule<u8>>(
     mut rule: R,
-    replies: &[Said],
-    model: impl Fn(&[Said]) -> bool,
+    replies: &[Response],
+    model: impl Fn(&[Response]) -> bool,
 ) -> Result<Option<R::Output>, TestCaseError> {
     let mut nodes: Vec<_> = replies.iter().map(|(node, _)| *node).collect();
     nodes.sort_unstable();
     let mut last = rule.begin(&nodes);
 
     for seen in 0..=replies.len() {
-        let (so_far, to_come) = replies.split_at(seen);
-        let outstanding: Vec<_> = to_come.iter().map(|(node, _)| *node).collect();
+        let (so_far, remaining) = replies.split_at(seen);
+        let outstanding: Vec<_> = remaining.iter().map(|(node, _)| *node).collect();
         let expected = if model(so_far) {
             "Decided"
         } else if can_decide(&mut so_far.to_vec(), &outstanding, &model) {
@@ -77,18 +81,18 @@ fn check<R: QuorumRule<u8>>(
         let got = format!("{last:?}");
         prop_assert!(
             got.starts_with(expected),
-            "{got} instead of {expected} after {so_far:?}, to come: {to_come:?}"
+            "expected {expected}, got {got} after {so_far:?}; remaining: {remaining:?}"
         );
 
-        let Some(&next) = to_come.first() else { break };
+        let Some(&next) = remaining.first() else { break };
         let verdict = rule.reply(next.0, reply(next));
         if last != Verdict::Undecided {
-            prop_assert_eq!(&verdict, &last, "it changed its mind");
+            prop_assert_eq!(&verdict, &last, "a final verdict changed");
         }
         last = verdict;
 
-        for again in [(next.0, Some(0)), (node(STRANGER), Some(0)), (node(STRANGER), None)] {
-            prop_assert_eq!(&rule.reply(again.0, reply(again)), &last, "{:?} counted", again);
+        for extra in [(next.0, Some(0)), (node(UNKNOWN_NODE), Some(0)), (node(UNKNOWN_NODE), None)] {
+            prop_assert_eq!(&rule.reply(extra.0, reply(extra)), &last, "{:?} should be ignored", extra);
         }
     }
 
@@ -97,23 +101,23 @@ fn check<R: QuorumRule<u8>>(
     Ok(output)
 }
 
-fn successes(replies: &[Said]) -> Vec<(NodeId, u8)> {
+fn successes(replies: &[Response]) -> Vec<(NodeId, u8)> {
     replies.iter().filter_map(|(node, value)| value.map(|value| (*node, value))).collect()
 }
 
-fn succeeded(replies: &[Said], node: NodeId) -> bool {
+fn succeeded(replies: &[Response], node: NodeId) -> bool {
     replies.iter().any(|reply| reply.0 == node && reply.1.is_some())
 }
 
-fn all_of(replies: &[Said], quorum: &[NodeId]) -> bool {
+fn all_of(replies: &[Response], quorum: &[NodeId]) -> bool {
     quorum.iter().all(|node| succeeded(replies, *node))
 }
 
 /// Checks the `gather` rule for `system`, including that its output contains every success.
 fn check_gather<S: QuorumSystem>(
     system: S,
-    replies: &[Said],
-    model: impl Fn(&[Said]) -> bool,
+    replies: &[Response],
+    model: impl Fn(&[Response]) -> bool,
 ) -> Result<(), TestCaseError> {
     let output = check(gather(system), replies, model)?;
     prop_assert!(output.is_none_or(|output| output == successes(replies)));
@@ -121,9 +125,9 @@ fn check_gather<S: QuorumSystem>(
 }
 
 /// Returns the size of the largest group of successful replies with equal keys.
-fn most(replies: &[Said], key: impl Fn(u8) -> u8) -> usize {
-    let of = |wanted| successes(replies).iter().filter(|(_, value)| key(*value) == wanted).count();
-    (0..VALUES).map(of).max().unwrap_or(0)
+fn largest_group(replies: &[Response], key: impl Fn(u8) -> u8) -> usize {
+    let count = |wanted| successes(replies).iter().filter(|(_, value)| key(*value) == wanted).count();
+    (0..VALUES).map(count).max().unwrap_or(0)
 }
 
 /// A quorum system defined by a function, which hides whether the system only counts nodes.
@@ -141,57 +145,57 @@ fn quorums() -> impl Strategy<Value = Vec<Vec<NodeId>>> {
 
 proptest! {
     #[test]
-    fn counting(replies in replies(), needed in 0..7_usize) {
+    fn counting_quorums_match_model(replies in replies(), needed in 0..7_usize) {
         let size = replies.len();
-        check_gather(Quorum::First, &replies, |said| !successes(said).is_empty())?;
-        check_gather(Quorum::Majority, &replies, |said| 2 * successes(said).len() > size)?;
-        check_gather(Quorum::All, &replies, |said| successes(said).len() == size)?;
-        check_gather(Quorum::Threshold(needed), &replies, |said| successes(said).len() >= needed.max(1))?;
+        check_gather(Quorum::First, &replies, |so_far| !successes(so_far).is_empty())?;
+        check_gather(Quorum::Majority, &replies, |so_far| 2 * successes(so_far).len() > size)?;
+        check_gather(Quorum::All, &replies, |so_far| successes(so_far).len() == size)?;
+        check_gather(Quorum::Threshold(needed), &replies, |so_far| successes(so_far).len() >= needed.max(1))?;
     }
 
     #[test]
-    fn byzantine(replies in replies(), faults in 0..3_usize) {
+    fn byzantine_quorums_match_model(replies in replies(), faults in 0..3_usize) {
         let size = replies.len();
         // Any two sets of this size have more than `faults` nodes in common.
-        let model = |said: &[Said]| size > 3 * faults && 2 * successes(said).len() > size + faults;
+        let model = |so_far: &[Response]| size > 3 * faults && 2 * successes(so_far).len() > size + faults;
         check_gather(Byzantine { faults }, &replies, model)?;
     }
 
     #[test]
-    fn weighted(replies in replies(), weights in prop::collection::vec(0..4_u64, 1..7), needed in 0..9_u64) {
-        let weight = |said: &[Said]| -> u64 {
-            (1..).zip(&weights).filter(|(id, _)| succeeded(said, node(*id))).map(|(_, weight)| *weight).sum()
+    fn weighted_quorums_match_model(replies in replies(), weights in prop::collection::vec(0..4_u64, 1..7), needed in 0..9_u64) {
+        let weight = |so_far: &[Response]| -> u64 {
+            (1..).zip(&weights).filter(|(id, _)| succeeded(so_far, node(*id))).map(|(_, weight)| *weight).sum()
         };
         let system = Weighted::new((1..).map(node).zip(weights.iter().copied()));
         let total: u64 = weights.iter().sum();
 
-        check_gather(system.clone(), &replies, |said| 2 * weight(said) > total)?;
-        check_gather(system.needing(needed), &replies, |said| weight(said) >= needed.max(1))?;
+        check_gather(system.clone(), &replies, |so_far| 2 * weight(so_far) > total)?;
+        check_gather(system.needing(needed), &replies, |so_far| weight(so_far) >= needed.max(1))?;
     }
 
     #[test]
-    fn grid(replies in replies(), height in 1..=2_u32, width in 1..=3_u32) {
+    fn grid_quorums_match_model(replies in replies(), height in 1..=2_u32, width in 1..=3_u32) {
         let at = |row: u32, column: u32| node(row * width + column + 1);
         let grid = Grid::new((0..height).map(|row| (0..width).map(move |column| at(row, column)))).unwrap();
-        let row = |said: &[Said]| (0..height).any(|row| (0..width).all(|column| succeeded(said, at(row, column))));
-        let column = |said: &[Said]| (0..width).any(|column| (0..height).all(|row| succeeded(said, at(row, column))));
+        let row = |so_far: &[Response]| (0..height).any(|row| (0..width).all(|column| succeeded(so_far, at(row, column))));
+        let column = |so_far: &[Response]| (0..width).any(|column| (0..height).all(|row| succeeded(so_far, at(row, column))));
 
         check_gather(grid.rows(), &replies, row)?;
         check_gather(grid.columns(), &replies, column)?;
-        check_gather(grid.rows().and(grid.columns()), &replies, |said| row(said) && column(said))?;
-        check_gather(grid.rows().or(grid.columns()), &replies, |said| row(said) || column(said))?;
+        check_gather(grid.rows().and(grid.columns()), &replies, |so_far| row(so_far) && column(so_far))?;
+        check_gather(grid.rows().or(grid.columns()), &replies, |so_far| row(so_far) || column(so_far))?;
     }
 
     #[test]
-    fn listed(replies in replies(), quorums in quorums()) {
+    fn listed_quorums_match_model(replies in replies(), quorums in quorums()) {
         let system = Quorums::new(quorums.clone());
-        check_gather(&system, &replies, |said| quorums.iter().any(|quorum| all_of(said, quorum)))?;
+        check_gather(&system, &replies, |so_far| quorums.iter().any(|quorum| all_of(so_far, quorum)))?;
     }
 
     #[test]
-    fn matches(replies in replies(), needed in 0..5_usize) {
+    fn matching_rules_wait_for_enough_equal_replies(replies in replies(), needed in 0..5_usize) {
         let enough = needed.max(1);
-        let same = |key: fn(u8) -> u8| move |said: &[Said]| most(said, key) >= enough;
+        let same = |key: fn(u8) -> u8| move |so_far: &[Response]| largest_group(so_far, key) >= enough;
         let by_value = check(matching(needed), &replies, same(|value| value))?;
         let by_hash = check(matching_by_hash(needed), &replies, same(|value| value))?;
         prop_assert_eq!(&by_value, &by_hash);
@@ -199,42 +203,44 @@ proptest! {
         if let Some(output) = by_value {
             let (_, value) = output[0];
             let same: Vec<_> = successes(&replies).into_iter().filter(|(_, other)| *other == value).collect();
-            prop_assert_eq!(output, same, "it gives all that match, and nothing else");
+            prop_assert_eq!(output, same, "the output is exactly the matching replies");
         }
 
         check(matching_by(needed, |value: &u8| value % 2), &replies, same(|value| value % 2))?;
     }
 
     #[test]
-    fn newest_and_its_holders(replies in replies(), quorums in quorums()) {
+    fn newest_returns_highest_value_and_its_holders(replies in replies(), quorums in quorums()) {
         let size = replies.len();
-        let output = check(newest(|value: &u8| *value), &replies, |said| 2 * successes(said).len() > size)?;
+        let output = check(newest(|value: &u8| *value), &replies, |so_far| 2 * successes(so_far).len() > size)?;
         if let Some(newest) = output {
             let all = successes(&replies);
             let value = all.iter().map(|(_, value)| *value).max().unwrap();
             let holders: Vec<_> = all.iter().filter(|reply| reply.1 == value).map(|reply| reply.0).collect();
-            prop_assert_eq!((newest.value, &newest.holders), (value, &holders));
+            prop_assert_eq!(newest.value, value);
+            prop_assert_eq!(&newest.holders, &holders);
             prop_assert_eq!(newest.needs_write_back, 2 * holders.len() <= size);
         }
 
         let rule = newest_of(Quorum::First, Quorums::new(quorums.clone()), |value: &u8| *value);
-        if let Some(newest) = check(rule, &replies, |said| !successes(said).is_empty())? {
+        if let Some(newest) = check(rule, &replies, |so_far| !successes(so_far).is_empty())? {
             let is_held = quorums.iter().any(|quorum| quorum.iter().all(|node| newest.holders.contains(node)));
             prop_assert_eq!(newest.needs_write_back, !is_held);
         }
     }
 
     #[test]
-    fn both_or_either(replies in replies(), quorums in quorums(), needed in 1..4_usize) {
+    fn and_or_and_map_combinators_match_model(replies in replies(), quorums in quorums(), needed in 1..4_usize) {
         let listed = || gather(Quorums::new(quorums.clone()));
-        let first = |said: &[Said]| quorums.iter().any(|quorum| all_of(said, quorum));
-        let second = |said: &[Said]| most(said, |value| value) >= needed;
-        let both = check(listed().and(matching(needed)), &replies, |said| first(said) && second(said))?;
+        let first = |so_far: &[Response]| quorums.iter().any(|quorum| all_of(so_far, quorum));
+        let second = |so_far: &[Response]| largest_group(so_far, |value| value) >= needed;
+
+        let both = check(listed().and(matching(needed)), &replies, |so_far| first(so_far) && second(so_far))?;
         prop_assert!(both.is_none_or(|(gathered, same)| gathered.len() >= same.len()));
 
-        let either = check(listed().or(matching(needed)), &replies, |said| first(said) || second(said))?;
-        // The first of the two that has decided, at the reply at which it has.
-        let decided = (0..=replies.len()).map(|seen| &replies[..seen]).find(|said| first(said) || second(said));
+        let either = check(listed().or(matching(needed)), &replies, |so_far| first(so_far) || second(so_far))?;
+        // The output comes from whichever rule decides earliest, and from the first rule in a tie.
+        let decided = (0..=replies.len()).map(|seen| &replies[..seen]).find(|so_far| first(so_far) || second(so_far));
         prop_assert_eq!(
             either.map(|output| matches!(output, OneOf::First(_))),
             decided.map(first)
@@ -246,11 +252,13 @@ proptest! {
 
     /// Compares `disjoint_quorums` with a brute-force search over all pairs of subsets.
     #[test]
-    fn disjoint(first in quorums(), second in quorums(), old in 1..=5_u32, new in 1..=6_u32, weights: [u8; 5]) {
+    fn disjoint_quorums_matches_brute_force(first in quorums(), second in quorums(), old in 1..=5_u32, new in 1..=6_u32, weights: [u8; 5]) {
         let weights = weights.iter().map(|weight| u64::from(weight % 4));
         let weighted = Weighted::new((1..).map(node).zip(weights));
-        let (first, second) = (Quorums::new(first), Quorums::new(second));
-        let (old, new) = (nodes(old), nodes(new).split_off(new as usize / 3));
+        let first = Quorums::new(first);
+        let second = Quorums::new(second);
+        let old = nodes(old);
+        let new = nodes(new).split_off(new as usize / 3);
 
         compare(&first, &old, &second, &new)?;
         compare(&Quorum::Majority, &old, &Quorum::Majority, &new)?;
@@ -273,9 +281,9 @@ fn compare<A: QuorumSystem + Debug, B: QuorumSystem + Debug>(
     let sets = || (0..1_u32 << 6).map(|set| set << 1);
     let exists = sets().filter(|set| is_first(*set)).any(|set| {
         sets().any(|other| {
-            let meet =
+            let intersects =
                 first_nodes.iter().any(|&node| has(set, first_nodes, node) && has(other, second_nodes, node));
-            !meet && is_second(other)
+            !intersects && is_second(other)
         })
     });
 
@@ -290,9 +298,9 @@ fn compare<A: QuorumSystem + Debug, B: QuorumSystem + Debug>(
 }
 
 #[derive(Debug, PartialEq)]
-struct Held(u8);
+struct Value(u8);
 
-impl Versioned for Held {
+impl Versioned for Value {
     type Version = u8;
 
     fn version(&self) -> u8 {
@@ -301,17 +309,17 @@ impl Versioned for Held {
 }
 
 #[test]
-fn the_newest_reply_comes_last_and_is_some() {
+fn newest_reply_picks_highest_version_even_if_it_arrives_last() {
     let mut rule = NewestReply::new(Quorum::Majority);
     rule.begin(&nodes(5));
-    for (id, held) in [(1, Some(Held(1))), (2, None), (5, Some(Held(2)))] {
-        rule.reply(node(id), Ok(held));
+    for (id, value) in [(1, Some(Value(1))), (2, None), (5, Some(Value(2)))] {
+        rule.reply(node(id), Ok(value));
     }
-    assert_eq!(rule.output(), Some(Some(Held(2))));
+    assert_eq!(rule.output(), Some(Some(Value(2))));
 }
 
 #[test]
-fn systems_for_reading_and_writing() {
+fn read_write_requires_intersecting_quorums() {
     let four = nodes(4);
     let grid = Grid::new([[node(1), node(2)], [node(3), node(4)]]).unwrap();
     assert!(ReadWrite::new(&four, grid.rows(), grid.rows().and(grid.columns())).is_ok());
@@ -346,12 +354,15 @@ fn two_byzantine_quorums_have_a_correct_node_in_common() {
 
         let found = disjoint_quorums((&with_liars, correct), (&with_liars, correct));
         assert_eq!(found, Ok(None), "{faults} of {size}");
-        assert!(system.is_quorum(&nodes, &|node| correct.contains(&node)), "liars cannot hold it up");
+        assert!(
+            system.is_quorum(&nodes, &|node| correct.contains(&node)),
+            "the correct nodes alone form a quorum"
+        );
     }
 }
 
 #[test]
-fn what_is_no_grid() {
+fn rejects_malformed_grids() {
     assert_eq!(Grid::new([vec![node(1), node(2)], vec![node(3)]]), Err(NoGrid));
     assert_eq!(Grid::new([[node(1), node(1)]]), Err(NoGrid));
     assert_eq!(Grid::new([vec![], vec![]]), Err(NoGrid));
@@ -359,7 +370,7 @@ fn what_is_no_grid() {
 }
 
 #[test]
-fn reasons() {
+fn impossible_verdict_explains_its_reason() {
     let mut rule = all::<u8>().or(matching(2));
     rule.begin(&nodes(2));
     let verdict = rule.reply(node(2), reply((node(2), None)));
@@ -369,13 +380,13 @@ fn reasons() {
         "there is no quorum without node 2, and 2 equal replies were needed, and at most 1 are possible"
     );
 
-    let reason = threshold::<u8>(4).begin(&nodes(3));
-    let (failed, class) = (Vec::new(), ErrorClass::Permanent);
-    assert_eq!(reason, Verdict::Impossible(Reason::NoQuorum { failed, class }));
+    let verdict = threshold::<u8>(4).begin(&nodes(3));
+    let reason = Reason::NoQuorum { failed: Vec::new(), class: ErrorClass::Permanent };
+    assert_eq!(verdict, Verdict::Impossible(reason));
 }
 
 #[test]
-fn what_is_impossible_has_the_class_of_the_failures_that_would_have_to_pass() {
+fn error_class_depends_on_which_failures_block_the_quorum() {
     use ErrorClass::{Permanent, SteppedDown, Transient};
 
     fn class(
@@ -420,7 +431,7 @@ fn what_is_impossible_has_the_class_of_the_failures_that_would_have_to_pass() {
 
 /// The total of three maximum weights does not fit in a `u64`.
 #[test]
-fn weights_are_added_up_as_they_are() {
+fn weight_sums_do_not_overflow() {
     let heavy = Weighted::new(nodes(3).into_iter().map(|node| (node, u64::MAX)));
     assert!(!heavy.is_quorum(&nodes(3), &|it| it == node(1)));
     assert!(heavy.is_quorum(&nodes(3), &|it| it != node(1)));

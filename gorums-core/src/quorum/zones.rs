@@ -48,11 +48,12 @@ impl Spread {
 
 impl QuorumSystem for Spread {
     fn is_quorum(&self, _: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
-        let (mut copies, mut zones) = (0, 0);
+        let mut copies = 0;
+        let mut zones = 0;
         for zone in &self.placement.zones {
-            let here = zone.iter().filter(|node| has(**node)).count();
-            copies += here;
-            zones += usize::from(here > 0);
+            let in_zone = zone.iter().filter(|node| has(**node)).count();
+            copies += in_zone;
+            zones += usize::from(in_zone > 0);
         }
         copies >= self.copies && zones >= self.zones
     }

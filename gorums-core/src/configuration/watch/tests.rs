@@ -20,7 +20,7 @@ fn nodes(latencies: &[u32]) -> Configuration {
 }
 
 /// Records enough samples for the node's moving average to converge to `latency`.
-fn becomes(node: &Node, latency: Duration) {
+fn set_latency(node: &Node, latency: Duration) {
     for _ in 0..200 {
         node.counters().record_latency(latency);
     }
@@ -32,7 +32,7 @@ fn fastest(count: usize) -> impl FnMut(&Configuration) -> Configuration + Send +
 
 /// Waits for the next item, and panics if it takes more than a minute on the paused clock.
 async fn next(watch: &mut (impl Stream<Item = Configuration> + Unpin)) -> Option<Configuration> {
-    tokio::time::timeout(60_000 * MS, watch.next()).await.expect("no item")
+    tokio::time::timeout(60_000 * MS, watch.next()).await.expect("timed out waiting for the next item")
 }
 
 fn ids(configuration: &Configuration) -> Vec<u32> {
@@ -40,43 +40,45 @@ fn ids(configuration: &Configuration) -> Vec<u32> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_comes_at_once_and_then_only_changes_in_nodes_or_order() {
+async fn yields_immediately_and_then_only_when_nodes_or_order_change() {
     let all = nodes(&[30, 10, 20, 40, 50]);
     let mut watch = Configuration::watch(&all, 10 * MS, fastest(3));
     assert_eq!(ids(&watch.next().now_or_never().unwrap().unwrap()), [2, 3, 1]);
 
     advance(10 * MS).await;
-    assert!(watch.next().now_or_never().is_none(), "unchanged");
-    becomes(&all.nodes()[4], 15 * MS);
-    assert!(watch.next().now_or_never().is_none(), "not before the interval");
+    assert!(watch.next().now_or_never().is_none(), "nothing has changed");
+
+    set_latency(&all.nodes()[4], 15 * MS);
+    assert!(watch.next().now_or_never().is_none(), "the interval has not elapsed");
     advance(10 * MS).await;
     assert_eq!(ids(&watch.next().now_or_never().unwrap().unwrap()), [2, 5, 3]);
 
-    becomes(&all.nodes()[4], 5 * MS);
+    set_latency(&all.nodes()[4], 5 * MS);
     let start = tokio::time::Instant::now();
-    assert_eq!(ids(&next(&mut watch).await.unwrap()), [5, 2, 3], "the same nodes in another order");
-    assert_eq!(start.elapsed(), 10 * MS, "woken by the interval");
+    assert_eq!(ids(&next(&mut watch).await.unwrap()), [5, 2, 3], "a new order counts as a change");
+    assert_eq!(start.elapsed(), 10 * MS, "the stream wakes after one interval");
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_is_slow_sees_the_newest_once() {
+async fn slow_reader_gets_only_the_latest_configuration() {
     let all = nodes(&[10, 20, 30]);
     let derived = Arc::new(AtomicUsize::new(0));
-    let (times, mut derive) = (derived.clone(), fastest(1));
+    let counter = derived.clone();
+    let mut derive = fastest(1);
     let mut watch = Configuration::watch(&all, 10 * MS, move |all| {
-        times.fetch_add(1, SeqCst);
+        counter.fetch_add(1, SeqCst);
         derive(all)
     });
     assert_eq!(ids(&next(&mut watch).await.unwrap()), [1]);
 
-    becomes(&all.nodes()[1], MS);
+    set_latency(&all.nodes()[1], MS);
     advance(1_000 * MS).await;
-    becomes(&all.nodes()[2], MS / 2);
+    set_latency(&all.nodes()[2], MS / 2);
     advance(995 * MS).await;
     assert_eq!(
         ids(&watch.next().now_or_never().unwrap().unwrap()),
         [3],
-        "not the one that was the fastest between"
+        "node 2, which was briefly the fastest, is skipped"
     );
 
     advance(5 * MS).await;
@@ -84,7 +86,7 @@ async fn whoever_is_slow_sees_the_newest_once() {
     assert_eq!(
         derived.load(SeqCst),
         2,
-        "missed intervals count as one, and the next starts where that ended"
+        "missed intervals count as one, and the next interval starts after that poll"
     );
 
     advance(5 * MS).await;
@@ -93,12 +95,12 @@ async fn whoever_is_slow_sees_the_newest_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn giving_up_waiting_does_not_start_the_interval_anew() {
+async fn cancelled_wait_does_not_restart_interval() {
     let all = nodes(&[10, 20]);
     let mut watch = Configuration::watch(&all, 10 * MS, fastest(1));
     next(&mut watch).await.unwrap();
 
-    becomes(&all.nodes()[1], MS);
+    set_latency(&all.nodes()[1], MS);
     for _ in 0..9 {
         assert!(watch.next().now_or_never().is_none());
         advance(MS).await;
@@ -110,19 +112,22 @@ async fn giving_up_waiting_does_not_start_the_interval_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_ends_when_the_configuration_is_closed() {
+async fn stream_ends_when_configuration_is_closed() {
     let all = nodes(&[10, 20]);
     let mut watch = Configuration::watch(&all, 3_600_000 * MS, fastest(1));
     next(&mut watch).await.unwrap();
 
     let (last, ()) = tokio::join!(next(&mut watch), all.close());
-    assert!(last.is_none() && watch.is_terminated());
-    assert!(next(&mut watch).await.is_none(), "and stays at its end");
-    assert!(next(&mut Configuration::watch(&all, MS, fastest(1))).await.is_none(), "nothing of a closed one");
+    assert!(last.is_none());
+    assert!(watch.is_terminated());
+    assert!(next(&mut watch).await.is_none(), "the stream stays terminated");
+
+    let mut after_close = Configuration::watch(&all, MS, fastest(1));
+    assert!(next(&mut after_close).await.is_none(), "a closed configuration yields nothing");
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_keeps_its_nodes_until_it_is_dropped_or_ends_and_no_others() {
+async fn stream_keeps_only_source_nodes_open_until_it_ends() {
     let all = nodes(&[10, 20]);
     let pool = all.pool().clone();
     let directory = all.members().directory().unwrap().clone();
@@ -131,18 +136,19 @@ async fn it_keeps_its_nodes_until_it_is_dropped_or_ends_and_no_others() {
     let mut watch = Configuration::watch(&all, MS, |all| all.take(1).extend([(7, "node7:1")]).unwrap());
     let first = next(&mut watch).await.unwrap();
     drop(all);
-    assert_eq!((ids(&first), open()), (vec![1, 7], 3));
+    assert_eq!(ids(&first), [1, 7]);
+    assert_eq!(open(), 3);
 
     drop(first);
-    assert_eq!(open(), 2, "what was derived is not held");
+    assert_eq!(open(), 2, "the stream does not keep derived nodes open");
 
     pool.closing().cancel();
     assert!(next(&mut watch).await.is_none());
-    assert_eq!(open(), 0, "a stream that has ended holds nothing");
+    assert_eq!(open(), 0, "a finished stream keeps no nodes open");
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_interval_is_fine() {
+async fn accepts_zero_and_maximum_intervals() {
     let all = nodes(&[10]);
     for interval in [Duration::ZERO, Duration::MAX] {
         let mut watch = Configuration::watch(&all, interval, |all| all.sorted_by(id));

@@ -11,22 +11,23 @@ fn subset(bits: u8) -> Vec<NodeId> {
     nodes(8).into_iter().filter(|node| bits >> (node.get() - 1) & 1 == 1).collect()
 }
 
-fn up_to_eight() -> impl Strategy<Value = Vec<Said>> {
+fn up_to_eight() -> impl Strategy<Value = Vec<Response>> {
     let order = (1..=8_u32).prop_flat_map(|size| Just(nodes(size)).prop_shuffle());
     let values = vec(prop::option::weighted(0.8, prop_oneof![Just(0), 0..VALUES]), 8);
     (order, values).prop_map(|(nodes, values)| nodes.into_iter().zip(values).collect())
 }
 
-fn check_agreement(system: &impl QuorumSystem, replies: &[Said]) -> Result<(), TestCaseError> {
+fn check_agreement(system: &impl QuorumSystem, replies: &[Response]) -> Result<(), TestCaseError> {
     let all = nodes(replies.len() as u32);
     let is_quorum: Vec<_> =
         (0..=255).map(subset).map(|set| system.is_quorum(&all, &|node| set.contains(&node))).collect();
-    let wins = |said: &[Said], value| {
-        let backers = said.iter().filter(|(_, other)| *other == Some(value));
+    let wins = |so_far: &[Response], value| {
+        let backers = so_far.iter().filter(|(_, other)| *other == Some(value));
         is_quorum[backers.map(|(node, _)| 1 << (node.get() - 1)).sum::<usize>()]
     };
-    let winner = |said: &[Said]| (0..VALUES).find(|value| wins(said, *value));
-    let output = check(agreement(system), replies, |said| winner(said).is_some())?;
+    let winner = |so_far: &[Response]| (0..VALUES).find(|value| wins(so_far, *value));
+
+    let output = check(agreement(system), replies, |so_far| winner(so_far).is_some())?;
     let expected = (0..=replies.len()).find_map(|seen| winner(&replies[..seen])).map(|value| Agreed {
         value,
         votes: successes(replies).into_iter().filter(|vote| vote.1 == value).collect(),
@@ -39,7 +40,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn agreement_under_any_system(replies in up_to_eight(), numbers in vec(0..4_u64, 8), listed in quorums()) {
+    fn agreement_matches_model_for_any_system(replies in up_to_eight(), numbers in vec(0..4_u64, 8), listed in quorums()) {
         let numbered = || replies.iter().map(|(node, _)| *node).zip(numbers.clone());
         check_agreement(&Weighted::new(numbered()), &replies)?;
         check_agreement(&Zones::new(numbered()).spread(3, 2), &replies)?;
@@ -47,7 +48,7 @@ proptest! {
     }
 
     #[test]
-    fn copies_in_zones_and_their_readers(placed in vec(0..4_u8, 1..=8), copies in 0..6_usize, zones in 0..4_usize) {
+    fn zone_write_and_read_quorums_match_brute_force(placed in vec(0..4_u8, 1..=8), copies in 0..6_usize, zones in 0..4_usize) {
         let write = Zones::new(nodes(8).into_iter().zip(&placed)).spread(copies, zones);
         let read = write.read_quorums();
 
@@ -58,25 +59,25 @@ proptest! {
 
         for bits in 0..=255 {
             let set = subset(bits);
-            let meets_all = !writes.is_empty() && writes.iter().all(|write| write & bits != 0);
+            let intersects_all = !writes.is_empty() && writes.iter().all(|write| write & bits != 0);
             for called in [&nodes(8), &set] {
                 prop_assert_eq!(write.is_quorum(called, &|node| set.contains(&node)), writes.contains(&bits));
-                prop_assert_eq!(read.is_quorum(called, &|node| set.contains(&node)), meets_all);
+                prop_assert_eq!(read.is_quorum(called, &|node| set.contains(&node)), intersects_all);
             }
         }
     }
 
     #[test]
-    fn a_majority_in_each_set(replies in up_to_eight(), sets in vec(prop::num::u8::ANY.prop_map(subset), 0..4)) {
-        let of_set = |said: &[Said], set: &[NodeId]| {
-            let own: Vec<_> = successes(said).into_iter().filter(|(node, _)| set.contains(node)).collect();
+    fn per_set_waits_for_a_majority_in_each_set(replies in up_to_eight(), sets in vec(prop::num::u8::ANY.prop_map(subset), 0..4)) {
+        let of_set = |so_far: &[Response], set: &[NodeId]| {
+            let own: Vec<_> = successes(so_far).into_iter().filter(|(node, _)| set.contains(node)).collect();
             (2 * own.len() > set.len()).then_some(own)
         };
         // A set is settled once the remaining nodes cannot change its outcome.
-        let is_settled = |said: &[Said]| {
-            let others = replies[said.len()..].iter().map(|(node, _)| (*node, Some(0)));
-            let best: Vec<_> = said.iter().copied().chain(others).collect();
-            sets.iter().all(|set| of_set(said, set).is_some() == of_set(&best, set).is_some())
+        let is_settled = |so_far: &[Response]| {
+            let others = replies[so_far.len()..].iter().map(|(node, _)| (*node, Some(0)));
+            let best: Vec<_> = so_far.iter().copied().chain(others).collect();
+            sets.iter().all(|set| of_set(so_far, set).is_some() == of_set(&best, set).is_some())
         };
 
         let rule = per_set(sets.iter().map(|set| (set.repeat(2), majority())));
@@ -85,9 +86,11 @@ proptest! {
     }
 
     #[test]
-    fn arithmetic_finds_what_the_search_finds(old: u8, new: u8, needed in 0..10_usize, faults in 0..3_usize) {
-        let (old, new) = (subset(old), subset(new));
-        let (a, b) = (Quorum::Threshold(needed), Byzantine { faults });
+    fn arithmetic_intersection_check_matches_search(old: u8, new: u8, needed in 0..10_usize, faults in 0..3_usize) {
+        let old = subset(old);
+        let new = subset(new);
+        let a = Quorum::Threshold(needed);
+        let b = Byzantine { faults };
         let systems: [&dyn QuorumSystem; 6] = [&a, &b, &a.and(b), &a.or(b), &Quorum::Majority, &Quorum::All];
 
         for first in systems {
@@ -104,7 +107,7 @@ proptest! {
 }
 
 #[test]
-fn stake_that_disagrees_does_not_count() {
+fn disagreeing_stake_does_not_count_towards_agreement() {
     for (last, values, class) in [(Some(2), 2, ErrorClass::Permanent), (None, 1, ErrorClass::Transient)] {
         let mut rule = agreement(Weighted::new(nodes(4).into_iter().zip([10, 20, 30, 40])).needing(67));
         rule.begin(&nodes(4));
