@@ -1,4 +1,4 @@
-//! Who a peer is, and what it may do: identities, bans and limits. Both ends of a stream use these rules.
+//! Peer identities, bans and limits. Both ends of a stream apply these rules.
 
 pub(crate) mod access;
 pub(crate) mod identity;

@@ -1,4 +1,5 @@
-//! A symmetric system: its members are servers and clients at once, and each is one of the nodes that it calls.
+//! Symmetric systems, in which every member is both a server and a client, and appears in its own
+//! configuration.
 
 mod bound;
 mod builder;
@@ -79,6 +80,7 @@ impl System {
             members.push((id, incoming.address()));
             listeners.push((id, incoming));
         }
+
         let system = |(id, incoming)| {
             let builder = Self::builder().own(id).node_map(members.iter().copied());
             options(builder).over_tcp(incoming)
@@ -86,23 +88,23 @@ impl System {
         listeners.into_iter().map(system).collect()
     }
 
-    /// This member's id.
+    /// Returns this member's id.
     pub fn id(&self) -> NodeId {
         self.parts.id
     }
 
-    /// The address that other members use to reach this one.
+    /// Returns the address that other members use to reach this one.
     pub fn address(&self) -> &str {
         &self.parts.address
     }
 
-    /// The address that this member listens on; `None` if it does not listen on TCP.
+    /// Returns the address that this member listens on, or `None` if it does not listen on TCP.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.parts.local_addr
     }
 
-    /// All members, connected or not, in the order given. Calls go over connections that this member opens; calls to
-    /// the member itself stay within the process.
+    /// Returns all members, connected or not, in the order given. Calls go over connections that this member
+    /// opens; calls to the member itself stay within the process.
     ///
     /// After a [committee change](Self::set_committee), this returns the new members. Existing clones keep the old
     /// ones.
@@ -129,7 +131,8 @@ impl System {
         self.parts.server.peers()
     }
 
-    /// The clients that offer services, ordered by their server-assigned ids. See [`ServerHandle::clients`].
+    /// Returns the clients that offer services, ordered by their server-assigned ids. See
+    /// [`ServerHandle::clients`].
     pub fn clients(&self) -> Configuration {
         self.parts.server.clients()
     }

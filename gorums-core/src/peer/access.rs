@@ -1,7 +1,8 @@
-//! Which peers may have streams, and how much each may use. A member shares this between its server and its configuration,
-//! because a peer can send requests over the connections of both.
+//! Controls which peers may open streams, and how many resources each may use. A member shares this state
+//! between its server and its configuration, because a peer can send requests over either one's connections.
 //!
-//! Each stream holds a [`Permit`], and ends when that is revoked. Without limits, no message passes through here.
+//! Each stream holds a [`Permit`], and ends when the permit is revoked. If no limits are set, messages bypass
+//! this module.
 
 mod accounts;
 mod bucket;
@@ -28,33 +29,34 @@ use crate::id::NodeId;
 use crate::transport::Revocation;
 use crate::util::sync::{Mutex, MutexGuard};
 
-/// The estimated bytes of a request's task and context. They are charged when the request arrives, so that starting its
-/// handler cannot exceed the memory limit.
+/// The estimated size in bytes of a request's task and context. It is charged when the request arrives, so
+/// that starting the handler cannot exceed the memory limit.
 pub(crate) const REQUEST_OVERHEAD: usize = 1 << 10;
 
-/// The least time between two passes that remove the accounts of departed peers, so that each pass removes many.
+/// The minimum time between passes that prune departed peers' accounts, so that the removals are batched.
 const PRUNE_PAUSE: Duration = Duration::from_secs(10);
 
-/// Tells the accepted connections of a peer apart.
+/// Identifies one of a peer's accepted connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ConnectionId {
-    /// A connection that this server has accepted and numbered itself.
+    /// A connection that this server accepted and numbered itself.
     Own(u64),
-    /// A connection of the tonic or axum server in which this server is mounted, identified by its remote address.
+    /// A connection accepted by the tonic or axum host server, identified by its remote address.
     #[cfg_attr(not(feature = "_mount"), allow(dead_code))]
     Hosted(SocketAddr),
 }
 
-/// The holder of memory that is charged to a peer. It determines whether disconnecting the peer frees the memory.
+/// What holds the memory that is charged to a peer. This determines whether disconnecting the peer frees the
+/// memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemoryHolder {
     /// Buffers and waiting requests, which are dropped if the permit is revoked.
     ByStream,
-    /// The requests of running handlers, which stay until these return.
+    /// Requests with running handlers, which hold their memory until the handlers return.
     ByHandler,
 }
 
-/// The events that the metrics have not published yet.
+/// Counts of events that have not been published as metrics yet.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) bans: u64,
@@ -66,7 +68,7 @@ pub(crate) struct Access {
     /// The server's limits on its peers; `None` for a configuration without a server.
     limits: Option<Limits>,
     accounts: Mutex<Accounts>,
-    /// Notified when an account without streams is kept, for its ban or its rates.
+    /// Notified when an account has no streams, but is kept because of a ban or rate limit.
     departure: Notify,
 }
 
@@ -88,8 +90,8 @@ impl Access {
         self.accounts.lock().check_peer_allowed(peer, Instant::now())
     }
 
-    /// Admits a peer's new stream, and returns its permit. `pin` signals when the peer's public key is pinned or
-    /// unpinned. The bans of `aliases`, the nodes as which the peer can also pass, apply too.
+    /// Admits a peer's new stream, and returns its permit. `pin` signals when the peer's public key is pinned
+    /// or unpinned. `aliases` lists the other nodes that the peer could claim to be; their bans also apply.
     pub(crate) fn admit_stream(
         self: &Arc<Self>,
         peer: PeerId,
@@ -100,6 +102,7 @@ impl Access {
         let (stream, revocation) = self.accounts.lock().open_stream(peer, connection, Instant::now())?;
         let mut permit =
             Permit { access: self.clone(), stream, aliases: Vec::new(), revocation, key_revocation: pin };
+
         for &node in aliases.iter().filter(|node| PeerId::Node(**node) != peer) {
             let alias = self.accounts.lock().open_alias(stream, node, &permit.revocation, Instant::now());
             permit.aliases.push(alias?);
@@ -118,7 +121,8 @@ impl Access {
         self.departure.notify_one();
     }
 
-    /// Removes the accounts of departed peers when their bans and rates have run out, for as long as it is polled.
+    /// Removes departed peers' accounts once their bans and rate limits expire. Runs for as long as it is
+    /// polled.
     pub(crate) async fn forget_departed_peers(&self) -> Infallible {
         let mut next_expiry = None;
         loop {
@@ -126,18 +130,19 @@ impl Access {
                 Some(expiry) => _ = timeout(expiry, self.departure.notified()).await,
                 None => self.departure.notified().await,
             }
+
             sleep(PRUNE_PAUSE).await;
             next_expiry = self.accounts.lock().prune(Instant::now());
         }
     }
 
-    /// Disconnects the nodes that have `left` the committee, and refuses each from now on with its reason. Former
-    /// members that have rejoined are accepted again.
+    /// Disconnects the nodes that have `left` the committee, and rejects their future streams with the given
+    /// reasons. Former members that have rejoined are accepted again.
     pub(crate) fn change_committee(&self, left: Vec<(NodeId, String)>, members: &[NodeId]) {
         self.update(|accounts| accounts.change_committee(left, members));
     }
 
-    /// The memory that all peers hold; 0 unless it is limited.
+    /// Returns the total memory held by all peers, or 0 if there is no memory limit.
     pub(crate) fn total_memory_bytes(&self) -> usize {
         self.accounts.lock().memory()
     }
@@ -152,7 +157,7 @@ impl Access {
         std::mem::take(&mut self.accounts.lock().counts)
     }
 
-    /// Changes the accounts. The streams that this revokes are woken after the lock is released.
+    /// Applies `change` to the accounts. Any streams that it revokes are woken after the lock is released.
     fn update<T>(&self, change: impl FnOnce(&mut Accounts) -> T) -> T {
         let mut accounts = self.accounts.lock();
         let result = change(&mut accounts);
@@ -170,11 +175,11 @@ fn unlock_and_revoke(mut accounts: MutexGuard<'_, Accounts>) {
     }
 }
 
-/// The right of a peer to use one stream. It lives until the last handler of that stream has returned.
+/// A peer's right to use one stream. The permit lives until the stream's last handler returns.
 pub(crate) struct Permit {
     access: Arc<Access>,
     stream: StreamId,
-    /// The same stream in the accounts of the other nodes that its certificate names.
+    /// This stream's entries in the accounts of the other nodes named in the peer's certificate.
     aliases: Vec<StreamId>,
     revocation: Revocation,
     key_revocation: Option<Revocation>,
@@ -185,7 +190,7 @@ impl Permit {
         self.stream.peer
     }
 
-    /// Whether the messages of the stream have to be counted.
+    /// Returns whether the stream's messages must be counted against a limit.
     pub(crate) fn is_metered(&self) -> bool {
         self.access.limits.is_some_and(Limits::needs_metering)
     }
@@ -194,7 +199,7 @@ impl Permit {
         self.revocation.is_revoked() || self.key_revocation.as_ref().is_some_and(Revocation::is_revoked)
     }
 
-    /// Resolves to the reason when the stream has to end. Cancel safe.
+    /// Waits until the permit is revoked, and returns the reason. Cancel safe.
     pub(crate) async fn revoked(&self) -> Status {
         let unpinned = OptionFuture::from(self.key_revocation.as_ref().map(Revocation::revoked));
         tokio::select! {
@@ -204,36 +209,41 @@ impl Permit {
         }
     }
 
-    /// Counts a request of `size` bytes, or refuses it.
+    /// Counts a request of `size` bytes against the peer's limits, or rejects it.
     pub(crate) fn admit_request(&self, size: usize, now: Instant) -> Result<(), Status> {
         self.access.update(|accounts| accounts.admit_request(self.peer(), size + REQUEST_OVERHEAD, now))
     }
 
-    /// Reserves up to `bytes` for reading. Returns how many, and the time until they may be read.
+    /// Reserves up to `bytes` for reading. Returns the number of bytes reserved, and the delay before they
+    /// may be read.
     pub(crate) fn reserve_slice(&self, bytes: usize) -> (usize, Duration) {
         self.access.accounts.lock().reserve_slice(self.peer(), bytes, Instant::now())
     }
 
-    /// Records that the stream has ended, so that its connection no longer counts.
+    /// Records that the stream has ended, so that it no longer counts towards the connection limit.
     pub(crate) fn stop_counting_connection(&self) {
         self.access.accounts.lock().stop_counting_connection(self.stream);
     }
 
-    /// Charges more memory for a request that was admitted already, or refuses it. Without a memory limit, returns `None`
-    /// and does not call `measure`.
+    /// Charges additional memory for an admitted request, or rejects the request. If there is no memory
+    /// limit, returns `None` without calling `measure`.
     pub(crate) fn try_charge_handler(
         self: &Arc<Self>,
         measure: impl FnOnce() -> usize,
     ) -> Result<Option<Charge>, Status> {
         let Some(mut charge) = self.charge_memory(MemoryHolder::ByHandler, 0) else { return Ok(None) };
-        // A codec may pass on any length that the peer declares, and sums of it must not overflow.
+
+        // A codec may report any length that the peer declares, so cap it to keep later sums from
+        // overflowing.
         let bytes = measure().min(usize::MAX / 2);
+
         self.access.update(|accounts| accounts.check_memory(self.peer(), bytes, Instant::now()))?;
         charge.set_bytes(bytes);
         Ok(Some(charge))
     }
 
-    /// Charges `bytes` to the peer until the returned guard is dropped; `None` if the server has no memory limit.
+    /// Charges `bytes` to the peer until the returned guard is dropped. Returns `None` if the server has no memory
+    /// limit.
     pub(crate) fn charge_memory(self: &Arc<Self>, held: MemoryHolder, bytes: usize) -> Option<Charge> {
         self.access.limits?.memory?;
         let mut charge = Charge { permit: self.clone(), holder: held, bytes: 0 };
@@ -252,7 +262,7 @@ impl Drop for Permit {
     }
 }
 
-/// Memory that counts against a peer until this is dropped.
+/// A guard that counts memory against a peer until it is dropped.
 pub(crate) struct Charge {
     permit: Arc<Permit>,
     holder: MemoryHolder,

@@ -1,4 +1,5 @@
-//! Who a server is, and whom a client expects. These checks guard against accidents; against attackers, there is TLS.
+//! Server identities, and the checks that a client has reached the server it expects. These checks catch
+//! misconfiguration; use TLS to defend against attackers.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -64,13 +65,13 @@ impl FromStr for ClusterId {
 #[error("a cluster id is 32 hexadecimal digits")]
 pub struct InvalidClusterId;
 
-/// A random number that nobody can guess.
+/// An unguessable random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token(u128);
 
 impl Token {
     pub(crate) fn random() -> Self {
-        // The system gives each state a random key.
+        // Each `RandomState` has a random key, seeded by the operating system.
         let state = RandomState::new();
         let number = u128::from(state.hash_one(0)) << 64 | u128::from(state.hash_one(1));
         #[cfg(feature = "testing")]
@@ -121,22 +122,22 @@ pub struct ServerIdentity {
 }
 
 impl ServerIdentity {
-    /// A random number generated each time the server starts.
+    /// Returns a random number that is generated each time the server starts.
     pub fn instance(&self) -> u128 {
         self.instance.0
     }
 
-    /// The id of the node, if the server has one.
+    /// Returns the server's node id, if it has one.
     pub fn node_id(&self) -> Option<NodeId> {
         self.name.node
     }
 
-    /// The id of the server's cluster, if it has one.
+    /// Returns the server's cluster id, if it has one.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.name.cluster
     }
 
-    /// Reads the headers of a response; `None` if the server does not say who it is.
+    /// Reads the identity from response headers. Returns `None` if the server does not identify itself.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         Some(Self { instance: header(headers, wire::INSTANCE)?, name: NodeName::read(headers) })
     }
@@ -153,7 +154,8 @@ impl fmt::Display for ServerIdentity {
     }
 }
 
-/// The ids of a node and of its cluster, as far as they are known. A request has the expected ones, a response the true ones.
+/// A node id and a cluster id, either of which may be unknown. A request carries the expected ids, and a
+/// response carries the actual ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeName {
     pub(crate) node: Option<NodeId>,
@@ -170,7 +172,8 @@ impl NodeName {
         set_header(headers, wire::CLUSTER_ID, self.cluster);
     }
 
-    /// Fails if the server has another id than the expected one. An id that either end lacks cannot be checked.
+    /// Fails if the server's node id or cluster id is not the expected one. An id is checked only if both
+    /// ends know it.
     pub(crate) fn check(self, found: ServerIdentity) -> Result<(), WrongServer> {
         if differ(self.node, found.name.node) || differ(self.cluster, found.name.cluster) {
             return Err(WrongServer(format!(
@@ -191,7 +194,7 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Whether both values are known, and not equal.
+/// Returns whether both values are known and differ.
 pub(crate) fn differ<T: PartialEq>(first: Option<T>, second: Option<T>) -> bool {
     first.zip(second).is_some_and(|(first, second)| first != second)
 }
@@ -200,7 +203,7 @@ fn header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
-/// Sets or removes a header. The metadata of users never stands in for it.
+/// Sets a header, or removes it if `value` is `None`, so that user metadata can never supply its value.
 pub(crate) fn set_header(headers: &mut HeaderMap, name: &'static str, value: Option<impl fmt::Display>) {
     match value.and_then(|value| HeaderValue::try_from(value.to_string()).ok()) {
         Some(value) => headers.insert(name, value),

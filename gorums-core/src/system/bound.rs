@@ -1,4 +1,4 @@
-//! A member that listens, and does not serve yet.
+//! A system member that is listening but not yet serving.
 
 use std::error::Error;
 use std::future::pending;
@@ -23,13 +23,15 @@ use crate::system::System;
 use crate::system::current::Current;
 use crate::util::task::Task;
 
-/// Some handlers end only when their calls fail as closed. Without this limit, they would hold up a stop for any drain timeout.
+/// Caps how long a stop waits for handlers. Some handlers end only when their calls fail with `Closed`, and
+/// would otherwise delay the stop for the whole drain timeout, however long it is.
 const MAX_WAIT_FOR_HANDLERS: Duration = Duration::from_secs(10);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type OnStop = BoxFuture<'static, Result<(), BoxError>>;
 
-/// The parts of a member, serving or not. Dropping them closes the configuration and drops the services.
+/// The state shared by [`BoundSystem`] and [`System`]. Dropping it closes the configuration and drops the
+/// services.
 pub(crate) struct SystemParts {
     pub(crate) id: NodeId,
     pub(crate) address: String,
@@ -41,17 +43,20 @@ pub(crate) struct SystemParts {
 }
 
 impl SystemParts {
-    /// Waits for the handlers on the configuration's channels, while they can still make calls.
+    /// Waits for the handlers running on the configuration's channels, which can still make calls in the
+    /// meantime.
     pub(crate) fn finish_handlers(&self) -> Task {
         let limit = self.configuration.get().pool().options().drain_timeout.min(MAX_WAIT_FOR_HANDLERS);
         let drain = self.drain.clone();
-        // Closing the configuration deals with the handlers that are left.
+        // Any handlers that remain after the timeout are stopped when the configuration closes.
         Box::pin(async move { _ = timeout(limit, drain.run()).await })
     }
 
-    /// To be called when the server no longer runs.
+    /// Closes the configuration and awaits the `on_stop` futures, returning the first error. Call this only after the
+    /// server has stopped.
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
         self.configuration.get().close().await;
+
         let mut first = Ok(());
         for on_stop in std::mem::take(self.on_stop.get_mut()) {
             first = first.and(on_stop.await.map_err(SystemError::Stop));
@@ -97,28 +102,29 @@ pub struct BoundSystem {
 }
 
 impl BoundSystem {
-    /// This member's id.
+    /// Returns this member's id.
     pub fn id(&self) -> NodeId {
         self.parts.id
     }
 
-    /// The address that other members use to reach this one.
+    /// Returns the address that other members use to reach this one.
     pub fn address(&self) -> &str {
         &self.parts.address
     }
 
-    /// The address that this member listens on; `None` if it does not listen on TCP.
+    /// Returns the address that this member listens on, or `None` if it does not listen on TCP.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.parts.local_addr
     }
 
-    /// All members, in the order given. A service may keep a clone. If the committee can change, keep the
-    /// [`server`](Self::server) instead, and query it for the [`members`](ServerHandle::members).
+    /// Returns all members, in the order given. A service may keep a clone. If the committee can change, keep
+    /// the [`server`](Self::server) instead, and query it for the [`members`](ServerHandle::members).
     pub fn configuration(&self) -> &Configuration {
         self.parts.configuration.get()
     }
 
-    /// This member's server. A service may keep a clone to find peers and clients outside of handlers.
+    /// Returns this member's server. A service may keep a clone to find peers and clients outside of
+    /// handlers.
     pub fn server(&self) -> &ServerHandle {
         &self.parts.server
     }
@@ -150,6 +156,7 @@ impl BoundSystem {
         let bound = bound.into_inner();
         bound.offer(methods);
         let serving = crate::util::task::spawn(Box::pin(bound.run_until(pending())));
+
         for node in &parts.server.members() {
             node.channel().request_connection();
         }

@@ -1,4 +1,4 @@
-//! The builder of a member of a system.
+//! Builds one member of a system.
 
 use std::io;
 
@@ -121,7 +121,7 @@ impl SystemBuilder {
         self
     }
 
-    /// Connects over the network of a test.
+    /// Connects over a test network.
     #[cfg(feature = "testing")]
     pub(crate) fn on_network(mut self, network: impl Connector, seed: u64) -> Self {
         self.configuration = self.configuration.on_network(network, seed);
@@ -203,6 +203,7 @@ impl SystemBuilder {
                 format!("no member has this process's key {key}; start with a `committee` that has it");
             return Ok(id.ok_or(crate::ConfigError::bad_committee(reason))?.get());
         }
+
         self.own.ok_or(SystemError::NoOwnId)
     }
 
@@ -218,13 +219,14 @@ impl SystemBuilder {
                 "a member with a `key` needs a `committee`, and no other `tls` on its server or configuration",
             ));
         }
+
         let keys = PinnedKeys::default();
         let server = self.server.tls(ServerTls::pinned(key, &keys));
         let configuration = self.configuration.tls(ClientTls::pinned(key, &keys));
         Ok(Self { server, configuration, ..self })
     }
 
-    /// The entry of this member in the list.
+    /// Returns the local member's entry in the member list.
     fn own_member(&self) -> Result<&NodeSpec, SystemError> {
         let id = self.own_id()?;
         let ids = || self.members.iter().map(|member| member.id).collect();
@@ -244,6 +246,7 @@ impl SystemBuilder {
         if !configuration.nodes.is_empty() {
             return Err(SystemError::NodesTwice);
         }
+
         let id = member(own).ok_or(ServerError::BadId { id: own })?;
         let (acceptor, methods) = server.membership(id, members.iter().map(|member| member.id))?.into_bound();
         let shared = &acceptor.server;
@@ -253,6 +256,7 @@ impl SystemBuilder {
             committee.pin(shared.security.pins());
             committee.pin(configuration.options.security.pins());
         }
+
         configuration.options.access = shared.pool.options().access.clone();
         let drain = Drain::new();
         for member in members {
@@ -262,8 +266,10 @@ impl SystemBuilder {
                 configuration.add(member.named(IdSource::Given))
             };
         }
+
         let configuration = Current::new(configuration.connect_lazy()?, id);
         shared.registry.manage(&configuration.newest);
+
         let bound = BoundServer::new(acceptor, incoming);
         let server = bound.handle();
         let parts = SystemParts {

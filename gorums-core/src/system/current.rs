@@ -1,4 +1,4 @@
-//! The configuration of a member, which a new committee replaces.
+//! A member's current configuration, which is replaced when the committee changes.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,15 +7,15 @@ use crate::id::NodeId;
 use crate::link::node::Node;
 use crate::util::sync::Mutex;
 
-/// Lends out the newest configuration.
+/// Hands out references to the newest configuration.
 ///
-/// A handler may replace it while the user still has a reference to an older one. So each configuration that was lent out
-/// is kept, until exclusive access shows that there is no such reference.
+/// A handler may replace the configuration while the user still holds a reference to an older one. Every
+/// configuration that was handed out is therefore kept until `&mut` access proves that no references remain.
 pub(crate) struct Current {
-    /// The server has only a weak reference, because the configuration refers to the server.
+    /// The server holds only a weak reference to this, because the configuration refers back to the server.
     pub(super) newest: Arc<Mutex<Configuration>>,
     lent: OnceLock<Box<Lent>>,
-    /// Keeps the own node local, in case it leaves the committee and joins again.
+    /// Keeps the local node alive, so that it is still local if it leaves the committee and rejoins.
     _own: Option<Node>,
 }
 
@@ -45,7 +45,8 @@ impl Current {
         }
     }
 
-    /// Drops the configurations that were lent out, in a loop: recursion could overflow the stack.
+    /// Drops the configurations that were handed out. It uses a loop, because a recursive drop could overflow
+    /// the stack.
     pub(super) fn release(&mut self) {
         while let Some(lent) = self.lent.take() {
             self.lent = lent.next;

@@ -1,9 +1,10 @@
-//! Warns of a member that listens on a loopback address only because its host name resolves to one.
+//! Warns when a member listens on a loopback address only because its host name resolves to one.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Once;
 
-/// Logs a warning, once in a process, if the own `address` in the list of members has led to a loopback address without saying so.
+/// Logs a warning, once per process, if the local member's `address` resolved to a loopback address without
+/// naming one explicitly.
 pub(super) fn warn_if_unintended(address: &str, bound: SocketAddr) {
     static WARNING: Once = Once::new();
     if is_unintended(address, bound) {
@@ -22,7 +23,7 @@ pub(super) fn warn_if_unintended(address: &str, bound: SocketAddr) {
 fn is_unintended(address: &str, bound: SocketAddr) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
     let is_ip_literal = host.contains(':') || host.parse::<Ipv4Addr>().is_ok();
-    // Such as `node1.localhost`, `localhost.localdomain` and `ip6-localhost`.
+    // This also matches names such as `node1.localhost`, `localhost.localdomain` and `ip6-localhost`.
     let says_localhost = host.split(['.', '-']).any(|word| word.eq_ignore_ascii_case("localhost"));
     bound.ip().to_canonical().is_loopback() && !is_ip_literal && !says_localhost
 }

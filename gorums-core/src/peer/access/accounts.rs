@@ -1,4 +1,5 @@
-//! The streams, rates, memory and bans of each peer. Pure: the time is passed in, and the caller wakes revoked streams.
+//! Tracks each peer's streams, rates, memory and bans. This module is pure: the caller passes in the time and
+//! wakes revoked streams.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,11 +16,12 @@ use crate::peer::access::{ConnectionId, Counts, Limits, MemoryHolder, PeerId};
 use crate::transport::Revocation;
 use crate::util::ordered::OrderedMap;
 
-/// To make room for one peer's request, another peer is evicted only if it holds this many times as much memory.
-/// Otherwise the request is refused, which fails no call in flight.
+/// To make room for one peer's request, another peer is evicted only if it holds this many times as much
+/// memory. Otherwise the request is rejected, which leaves calls in flight unaffected.
 const MIN_MEMORY_RATIO_FOR_EVICTION: usize = 8;
 
-/// The table keeps room for this many accounts. Each gRPC call is a stream, and would otherwise allocate a table.
+/// The minimum capacity of the accounts table. Each plain gRPC call is a stream, and would otherwise
+/// reallocate the table.
 const MIN_CAPACITY: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -31,9 +33,9 @@ pub(super) struct StreamId {
 #[derive(Default)]
 pub(super) struct Accounts {
     limits: Limits,
-    /// Its order is random, so nothing may depend on it.
+    /// The iteration order is random, so nothing may depend on it.
     peers: HashMap<PeerId, Box<Account>>,
-    /// The nodes that have left the committee, each with the reason for which its streams are refused.
+    /// The nodes that have left the committee, each with the reason given when its streams are rejected.
     former_members: OrderedMap<NodeId, String>,
     holders: Holders,
     pub(super) counts: Counts,
@@ -47,13 +49,13 @@ pub(super) struct Accounts {
 /// reconnecting resets no limit.
 #[derive(Default)]
 struct Account {
-    /// The streams that were not revoked, by their numbers.
+    /// The streams that have not been revoked, keyed by stream number.
     streams: OrderedMap<u64, Stream>,
-    /// How many of these streams each accepted connection has. Empty unless connections are limited.
+    /// The number of these streams on each accepted connection. Empty unless connections are limited.
     connections: HashMap<ConnectionId, usize>,
     /// The bytes of memory that the peer's streams and running handlers hold.
     memory_bytes: usize,
-    /// The start and the length of the last ban.
+    /// The start time and duration of the most recent ban.
     ban_start_and_duration: Option<(Instant, Duration)>,
     rates: Rates,
 }
@@ -103,6 +105,7 @@ impl Accounts {
     ) -> Result<(StreamId, Revocation), Status> {
         self.check_peer_allowed(peer, now)?;
         self.prune_if_doubled(now);
+
         let connection = connection.filter(|_| self.limits.per_peer.connections.is_some());
         if let Some((limit, connection)) = self.limits.per_peer.connections.zip(connection)
             && let Some(Account { connections, .. }) = self.peers.get(&peer).map(Box::as_ref)
@@ -113,14 +116,15 @@ impl Accounts {
                 "{peer} has reached its limit of {limit} connections; close one, or raise the server's `peer_limits`"
             )));
         }
+
         self.streams_opened += 1;
         let (number, revocation) = (self.streams_opened, Revocation::default());
         self.change(peer, |account| account.add_stream(number, &revocation, connection));
         Ok((StreamId { peer, number }, revocation))
     }
 
-    /// Lists an open stream under another node too, so that it is revoked with that node's streams. It uses none of
-    /// that node's limits. Fails if the node is banned.
+    /// Registers an open stream under another node as well, so that it is revoked along with that node's
+    /// streams. The alias does not count towards that node's limits. Fails if the node is banned.
     pub(super) fn open_alias(
         &mut self,
         id: StreamId,
@@ -141,12 +145,13 @@ impl Accounts {
         }
     }
 
-    /// Returns whether the account is kept although it has no streams any more.
+    /// Removes a stream. Returns whether the account is kept even though it has no streams left.
     pub(super) fn close_stream(&mut self, id: StreamId, now: Instant) -> bool {
         let (is_departed, is_unused) = self.change(id.peer, |account| {
             account.remove_stream(id.number);
             (account.is_departed(), account.is_unused(now))
         });
+
         if is_unused {
             self.peers.remove(&id.peer);
             self.peers.shrink_to(MIN_CAPACITY.max(2 * self.peers.len()));
@@ -154,16 +159,19 @@ impl Accounts {
         is_departed && !is_unused
     }
 
-    /// Revokes all streams of a peer. Their memory counts as free at once, so that no other peer is evicted for it.
+    /// Revokes all of a peer's streams. Their memory counts as free immediately, so that no other peer is
+    /// evicted because of it.
     pub(super) fn revoke(&mut self, peer: PeerId, reason: &Status) {
         if !self.peers.contains_key(&peer) {
             return;
         }
+
         let streams = self.change(peer, |account| {
             account.connections.clear();
             account.memory_bytes -= account.streams.values().map(|stream| stream.memory_bytes).sum::<usize>();
             mem::take(&mut account.streams)
         });
+
         for stream in streams.values() {
             self.pending_revocations.push((stream.revocation.clone(), reason.clone()));
         }
@@ -174,6 +182,7 @@ impl Accounts {
         self.prune_if_doubled(now);
         self.peers.entry(peer).or_default().ban_start_and_duration = Some((now, duration));
         self.counts.bans += u64::from(!duration.is_zero());
+
         if let Err(reason) = self.check_peer_allowed(peer, now) {
             self.revoke(peer, &reason);
         }
@@ -198,6 +207,7 @@ impl Accounts {
         now: Instant,
     ) -> Result<(), Status> {
         self.check_memory(peer, request_bytes, now)?;
+
         if let Some(rate) = self.limits.per_peer.requests
             && !self.peers.entry(peer).or_default().rates.try_request(rate, now)
         {
@@ -209,7 +219,7 @@ impl Accounts {
         Ok(())
     }
 
-    /// Fails unless the peer may hold `bytes` more. May disconnect other peers to free memory.
+    /// Checks that the peer may hold `bytes` more bytes. May disconnect other peers to free memory.
     pub(super) fn check_memory(&mut self, peer: PeerId, bytes: usize, now: Instant) -> Result<(), Status> {
         if let Some(limit) = self.limits.memory
             && !self.try_make_memory_room(peer, bytes, limit)
@@ -228,13 +238,14 @@ impl Accounts {
         Status::resource_exhausted(reason)
     }
 
-    /// Reserves up to `bytes` for reading. Returns how many, and the time until they may be read.
+    /// Reserves up to `bytes` for reading. Returns the number of bytes reserved, and the delay before they
+    /// may be read.
     pub(super) fn reserve_slice(&mut self, peer: PeerId, bytes: usize, now: Instant) -> (usize, Duration) {
         self.peers.entry(peer).or_default().rates.reserve_slice(bytes, self.limits.per_peer.bytes, now)
     }
 
-    /// Updates the memory that a stream or handler holds. Replies and partial messages cannot be refused, so peers
-    /// are disconnected while the total exceeds the limit.
+    /// Updates the memory that a stream or handler holds. Replies and partial messages cannot be rejected, so
+    /// this disconnects peers until the total is within the limit.
     pub(super) fn resize_memory_charge(
         &mut self,
         id: StreamId,
@@ -249,6 +260,7 @@ impl Accounts {
             }
             account.memory_bytes = account.memory_bytes - old_bytes + new_bytes;
         });
+
         while let Some(limit) = self.limits.memory.filter(|limit| self.memory() > *limit)
             && let Some((_, peer)) = self.holders.eviction_candidate()
         {
@@ -256,9 +268,10 @@ impl Accounts {
         }
     }
 
-    /// Returns whether a peer may hold `request_bytes` more bytes, and may evict the largest holder to make room. A peer may
-    /// hold only as much as is still free, which leaves memory for smaller peers. Replies and partial messages cannot
-    /// be refused and may use up that reserve, so their holder can be evicted.
+    /// Returns whether a peer may hold `request_bytes` more bytes, evicting the largest holder if necessary.
+    ///
+    /// A peer may hold only as much memory as remains free, which leaves a reserve for smaller peers. Replies
+    /// and partial messages cannot be rejected and may use up that reserve, so their holder can be evicted.
     fn try_make_memory_room(&mut self, peer: PeerId, request_bytes: usize, max_peer_memory: usize) -> bool {
         let needed = self.peers.get(&peer).map_or(0, |account| account.memory_bytes) + request_bytes;
         while needed > max_peer_memory.saturating_sub(self.memory() + request_bytes) {
@@ -282,7 +295,7 @@ impl Accounts {
         self.revoke(peer, &Status::resource_exhausted(reason));
     }
 
-    /// Changes the streams or the memory of an account, and keeps `holders` in step if memory is limited.
+    /// Applies `change` to an account's streams or memory, and keeps `holders` in sync if memory is limited.
     fn change<T>(&mut self, peer: PeerId, change: impl FnOnce(&mut Account) -> T) -> T {
         let account = self.peers.entry(peer).or_default();
         let (before, result) = (account.holding(), change(account));
@@ -292,16 +305,19 @@ impl Accounts {
         result
     }
 
-    /// Removes the unused accounts. Returns the time after which the account of a departed peer may next become unused.
+    /// Removes unused accounts. Returns the earliest time from now at which another departed peer's account
+    /// may become unused.
     pub(super) fn prune(&mut self, now: Instant) -> Option<Duration> {
         self.peers.retain(|_, account| !account.is_unused(now));
         self.prune_threshold = 2 * self.peers.len();
         self.peers.shrink_to(self.prune_threshold);
+
         let departed = self.peers.values().filter(|account| account.is_departed());
         departed.map(|account| account.remaining_ban(now).unwrap_or_default()).min()
     }
 
-    /// Bounds the accounts of a flood of peers between two timed passes.
+    /// Prunes early if the table has doubled, so that a flood of peers cannot grow it without bound between
+    /// periodic passes.
     fn prune_if_doubled(&mut self, now: Instant) {
         if self.peers.len() > self.prune_threshold {
             self.prune(now);
@@ -328,7 +344,7 @@ impl Account {
         }
     }
 
-    /// Counts one stream less on a connection, and forgets a connection that has none left.
+    /// Decrements a connection's stream count, and removes the connection when the count reaches zero.
     fn uncount(&mut self, connection: Option<ConnectionId>) {
         if let Some(connection) = connection
             && let Entry::Occupied(streams) =
@@ -348,7 +364,8 @@ impl Account {
         self.streams.is_empty() && self.memory_bytes == 0
     }
 
-    /// Whether the account can be removed: it has no streams, memory or ban, and its rates are at rest.
+    /// Returns whether the account can be removed: it has no streams, memory or ban, and its rate limiters
+    /// are idle.
     fn is_unused(&self, now: Instant) -> bool {
         self.is_departed() && self.remaining_ban(now).is_none() && self.rates.is_at_rest(now)
     }

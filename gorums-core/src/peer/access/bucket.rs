@@ -1,10 +1,11 @@
-//! A token bucket, kept as the time at which it is full again (the generic cell rate algorithm). Pure.
+//! A token bucket, represented by the time at which it will be full again (the generic cell rate algorithm).
+//! The caller passes in the time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The capacity of a bucket, given as the time that an empty bucket needs to refill.
+/// A bucket's capacity, expressed as the time that an empty bucket takes to refill.
 pub(super) const BURST_DURATION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,7 +22,7 @@ impl Bucket {
         self.full_at = Some(now + self.time_to_fill(now) + refill);
     }
 
-    /// Takes one token, if there is one.
+    /// Takes one token if one is available, and returns whether it did.
     pub(super) fn try_take(&mut self, tokens_per_second: u64, now: Instant) -> bool {
         let mut after = *self;
         after.take(1, tokens_per_second, now);
@@ -32,13 +33,13 @@ impl Bucket {
         has_token
     }
 
-    /// The tokens that can be taken without debt.
+    /// Returns the number of tokens that can be taken without going into debt.
     pub(super) fn balance(self, tokens_per_second: u64, now: Instant) -> u64 {
         let filled = BURST_DURATION.saturating_sub(self.time_to_fill(now));
         (filled.as_micros() * u128::from(tokens_per_second) / 1_000_000) as u64
     }
 
-    /// The time until the token balance is no longer negative.
+    /// Returns the time until the token balance is no longer negative.
     pub(super) fn time_until_debt_repaid(self, now: Instant) -> Duration {
         self.time_to_fill(now).saturating_sub(BURST_DURATION)
     }

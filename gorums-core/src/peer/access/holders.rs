@@ -1,4 +1,4 @@
-//! The memory of all peers, ordered so that the largest holder is found without a scan. Pure.
+//! Tracks each peer's memory in sorted order, so that the largest holder can be found without a scan.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,12 @@ pub(super) struct Holders {
 
 #[derive(Default)]
 struct Group {
-    /// Includes the running handlers of peers that are no longer connected.
+    /// The group's total memory, including running handlers of peers that have disconnected.
     bytes: usize,
     connected: BTreeSet<(usize, PeerId)>,
 }
 
-/// What one peer holds.
+/// The memory that one peer holds, and whether the peer is connected.
 #[derive(Clone, Copy)]
 pub(super) struct Holding {
     pub(super) bytes: usize,
@@ -32,6 +32,7 @@ impl Holders {
     pub(super) fn replace(&mut self, peer: PeerId, old: Holding, new: Holding) {
         let group = if matches!(peer, PeerId::Node(_)) { &mut self.nodes } else { &mut self.clients };
         group.bytes = group.bytes - old.bytes + new.bytes;
+
         let was_listed = group.connected.remove(&(old.bytes, peer));
         debug_assert_eq!(was_listed, old.is_connected, "an account has changed unnoticed");
         if new.is_connected {
@@ -39,8 +40,8 @@ impl Holders {
         }
     }
 
-    /// The connected peer that holds the most, and its bytes. If clients together hold more than nodes, returns the largest
-    /// client, so that many small clients cannot get a node evicted.
+    /// Returns the connected peer that holds the most memory, and how much it holds. If clients hold more in
+    /// total than nodes do, returns the largest client, so that many small clients cannot get a node evicted.
     pub(super) fn eviction_candidate(&self) -> Option<(usize, PeerId)> {
         let (node, client) = (self.nodes.connected.last(), self.clients.connected.last());
         if self.clients.bytes > self.nodes.bytes { client.or(node) } else { client.max(node) }.copied()

@@ -1,4 +1,4 @@
-//! Who counts as one peer, and the limits for each.
+//! Defines what counts as one peer, and the per-peer limits.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -28,7 +28,8 @@ impl PeerId {
         address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip()).into()
     }
 
-    /// Normalizes the id for use as the key of an account. For example, an IPv6 address is reduced to its /64 network.
+    /// Normalizes the id for use as an account key. For example, an IPv6 address is reduced to its /64
+    /// network.
     pub(crate) fn canonical(self) -> Self {
         match self {
             Self::Node(_) => self,
@@ -107,11 +108,11 @@ impl PeerLimits {
     }
 }
 
-/// All limits of a server on its peers.
+/// All the limits that a server places on its peers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) per_peer: PeerLimits,
-    /// The most bytes of memory that all peers together may hold; `None` for no limit.
+    /// The maximum memory, in bytes, that all peers together may hold, or `None` for no limit.
     pub(crate) memory: Option<usize>,
 }
 

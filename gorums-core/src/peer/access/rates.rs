@@ -1,4 +1,4 @@
-//! The rates at which one peer sends requests and bytes, and causes refusals. Pure.
+//! Rate limits for one peer's requests, bytes and rejected requests. The caller passes in the time.
 
 use std::time::Duration;
 
@@ -7,14 +7,16 @@ use tokio::time::Instant;
 use crate::peer::access::bucket::{BURST_DURATION, Bucket};
 use crate::transport::MAX_FRAME;
 
-/// How many refusals a peer may cause per second before its streams are read more slowly. A refusal costs about as much
-/// as a quick handler.
+/// How many of a peer's requests may be rejected per second before its streams are throttled. A rejection
+/// costs about as much as a fast handler.
 const REFUSALS_PER_SECOND: u64 = 2_000;
-/// At the byte limit, a stream waits for one slice of each other stream, so 20 ms for each.
+/// At the byte limit, a stream waits for one slice from each other stream, which is 20 ms per stream.
 const SLICES_PER_SECOND: u64 = 50;
-/// A peer is steady once it has sent requests for this long without a refusal. A single burst is shorter.
+/// A peer counts as steady once it has sent requests for this long without a rejection. A single burst does
+/// not last this long.
 const STEADY_AFTER: Duration = Duration::from_millis(500);
-/// A longer silence is no stall. With the defaults, this covers noticing a dead connection (13 s) and reconnecting (7 s).
+/// The longest silence that counts as a stall. With the default settings, this covers detecting a dead
+/// connection (13 s) and reconnecting (7 s).
 const MAX_STALL: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
@@ -22,17 +24,19 @@ pub(super) struct Rates {
     requests: Bucket,
     bytes: Bucket,
     refusals: Bucket,
-    /// The times of the first and the last request since the peer was last quiet or over its rate.
+    /// The times of the first and last requests since the peer was last idle or over its rate limit.
     streak: Option<(Instant, Instant)>,
-    /// The requests that have overflowed the bucket during the last stall, and the time until which they may be used.
+    /// The request allowance that overflowed the bucket during the last stall, and the time at which it
+    /// expires.
     saved: Option<(u64, Instant)>,
 }
 
 impl Rates {
-    /// Counts a request, unless it exceeds `per_second`.
+    /// Counts a request and returns true, or returns false if it would exceed `per_second`.
     ///
-    /// After a stall of the network or of this process, the requests of that time arrive together. So a steady peer that
-    /// falls silent keeps its whole allowance for the silence, and has as long again to use it.
+    /// When the network or this process stalls, the delayed requests arrive in one burst. A steady peer that
+    /// goes silent therefore keeps its full allowance for the silent period, and has the same amount of time
+    /// again to use it.
     pub(super) fn try_request(&mut self, per_second: u64, now: Instant) -> bool {
         let (mut first, last) = self.streak.unwrap_or((now, now));
         let silence = now - last;
@@ -44,6 +48,7 @@ impl Rates {
                 first = now;
             }
         }
+
         let is_admitted = match &mut self.saved {
             Some((requests, until)) if *requests > 0 && now < *until => {
                 *requests -= 1;
@@ -51,6 +56,7 @@ impl Rates {
             }
             _ => self.requests.try_take(per_second, now),
         };
+
         self.streak = is_admitted.then_some((first, now));
         is_admitted
     }
@@ -59,23 +65,25 @@ impl Rates {
         self.refusals.take(1, REFUSALS_PER_SECOND, now);
     }
 
-    /// Reserves up to `bytes` for reading. Returns how many, and the time until they may be read.
+    /// Reserves up to `bytes` for reading. Returns the number of bytes reserved, and the delay before they
+    /// may be read.
     pub(super) fn reserve_slice(
         &mut self,
         bytes: usize,
         per_second: Option<u64>,
         now: Instant,
     ) -> (usize, Duration) {
-        // Refusals delay only later slices, so one slice must not hold too many requests.
+        // Rejections only delay later slices, so limit how many requests one slice can contain.
         let mut len = (bytes as u64).min(MAX_FRAME.into());
         if let Some(per_second) = per_second {
             len = len.min(per_second.div_ceil(SLICES_PER_SECOND).max(self.bytes.balance(per_second, now)));
             self.bytes.take(len, per_second, now);
         }
+
         (len as usize, self.bytes.time_until_debt_repaid(now).max(self.refusals.time_until_debt_repaid(now)))
     }
 
-    /// Whether forgetting the peer would change nothing.
+    /// Returns whether this state can be discarded without affecting the peer's limits.
     pub(super) fn is_at_rest(&self, now: Instant) -> bool {
         let buckets = [self.requests, self.bytes, self.refusals];
         buckets.iter().all(|bucket| bucket.time_to_fill(now).is_zero()) && !self.may_be_stalled(now)
