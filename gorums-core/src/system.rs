@@ -72,11 +72,13 @@ impl System {
         size: u32,
         mut options: impl FnMut(SystemBuilder) -> SystemBuilder,
     ) -> Result<Vec<BoundSystem>, SystemError> {
-        const ANY: &str = "127.0.0.1:0";
-        // All listeners are bound before the first member is made, so that all members know each other.
-        let (mut listeners, mut members) = (Vec::new(), Vec::new());
+        const ANY_PORT: &str = "127.0.0.1:0";
+
+        // Bind all listeners before creating any member, so that each member knows every address.
+        let mut listeners = Vec::new();
+        let mut members = Vec::new();
         for id in 1..=size {
-            let incoming = TcpIncoming::bind(ANY, ANY).await?;
+            let incoming = TcpIncoming::bind(ANY_PORT, ANY_PORT).await?;
             members.push((id, incoming.address()));
             listeners.push((id, incoming));
         }

@@ -244,9 +244,9 @@ impl Permit {
 
     /// Charges `bytes` to the peer until the returned guard is dropped. Returns `None` if the server has no memory
     /// limit.
-    pub(crate) fn charge_memory(self: &Arc<Self>, held: MemoryHolder, bytes: usize) -> Option<Charge> {
+    pub(crate) fn charge_memory(self: &Arc<Self>, holder: MemoryHolder, bytes: usize) -> Option<Charge> {
         self.access.limits?.memory?;
-        let mut charge = Charge { permit: self.clone(), holder: held, bytes: 0 };
+        let mut charge = Charge { permit: self.clone(), holder, bytes: 0 };
         charge.set_bytes(bytes);
         Some(charge)
     }

@@ -57,11 +57,11 @@ impl SystemParts {
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
         self.configuration.get().close().await;
 
-        let mut first = Ok(());
+        let mut result = Ok(());
         for on_stop in std::mem::take(self.on_stop.get_mut()) {
-            first = first.and(on_stop.await.map_err(SystemError::Stop));
+            result = result.and(on_stop.await.map_err(SystemError::Stop));
         }
-        first
+        result
     }
 }
 

@@ -89,7 +89,8 @@ impl SystemBuilder {
 
     /// Takes the members from a committee, replacing any added earlier. If it has keys, also set this member's `key`.
     pub fn committee(mut self, committee: &Committee) -> Self {
-        (self.members, self.committee) = (committee.specs().collect(), Some(committee.clone()));
+        self.members = committee.specs().collect();
+        self.committee = Some(committee.clone());
         self
     }
 

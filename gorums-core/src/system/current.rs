@@ -34,7 +34,8 @@ impl Current {
     }
 
     pub(super) fn get(&self) -> &Configuration {
-        let (newest, mut slot) = (self.newest.lock(), &self.lent);
+        let newest = self.newest.lock();
+        let mut slot = &self.lent;
         loop {
             let lent =
                 slot.get_or_init(|| Box::new(Lent { configuration: newest.clone(), next: OnceLock::new() }));

@@ -24,8 +24,8 @@ fn is_unintended(address: &str, bound: SocketAddr) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
     let is_ip_literal = host.contains(':') || host.parse::<Ipv4Addr>().is_ok();
     // This also matches names such as `node1.localhost`, `localhost.localdomain` and `ip6-localhost`.
-    let says_localhost = host.split(['.', '-']).any(|word| word.eq_ignore_ascii_case("localhost"));
-    bound.ip().to_canonical().is_loopback() && !is_ip_literal && !says_localhost
+    let names_localhost = host.split(['.', '-']).any(|word| word.eq_ignore_ascii_case("localhost"));
+    bound.ip().to_canonical().is_loopback() && !is_ip_literal && !names_localhost
 }
 
 #[cfg(test)]
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_name_that_hides_the_loopback_address_is_unintended() {
+    fn loopback_is_unintended_only_for_ordinary_host_names() {
         for (address, bound, expected) in [
             ("node1:80", "127.0.1.1:80", true),
             ("node1.example.org:80", "[::1]:80", true),

@@ -118,7 +118,8 @@ impl Accounts {
         }
 
         self.streams_opened += 1;
-        let (number, revocation) = (self.streams_opened, Revocation::default());
+        let number = self.streams_opened;
+        let revocation = Revocation::default();
         self.change(peer, |account| account.add_stream(number, &revocation, connection));
         Ok((StreamId { peer, number }, revocation))
     }
@@ -298,7 +299,8 @@ impl Accounts {
     /// Applies `change` to an account's streams or memory, and keeps `holders` in sync if memory is limited.
     fn change<T>(&mut self, peer: PeerId, change: impl FnOnce(&mut Account) -> T) -> T {
         let account = self.peers.entry(peer).or_default();
-        let (before, result) = (account.holding(), change(account));
+        let before = account.holding();
+        let result = change(account);
         if self.limits.memory.is_some() {
             self.holders.replace(peer, before, account.holding());
         }

@@ -43,7 +43,8 @@ impl Holders {
     /// Returns the connected peer that holds the most memory, and how much it holds. If clients hold more in
     /// total than nodes do, returns the largest client, so that many small clients cannot get a node evicted.
     pub(super) fn eviction_candidate(&self) -> Option<(usize, PeerId)> {
-        let (node, client) = (self.nodes.connected.last(), self.clients.connected.last());
+        let node = self.nodes.connected.last();
+        let client = self.clients.connected.last();
         if self.clients.bytes > self.nodes.bytes { client.or(node) } else { client.max(node) }.copied()
     }
 }

@@ -76,11 +76,13 @@ impl Rates {
         // Rejections only delay later slices, so limit how many requests one slice can contain.
         let mut len = (bytes as u64).min(MAX_FRAME.into());
         if let Some(per_second) = per_second {
-            len = len.min(per_second.div_ceil(SLICES_PER_SECOND).max(self.bytes.balance(per_second, now)));
+            let slice_limit = per_second.div_ceil(SLICES_PER_SECOND).max(self.bytes.balance(per_second, now));
+            len = len.min(slice_limit);
             self.bytes.take(len, per_second, now);
         }
 
-        (len as usize, self.bytes.time_until_debt_repaid(now).max(self.refusals.time_until_debt_repaid(now)))
+        let delay = self.bytes.time_until_debt_repaid(now).max(self.refusals.time_until_debt_repaid(now));
+        (len as usize, delay)
     }
 
     /// Returns whether this state can be discarded without affecting the peer's limits.
