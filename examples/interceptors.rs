@@ -24,6 +24,7 @@ impl Greeter for Polite {
 async fn log(call: ServerCall, next: Next) -> Result<Reply, Status> {
     let method = call.method();
     let result = next.run(call).await;
+
     println!("server: {method} {}", if result.is_ok() { "succeeded" } else { "failed" });
     result
 }
@@ -45,6 +46,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         addresses.push(server.local_addr().to_string());
         tokio::spawn(server.serve());
     }
+
     let configuration = Configuration::builder().nodes(addresses).connect().await?;
 
     let mut metadata = MetadataMap::new();
@@ -58,5 +60,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let error = configuration.greet("Eve".into()).all().await.expect_err("the request has no token");
     println!("without a token: {error}");
+
     Ok(())
 }

@@ -30,17 +30,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // In production, load these with `ServerTls::from_files` and `client_ca_file`.
         let (certificate, key) = issue(&ca, Some(id))?;
         let tls = ServerTls::from_pem(certificate, key)?.client_ca_pem(ca.pem())?;
+
         let server = Server::builder().tls(tls).add_service(GreeterServer::new(Polite));
         let server = server.bind("127.0.0.1:0").await?;
         nodes.push((id, server.local_addr().to_string()));
         tokio::spawn(server.serve());
     }
 
+    // This client presents a certificate, and checks each node's id against the node's certificate.
     let (certificate, key) = issue(&ca, None)?;
     let tls = ClientTls::from_ca_pem(ca.pem())?.identity_pem(certificate, key)?.require_node_id();
     let trusted = Configuration::builder().node_map(nodes.clone()).tls(tls).connect_lazy()?;
     println!("{}", trusted.all().greet("Ada".into()).await?);
 
+    // This client trusts the nodes, but has no certificate of its own.
     let tls = ClientTls::from_ca_pem(ca.pem())?;
     let anonymous = Configuration::builder().node_map(nodes).tls(tls).connect_lazy()?;
     let error = anonymous.all().greet("Eve".into()).await.expect_err("the client has no certificate");
@@ -61,6 +64,7 @@ fn issue(ca: &CertifiedIssuer<'_, KeyPair>, node: Option<u32>) -> Result<(String
     if let Some(id) = node {
         params.subject_alt_names.push(SanType::URI(format!("gorums://node/{id}").try_into()?));
     }
+
     let key = KeyPair::generate()?;
     Ok((params.signed_by(&key, ca)?.pem(), key.serialize_pem()))
 }

@@ -1,5 +1,5 @@
-//! A replicated register in one file: three nodes, a write to all of them, and majorities that survive the
-//! loss of a node.
+//! A replicated register in one file. It writes to all three nodes, stops one of them, and then continues to
+//! read and write with a majority.
 //!
 //!     cargo run -p gorums --example quickstart
 
@@ -7,13 +7,13 @@ use std::sync::Mutex;
 
 use gorums::{Configuration, Server, ServerContext, Status, Versioned};
 
-/// What the register holds, and when it was written.
+/// The register's contents, with a version that orders the writes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Value {
-    /// The text.
+    /// The stored text.
     #[prost(string, tag = "1")]
     pub text: String,
-    /// The version: a write with a higher one wins.
+    /// The version of the write. A higher version replaces a lower one.
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
@@ -26,14 +26,14 @@ impl Versioned for Value {
     }
 }
 
-/// A register.
+/// A register that holds one value, replicated on every node.
 #[gorums::service(package = "quickstart")]
 pub trait Register {
-    /// Gives the value of this node.
+    /// Returns this node's value.
     #[quorumcall(idempotent)]
     async fn read(&self, ctx: &ServerContext, request: ()) -> Result<Value, Status>;
 
-    /// Takes a value if it is newer, and gives back what the node has then.
+    /// Stores the value if it is newer than this node's, and returns the node's resulting value.
     #[quorumcall(idempotent)]
     async fn write(&self, ctx: &ServerContext, request: Value) -> Result<Value, Status>;
 }
@@ -78,14 +78,17 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     configuration.all().write(Value { text: "hello".into(), version: 1 }).await?;
     show(&configuration.read(()).newest().await?);
 
+    // Two of the three nodes are still a majority.
     handles[0].shutdown().await;
     configuration.majority().write(Value { text: "still here".into(), version: 2 }).await?;
     show(&configuration.read(()).newest().await?);
 
+    // A call that needs all three nodes now fails.
     match configuration.all().read(()).await {
         Ok(value) => show(&value),
         Err(error) => report(&format!("all three cannot answer any more: {error}")),
     }
+
     configuration.close().await;
     Ok(())
 }

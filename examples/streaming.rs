@@ -12,7 +12,7 @@ trait Numbers {
     #[quorumcall(upload)]
     async fn sum(&self, numbers: Requests<u64>) -> Result<u64, Status>;
 
-    /// Sends a stream of replies. `concurrent` keeps it from blocking the caller's next request.
+    /// Sends a stream of replies. `concurrent` keeps this handler from blocking the caller's next request.
     #[quorumcall(stream, concurrent)]
     async fn count_down(&self, start: u64, updates: Updates<u64>) -> Result<(), Status>;
 }
@@ -30,7 +30,7 @@ impl Numbers for Calculator {
 
     async fn count_down(&self, start: u64, mut updates: Updates<u64>) -> Result<(), Status> {
         for number in (1..=start).rev() {
-            // This waits if the caller falls behind, and fails if the caller is gone.
+            // `send` waits if the caller falls behind, and fails if the caller is gone.
             updates.send(number).await?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Three nodes that are servers and clients of each other, and a client that they call back.
+//! Three nodes that call one another, and a client that receives callbacks from them.
 //!
 //!     cargo run -p gorums --example symmetric
 
@@ -7,48 +7,51 @@ use std::time::Duration;
 
 use gorums::{Configuration, ServerContext, Status, System};
 
-/// What is said, and by whom.
+/// A chat message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Line {
-    /// The words.
+    /// The text of the message.
     #[prost(string, tag = "1")]
     pub text: String,
 }
 
-/// A chat that every node keeps a copy of.
+/// A chat room that is replicated on every node.
 #[gorums::service(package = "example")]
 pub trait Chat {
-    /// Says something: it is said once a majority of the nodes keeps it.
+    /// Stores a line on a majority of the nodes, and then forwards it to this node's clients.
     #[quorumcall]
     async fn say(&self, ctx: &ServerContext, line: Line) -> Result<(), Status>;
 
-    /// Keeps a line.
+    /// Stores a line on this node.
     #[quorumcall]
     async fn keep(&self, ctx: &ServerContext, line: Line) -> Result<(), Status>;
 }
 
-/// What a client offers to the nodes.
+/// The callback service that a client offers to the nodes.
 #[gorums::service(package = "example")]
 pub trait Listener {
-    /// A line was said.
+    /// Notifies the client of a new line.
     #[multicast]
     async fn heard(&self, ctx: &ServerContext, line: Line);
 }
 
-/// One node of the chat.
+/// One node's replica of the chat room.
 struct Room {
-    /// All nodes of the chat, connected or not, this one among them.
+    /// All members, including the local node and any that are disconnected.
     members: Configuration,
     lines: Mutex<Vec<String>>,
 }
 
 impl Chat for Room {
     async fn say(&self, ctx: &ServerContext, line: Line) -> Result<(), Status> {
-        // What comes now waits for others, and need not be in order.
+        // This handler waits for other nodes and needs no ordering, so let the caller's next request start.
         ctx.release();
-        // A majority of all members, and not only of those that are connected now. The deadline is the caller's.
+
+        // Wait for a majority of all members, not just of the connected ones. The call inherits the caller's
+        // deadline.
         self.members.keep(line.clone()).majority().await?;
-        // Every client that listens, over the connection that it has made.
+
+        // Call each listening client back over the connection that it opened.
         let clients = ctx.clients();
         if !clients.is_empty() {
             clients.heard(line).all().await?;
@@ -62,7 +65,7 @@ impl Chat for Room {
     }
 }
 
-/// A client that prints what it hears.
+/// Passes the lines that the client receives to `main`, which prints them.
 struct Printer {
     heard: tokio::sync::mpsc::Sender<String>,
 }
@@ -96,6 +99,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         system.wait_for_clients(|clients| clients.len() == 1).await;
     }
 
+    // All three nodes handle the call, and each of them calls the client back.
     client.say(Line { text: "hello".into() }).timeout(Duration::from_secs(2)).all().await?;
     for _ in 0..3 {
         if let Some(line) = lines.recv().await {

@@ -1,6 +1,6 @@
 #![doc = include_str!("../docs/crate.md")]
 
-/// The badge for a feature-gated item. rustdoc generates these only on nightly.
+/// Renders the badge for a feature-gated item. rustdoc generates these badges only on nightly.
 #[allow(unused_macros, reason = "no feature may be on")]
 macro_rules! feature_badge {
     ($feature:literal) => {
@@ -27,7 +27,8 @@ mod tests;
 pub mod tls;
 pub mod transport;
 
-// Every name is available at the root. The reference lists only the following ones here, and the others in their topics.
+// Every name is exported at the crate root, but rustdoc lists only the explicit re-exports below. The other
+// names are documented in their topic modules.
 #[doc(no_inline)]
 pub use gorums_core::*;
 

@@ -1,4 +1,5 @@
-//! rustdoc omits names exported only by the glob in `lib.rs`, so each must also be in a topic module. The topics are fixed.
+//! Checks that every public name is in a topic module, because rustdoc omits names that only the glob in
+//! `lib.rs` exports. Also checks that the set of topic modules does not change.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,9 +15,10 @@ struct Exports {
 }
 
 impl Exports {
-    /// Reads `folder/module.rs`, ignoring feature gates.
+    /// Reads the exports of `directory/module.rs`, ignoring feature gates.
     fn read(folder: &Path, module: &str) -> Self {
         let source = fs::read_to_string(folder.join(module).with_extension("rs")).unwrap();
+
         let mut exports = Self::default();
         for item in syn::parse_file(&source).unwrap().items {
             let (visibility, attributes, name) = match item {
@@ -37,6 +39,7 @@ impl Exports {
                 Item::Type(item) => (item.vis, item.attrs, item.ident),
                 _ => continue,
             };
+
             exports.items.extend(is_documented(&visibility, &attributes).then(|| name.to_string()));
         }
         exports
@@ -67,9 +70,11 @@ fn each_public_name_of_the_runtime_is_in_one_topic() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut runtime = Exports::read(&root.join("gorums-core/src"), "lib");
     let facade = Exports::read(&root.join("src"), "lib");
+
     for module in &runtime.modules {
         assert!(facade.items.contains(module), "re-export the module `{module}` by name in src/lib.rs");
     }
+
     // The deprecated names are in `compat`, which is hidden.
     for topic in facade.modules.iter().map(String::as_str).chain(["compat"]) {
         for name in Exports::read(&root.join("src"), topic).items {
@@ -87,6 +92,7 @@ fn each_public_name_of_the_runtime_is_in_one_topic() {
 fn the_root_gets_no_new_module() {
     const RELEASED: &str = "call codec codegen compat configuration error interceptor membership method \
         observability quorum server testing tls transport wire";
+
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut modules = BTreeSet::new();
     for file in ["src/lib.rs", "gorums-core/src/lib.rs"] {
@@ -98,7 +104,8 @@ fn the_root_gets_no_new_module() {
             }
         }
     }
-    // Only this project's benchmarks turn on its feature.
+
+    // Only this project's benchmarks enable the `bench` module.
     modules.remove("bench");
     let released: BTreeSet<_> = RELEASED.split(' ').map(String::from).collect();
     assert_eq!(modules, released, "put new names into one of the existing modules");

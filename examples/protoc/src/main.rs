@@ -6,6 +6,7 @@ mod example {
 }
 
 struct Polite;
+
 impl Greeter for Polite {
     async fn greet(&self, _: &ServerContext, person: Person) -> Result<Greeting, Status> {
         let text = format!("Hello, {}!", person.name);
@@ -19,6 +20,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for server in System::local_cluster(3).await? {
         servers.push(server.add_service(GreeterServer::new(Polite)).serve());
     }
+
     let configuration = servers[0].configuration();
     let ada = Person { name: "Ada".into() };
     println!("{}", configuration.all().greet(ada).await?.text); // Hello, Ada!

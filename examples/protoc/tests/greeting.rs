@@ -1,4 +1,4 @@
-//! Runs the program, which gets its greeting only if all three nodes have replied.
+//! Runs the example program, which prints its greeting only after all three nodes have replied.
 
 use std::process::Command;
 
@@ -6,6 +6,7 @@ use std::process::Command;
 fn three_nodes_greet() {
     let program = env!("CARGO_BIN_EXE_greeter");
     let output = Command::new(program).output().unwrap();
+
     assert!(output.status.success(), "{output:?}");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "Hello, Ada!\n");
 }
