@@ -25,7 +25,8 @@ async fn log(call: ServerCall, next: Next) -> Result<Reply, Status> {
     let method = call.method();
     let result = next.run(call).await;
 
-    println!("server: {method} {}", if result.is_ok() { "succeeded" } else { "failed" });
+    let outcome = if result.is_ok() { "succeeded" } else { "failed" };
+    println!("server: {method} {outcome}");
     result
 }
 

@@ -66,5 +66,6 @@ fn issue(ca: &CertifiedIssuer<'_, KeyPair>, node: Option<u32>) -> Result<(String
     }
 
     let key = KeyPair::generate()?;
-    Ok((params.signed_by(&key, ca)?.pem(), key.serialize_pem()))
+    let certificate = params.signed_by(&key, ca)?;
+    Ok((certificate.pem(), key.serialize_pem()))
 }

@@ -45,7 +45,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let configuration = servers[0].configuration();
 
-    println!("sum: {}", configuration.sum(stream::iter(1..=100)).majority().await?);
+    let sum = configuration.sum(stream::iter(1..=100)).majority().await?;
+    println!("sum: {sum}");
 
     let mut updates = configuration.count_down(3).send();
     while let Some(update) = updates.next().await {

@@ -60,20 +60,21 @@ impl Chat for Room {
     }
 
     async fn keep(&self, _: &ServerContext, line: Line) -> Result<(), Status> {
-        self.lines.lock().map_err(|_| Status::internal("a writer panicked"))?.push(line.text);
+        let mut lines = self.lines.lock().map_err(|_| Status::internal("a writer panicked"))?;
+        lines.push(line.text);
         Ok(())
     }
 }
 
 /// Passes the lines that the client receives to `main`, which prints them.
 struct Printer {
-    heard: tokio::sync::mpsc::Sender<String>,
+    output: tokio::sync::mpsc::Sender<String>,
 }
 
 impl Listener for Printer {
     async fn heard(&self, ctx: &ServerContext, line: Line) {
         let from = ctx.peer_id().map_or_else(|| "?".to_owned(), |id| id.to_string());
-        let _ = self.heard.send(format!("node {from}: {}", line.text)).await;
+        let _ = self.output.send(format!("node {from}: {}", line.text)).await;
     }
 }
 
@@ -89,10 +90,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         system.wait_for_peers(|peers| peers.len() == 3).await;
     }
 
-    let (heard, mut lines) = tokio::sync::mpsc::channel(16);
+    let (output, mut lines) = tokio::sync::mpsc::channel(16);
     let client = Configuration::builder()
         .nodes(systems.iter().map(System::address))
-        .serve_callbacks(ListenerServer::new(Printer { heard }))
+        .serve_callbacks(ListenerServer::new(Printer { output }))
         .connect()
         .await?;
     for system in &systems {

@@ -16,14 +16,14 @@ struct Exports {
 
 impl Exports {
     /// Reads the exports of `directory/module.rs`, ignoring feature gates.
-    fn read(folder: &Path, module: &str) -> Self {
-        let source = fs::read_to_string(folder.join(module).with_extension("rs")).unwrap();
+    fn read(directory: &Path, module: &str) -> Self {
+        let source = fs::read_to_string(directory.join(module).with_extension("rs")).unwrap();
 
         let mut exports = Self::default();
         for item in syn::parse_file(&source).unwrap().items {
             let (visibility, attributes, name) = match item {
                 Item::Use(item) if is_documented(&item.vis, &item.attrs) => {
-                    exports.add_use(folder, "", &item.tree);
+                    exports.add_use(directory, "", &item.tree);
                     continue;
                 }
                 Item::Mod(item) if is_documented(&item.vis, &item.attrs) => {
@@ -40,33 +40,39 @@ impl Exports {
                 _ => continue,
             };
 
-            exports.items.extend(is_documented(&visibility, &attributes).then(|| name.to_string()));
+            if is_documented(&visibility, &attributes) {
+                exports.items.insert(name.to_string());
+            }
         }
         exports
     }
 
-    fn add_use(&mut self, folder: &Path, parent: &str, tree: &UseTree) {
+    fn add_use(&mut self, directory: &Path, parent: &str, tree: &UseTree) {
         match tree {
-            UseTree::Path(path) => self.add_use(folder, &path.ident.to_string(), &path.tree),
-            UseTree::Group(group) => group.items.iter().for_each(|tree| self.add_use(folder, parent, tree)),
+            UseTree::Path(path) => self.add_use(directory, &path.ident.to_string(), &path.tree),
+            UseTree::Group(group) => {
+                for tree in &group.items {
+                    self.add_use(directory, parent, tree);
+                }
+            }
             UseTree::Name(name) => _ = self.items.insert(name.ident.to_string()),
             UseTree::Rename(name) => _ = self.items.insert(name.rename.to_string()),
             UseTree::Glob(_) if parent == "gorums_core" => {}
-            UseTree::Glob(_) => self.items.extend(Self::read(folder, parent).items),
+            UseTree::Glob(_) => self.items.extend(Self::read(directory, parent).items),
         }
     }
 }
 
 fn is_documented(visibility: &Visibility, attributes: &[Attribute]) -> bool {
-    let hides = |attribute: &Attribute| {
+    let is_doc_hidden = |attribute: &Attribute| {
         attribute.path().is_ident("doc")
             && attribute.parse_args::<syn::Ident>().is_ok_and(|word| word == "hidden")
     };
-    matches!(visibility, Visibility::Public(_)) && !attributes.iter().any(hides)
+    matches!(visibility, Visibility::Public(_)) && !attributes.iter().any(is_doc_hidden)
 }
 
 #[test]
-fn each_public_name_of_the_runtime_is_in_one_topic() {
+fn each_public_core_name_is_in_exactly_one_topic() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut runtime = Exports::read(&root.join("gorums-core/src"), "lib");
     let facade = Exports::read(&root.join("src"), "lib");
@@ -80,23 +86,24 @@ fn each_public_name_of_the_runtime_is_in_one_topic() {
         for name in Exports::read(&root.join("src"), topic).items {
             assert!(
                 runtime.items.remove(&name),
-                "`{topic}::{name}` is in two topics, or not a name of gorums-core"
+                "`{topic}::{name}` is in two topic modules, or is not exported by gorums-core"
             );
         }
     }
-    assert!(runtime.items.is_empty(), "add {:?} to the module of a topic in src/", runtime.items);
+    assert!(runtime.items.is_empty(), "add {:?} to a topic module in src/", runtime.items);
 }
 
 /// `use gorums::*` imports every root module, which then shadows a user's crate of the same name.
 #[test]
-fn the_root_gets_no_new_module() {
+fn crate_root_has_no_new_modules() {
     const RELEASED: &str = "call codec codegen compat configuration error interceptor membership method \
         observability quorum server testing tls transport wire";
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut modules = BTreeSet::new();
     for file in ["src/lib.rs", "gorums-core/src/lib.rs"] {
-        for item in syn::parse_file(&fs::read_to_string(root.join(file)).unwrap()).unwrap().items {
+        let source = fs::read_to_string(root.join(file)).unwrap();
+        for item in syn::parse_file(&source).unwrap().items {
             if let Item::Mod(item) = item
                 && matches!(item.vis, Visibility::Public(_))
             {

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 #[test]
-fn three_nodes_greet() {
+fn prints_greeting_from_three_nodes() {
     let program = env!("CARGO_BIN_EXE_greeter");
     let output = Command::new(program).output().unwrap();
 
