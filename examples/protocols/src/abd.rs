@@ -1,7 +1,8 @@
-//! An atomic register on nodes of which a minority may crash, for many writers and readers.
+//! A multi-writer, multi-reader atomic register that tolerates the crash of a minority of its nodes.
 //!
-//! After "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995); for many writers as in
-//! "Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged Broadcasts" (Lynch, Shvartsman, FTCS 1997).
+//! Based on "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995). The
+//! multi-writer extension is from "Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged
+//! Broadcasts" (Lynch, Shvartsman, FTCS 1997).
 
 use std::sync::{Arc, Mutex};
 
@@ -9,13 +10,13 @@ use gorums::{Configuration, QuorumError, ServerContext, Status, Versioned};
 
 use crate::lock;
 
-/// When a value was written. Two writers never take the same.
+/// Orders the writes. No two writers use the same timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct Timestamp {
-    /// One more than that of the write before.
+    /// One more than the highest number that the writer has seen.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// Who wrote.
+    /// The writer's id, which breaks ties.
     #[prost(uint32, tag = "2")]
     pub writer: u32,
 }
@@ -23,10 +24,10 @@ pub struct Timestamp {
 /// A value with its timestamp.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Tagged {
-    /// When it was written.
+    /// The timestamp of the write.
     #[prost(message, required, tag = "1")]
     pub timestamp: Timestamp,
-    /// What was written.
+    /// The value that was written.
     #[prost(uint64, tag = "2")]
     pub value: u64,
 }
@@ -39,19 +40,19 @@ impl Versioned for Tagged {
     }
 }
 
-/// A copy of the register.
+/// One replica of the register.
 #[gorums::service(package = "protocols.abd")]
 pub trait Register {
-    /// Gives what the node has.
+    /// Returns the node's value and its timestamp.
     #[quorumcall(idempotent)]
     async fn query(&self, ctx: &ServerContext, request: ()) -> Result<Tagged, Status>;
 
-    /// Takes a value that is newer than what the node has.
+    /// Stores the value if it is newer than the node's current one.
     #[quorumcall(idempotent)]
     async fn store(&self, ctx: &ServerContext, request: Tagged) -> Result<(), Status>;
 }
 
-/// A node. What it holds has to outlast its process.
+/// A node's copy of the register. This state must survive a restart.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
     held: Arc<Mutex<Tagged>>,
@@ -74,39 +75,41 @@ impl Register for Replica {
 /// Reads and writes the register.
 #[derive(Debug)]
 pub struct Client {
-    /// Different from that of every other client.
+    /// The writer id, which is unique among all clients.
     id: u32,
     nodes: Configuration,
-    /// The highest number that it has used. A write that failed may still be read, so that its timestamp is never taken
-    /// again for another value.
+    /// The highest timestamp number that this client has used. A failed write may still be read, so its
+    /// timestamp must never be reused for another value.
     highest: u64,
 }
 
 impl Client {
-    /// A client with an id that no other has, nor this one had before it was started again.
+    /// Creates a client. The id must be unique, and a client that restarts needs a new one.
     pub fn new(id: u32, nodes: Configuration) -> Self {
         Self { id, nodes, highest: 0 }
     }
 
-    /// Writes a value. Gives its timestamp.
+    /// Writes a value, and returns its timestamp.
     ///
     /// # Errors
     ///
-    /// A majority did not answer in time. The value may be read later all the same, or never.
+    /// Fails if no majority replies in time. The write may still take effect later.
     pub async fn write(&mut self, value: u64) -> Result<Timestamp, QuorumError> {
         let newest = self.nodes.query(()).newest().await?;
+
         self.highest = self.highest.max(newest.timestamp.number) + 1;
         let timestamp = Timestamp { number: self.highest, writer: self.id };
+
         self.nodes.store(Tagged { timestamp, value }).essential(true).majority().await?;
         Ok(timestamp)
     }
 
-    /// Reads the value. What one reader has got, or a writer has written, no later reader misses: a value that not yet a
-    /// majority holds is written back first.
+    /// Reads the value. If a majority does not hold the value yet, it is written back first, so that no later
+    /// read returns an older one.
     ///
     /// # Errors
     ///
-    /// A majority did not answer in time.
+    /// Fails if no majority replies in time.
     pub async fn read(&self) -> Result<Tagged, QuorumError> {
         self.nodes.query(()).newest().write_back(|held| self.nodes.store(held).majority()).await
     }

@@ -1,10 +1,12 @@
-//! Reliable broadcast among n > 3f nodes of which f may lie: all correct nodes deliver the same, or nothing.
+//! Reliable broadcast among n > 3f nodes, up to f of which may be Byzantine. Either all correct nodes deliver
+//! the same value, or none delivers anything.
 //!
-//! After "Asynchronous Byzantine Agreement Protocols" (Bracha, Information and Computation 1987), figure 1.
+//! Based on figure 1 of "Asynchronous Byzantine Agreement Protocols" (Bracha, Information and Computation
+//! 1987).
 //!
-//! Bracha's links lose nothing. Here a message is an idempotent rpc that is made again until it was answered, also by a
-//! node that was started again: it repeats all that it has ever sent. Who has sent a message is what its connection says,
-//! which is believed with mutual TLS only, never what is in the message.
+//! The paper assumes reliable links. Here, each message is an idempotent RPC that is retried until it
+//! succeeds, and a node that restarts resends all its earlier messages. The sender's id comes from the
+//! connection, never from the message, and can be trusted only with mutual TLS.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,42 +19,42 @@ use tokio::time::sleep;
 
 use crate::lock;
 
-/// How long a node waits before it repeats a message that was not answered.
+/// How long a node waits before it resends a message after a transient error.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The pause after a permanent error. The message is still repeated, because an operator may fix the node.
+/// The pause after a permanent error. The message is still resent, because an operator may fix the receiver.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
 
-/// A step of the broadcast of one value of one node.
+/// A value, and the broadcast that it belongs to.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Message {
-    /// Whose broadcast it is.
+    /// The id of the node that started the broadcast.
     #[prost(uint32, tag = "1")]
     pub origin: u32,
-    /// Which of its broadcasts.
+    /// Distinguishes the origin's broadcasts.
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// The value.
+    /// The value being broadcast.
     #[prost(uint64, tag = "3")]
     pub value: u64,
 }
 
-/// What the nodes tell each other.
+/// The three kinds of message that the nodes exchange.
 #[gorums::service(package = "protocols.bracha")]
 pub trait Broadcast {
-    /// The origin has this value.
+    /// Starts a broadcast. Only the origin sends this message.
     #[rpc(idempotent)]
     async fn initial(&self, ctx: &ServerContext, message: Message) -> Result<(), Status>;
 
-    /// The sender has got this value from the origin.
+    /// Reports that the sender has received this value from the origin.
     #[rpc(idempotent)]
     async fn echo(&self, ctx: &ServerContext, message: Message) -> Result<(), Status>;
 
-    /// The sender knows that no other value can be delivered.
+    /// Reports that the sender knows that no other value can be delivered.
     #[rpc(idempotent)]
     async fn ready(&self, ctx: &ServerContext, message: Message) -> Result<(), Status>;
 }
 
-/// A step, and which one it is.
+/// A message, tagged with its step in the protocol.
 #[derive(Clone, Debug)]
 enum Step {
     Initial(Message),
@@ -60,15 +62,16 @@ enum Step {
     Ready(Message),
 }
 
+/// A quorum rule that decides once enough nodes have sent the same value.
 type Same = Matching<fn(&u64) -> u64, u64, u64>;
 
-/// What a node knows of one broadcast. The rules count the first message of each kind from each node, and no other.
+/// A node's state for one broadcast. The tallies count only the first message of each kind from each node.
 #[derive(Clone, Debug)]
 struct Instance {
     has_echoed: bool,
     is_ready: bool,
     has_delivered: bool,
-    /// More than (n + f) / 2 echoes: no other value gets as many.
+    /// Needs more than (n + f) / 2 echoes, which only one value can get.
     echoes: Same,
     /// f + 1 ready: a correct node is.
     some_ready: Same,
@@ -84,6 +87,7 @@ impl Instance {
             rule.begin(nodes);
             rule
         };
+
         Self {
             has_echoed: false,
             is_ready: false,
@@ -95,7 +99,7 @@ impl Instance {
     }
 }
 
-/// What a node must not forget: it has to outlast its process.
+/// The state of a node that must survive a restart.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     inner: Arc<Mutex<Inner>>,
@@ -107,7 +111,7 @@ struct Inner {
     sent: Vec<Step>,
 }
 
-/// A node.
+/// A participant in the broadcast protocol.
 #[derive(Clone, Debug)]
 pub struct Node {
     nodes: Configuration,
@@ -116,14 +120,15 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node, called by all members and calling them, itself included. It sends again what it had sent before it was started
-    /// again, and hands what it delivers to `delivered`.
+    /// Starts a node, and resends every message that it sent before a restart. `nodes` contains all members,
+    /// including this one. Delivered messages are sent to `delivered`.
     ///
     /// # Panics
     ///
-    /// Outside of a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn start(nodes: Configuration, memory: Memory, delivered: UnboundedSender<Message>) -> Self {
         let node = Self { nodes, memory, delivered };
+
         let sent = lock(&node.memory.inner).sent.clone();
         for step in &sent {
             node.send(step);
@@ -131,18 +136,20 @@ impl Node {
         node
     }
 
-    /// Broadcasts a message of this node. `message.origin` must be its own id, and `message.number` new.
+    /// Starts a broadcast. `message.origin` must be this node's id, and `message.number` must not have been
+    /// used before.
     pub fn broadcast(&self, message: Message) {
         let mut inner = lock(&self.memory.inner);
         self.send_first(&mut inner, Step::Initial(message));
     }
 
+    /// Sends a step, and records it so that it is resent after a restart.
     fn send_first(&self, inner: &mut Inner, step: Step) {
         self.send(&step);
         inner.sent.push(step);
     }
 
-    /// Sends a step to all nodes over links that lose nothing.
+    /// Sends a step to every node, and keeps retrying until that node acknowledges it.
     fn send(&self, step: &Step) {
         for node in &self.nodes {
             let (node, step) = (node.clone(), step.clone());
@@ -153,7 +160,9 @@ impl Node {
                         Step::Echo(message) => node.echo(message.clone()),
                         Step::Ready(message) => node.ready(message.clone()),
                     };
-                    // Waits for a node that is down. Otherwise, all messages that it has missed would be repeated after each pause.
+
+                    // Wait for a node that is down. Otherwise, every message that the node has missed would
+                    // be resent after each pause.
                     match call.wait_for_ready(true).await {
                         Ok(()) => return,
                         Err(error) if matches!(error.kind(), NodeErrorKind::Closed) => return,
@@ -168,13 +177,15 @@ impl Node {
         }
     }
 
-    /// Takes a step of a member, and all steps of its own that follow, as in the figure.
+    /// Handles a member's message, and takes any of the paper's three steps that it enables.
     fn take(&self, from: NodeId, step: &Step) {
         let mut inner = lock(&self.memory.inner);
         let (Step::Initial(message) | Step::Echo(message) | Step::Ready(message)) = step;
         let key = (message.origin, message.number);
+
         let nodes: Vec<_> = self.nodes.iter().map(gorums::Node::id).collect();
         let instance = inner.instances.entry(key).or_insert_with(|| Instance::new(&nodes));
+
         let mut initial = None;
         match step {
             Step::Initial(_) => initial = (from.get() == message.origin).then_some(message.value),
@@ -186,38 +197,43 @@ impl Node {
                 instance.enough_ready.reply(from, Ok(message.value));
             }
         }
+
         let with = |value| Message { value, ..message.clone() };
         let supported = agreed(&instance.echoes).or_else(|| agreed(&instance.some_ready));
         let mut next = Vec::new();
-        // Step 1.
+
+        // Step 1: echo the origin's value, or a value that enough other nodes support.
         if let Some(value) = initial.or(supported).filter(|_| !instance.has_echoed) {
             instance.has_echoed = true;
             next.push(Step::Echo(with(value)));
         }
-        // Step 2.
+
+        // Step 2: send ready once enough nodes support a value.
         if let Some(value) = supported.filter(|_| !instance.is_ready) {
             instance.is_ready = true;
             next.push(Step::Ready(with(value)));
         }
-        // Step 3.
+
+        // Step 3: deliver once 2f + 1 nodes are ready.
         if let Some(value) = agreed(&instance.enough_ready).filter(|_| !instance.has_delivered) {
             instance.has_delivered = true;
-            // Who started the node may not want to know.
+            // The application may have dropped the receiver.
             let _ = self.delivered.send(with(value));
         }
+
         for step in next {
             self.send_first(&mut inner, step);
         }
     }
 
-    /// The member that has sent a request.
+    /// Returns the id of the request's sender, or an error if the sender is not a member.
     fn sender(&self, ctx: &ServerContext) -> Result<NodeId, Status> {
         let member = ctx.peer_id().filter(|id| self.nodes.node(*id).is_some());
         member.ok_or_else(|| Status::permission_denied("only members take part in broadcasts"))
     }
 }
 
-/// The value that enough nodes have named.
+/// Returns the value that enough nodes have sent, if there is one.
 fn agreed(rule: &Same) -> Option<u64> {
     rule.clone().output().and_then(|named| named.first().map(|(_, value)| *value))
 }

@@ -31,12 +31,12 @@ pub struct TransactionId {
     pub number: u64,
 }
 
-/// What a transaction does. Replace this with your application's changes.
+/// The effect of a transaction. Replace this type with your application's changes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Change {
     /// The key to set.
     pub key: String,
-    /// Its new value.
+    /// The key's new value.
     pub value: String,
 }
 
@@ -172,9 +172,9 @@ struct State {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The transaction's own task is working on it.
+    /// The transaction's own task is still running.
     Running,
-    /// Its record may be in the log, so recovery has to complete the commit.
+    /// The commit record may be in the log, so recovery has to complete the commit.
     Committing,
 }
 

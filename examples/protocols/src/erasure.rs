@@ -23,10 +23,11 @@ use gorums::{Configuration, QuorumError, ReplySet, Requests, Status, scatter};
 use reed_solomon_simd::ReedSolomonEncoder;
 use serde::{Deserialize, Serialize};
 
-/// The most data in one stripe. This keeps a shard well below the default `max_message_size`.
+/// The maximum length of a stripe. This keeps a shard well below the default `max_message_size`.
 pub const MAX_STRIPE_LEN: usize = 1 << 20;
 
-/// Shards are padded to a multiple of this length, which all releases of the Reed-Solomon crate encode alike.
+/// Shards are padded to a multiple of this length, so that all releases of the Reed-Solomon crate encode them
+/// identically.
 const SHARD_ALIGNMENT: usize = 64;
 
 /// Uploads have their own order key, so that the other calls do not wait behind them.
@@ -43,7 +44,7 @@ const READ_ATTEMPTS: usize = 8;
 pub struct Version {
     /// Higher than any number that the writer has seen for the object.
     pub number: u64,
-    /// The id of the client.
+    /// The client's id.
     pub client: u64,
     /// Distinguishes the client's writes.
     pub write: u64,
@@ -52,11 +53,11 @@ pub struct Version {
 /// One node's part of a stripe.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Shard {
-    /// The write that it belongs to.
+    /// The write that the shard belongs to.
     pub version: Version,
-    /// Its position in the code: the data shards come first, followed by the parity shards.
+    /// The shard's position in the code. The data shards come first, followed by the parity shards.
     pub index: usize,
-    /// The code that produced it.
+    /// The code that produced the shard.
     pub code: Code,
     /// The length of the stripe, without padding.
     pub stripe_len: usize,
@@ -69,7 +70,7 @@ pub struct Shard {
 pub enum Chunk {
     /// Begins the upload with the object's name and version.
     Header(String, Version),
-    /// Follows once per stripe.
+    /// The node's shard of one stripe. One of these follows the header for each stripe.
     Shard(Shard),
 }
 
@@ -78,7 +79,7 @@ pub enum Chunk {
 pub struct Versions {
     /// The newest version that the node knows to be committed.
     pub committed: Option<Version>,
-    /// The versions for which it has shards.
+    /// The versions for which the node has shards.
     pub stored: Vec<Version>,
 }
 
@@ -215,7 +216,8 @@ impl Client {
         Ok(version.map(|version| self.stripes(name, version)))
     }
 
-    /// Also exceeds the versions of abandoned writes, so that the next commit deletes their shards.
+    /// Returns a version above all that a quorum has stored, including abandoned writes, so that the next
+    /// commit deletes their shards.
     async fn next_version(&self, name: &str) -> Result<Version, QuorumError> {
         let replies = self.versions(name).await?;
         let seen = replies.iter().flat_map(|(_, versions)| versions.stored.iter().chain(&versions.committed));

@@ -10,7 +10,8 @@ pub mod paxos;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks what a handler keeps. It is changed by whole assignments, so that a panic leaves nothing half done.
+/// Locks a handler's state, ignoring poisoning. The state changes only by whole assignments, so a panic
+/// cannot leave it half updated.
 fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }

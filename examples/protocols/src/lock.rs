@@ -3,9 +3,9 @@
 //! A client holds the lock while a majority has granted it a lease. A holder that pauses can still act after
 //! its lease has expired, so the protected resource must check the holder's token with a [`Fence`].
 //!
-//! A node grants only a token above all that it has granted before, and saves the token before it replies.
-//! Any two majorities share a node, so each holder's token is higher than every earlier holder's. Unlike the
-//! leases, this does not depend on clocks.
+//! A node grants a token only if it is higher than all the node's earlier ones, and saves the token before it
+//! replies. Any two majorities share a node, so each holder's token is higher than every earlier holder's.
+//! Unlike the leases, this does not depend on clocks.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -35,7 +35,7 @@ const DRIFT_DIVISOR: u32 = 10;
 pub struct Grant {
     /// The fencing token.
     pub token: u64,
-    /// The id of the client.
+    /// The client's id.
     pub client: u64,
     /// Distinguishes the client's attempts, so that a late `unlock` cannot release a later one.
     pub attempt: u64,
@@ -133,12 +133,12 @@ pub struct Guard<'a> {
 }
 
 impl Guard<'_> {
-    /// The fencing token. Send it with every request to the protected resource.
+    /// Returns the fencing token. Send it with every request to the protected resource.
     pub fn token(&self) -> u64 {
         self.grant.token
     }
 
-    /// How much longer the lock is held, or zero if the lease has expired.
+    /// Returns how much longer the lock is held, or zero if the lease has expired.
     pub fn remaining(&self) -> Duration {
         let trusted = self.grant.lease.saturating_sub(self.grant.lease / DRIFT_DIVISOR);
         trusted.saturating_sub(self.renewed.elapsed())
@@ -157,8 +157,8 @@ impl Guard<'_> {
         if self.remaining().is_zero() { Err(Error::Expired) } else { Ok(()) }
     }
 
-    /// Like dropping the guard, but waits for a majority to reply. It gives up after a minute, or after
-    /// one lease if that is longer.
+    /// Releases the lock and, unlike dropping the guard, waits for a majority to reply. Gives up after a
+    /// minute, or after one lease if that is longer.
     ///
     /// # Cancel safety
     ///
@@ -212,7 +212,7 @@ pub trait Disk: Send + 'static {
     fn save(&mut self, grant: Grant) -> io::Result<()>;
 }
 
-/// Serves [`Locks`].
+/// A lock server, which implements [`Locks`].
 #[derive(Debug)]
 pub struct Node<D>(Arc<Mutex<State<D>>>);
 
@@ -266,7 +266,7 @@ struct State<D> {
     disk: D,
     /// The grant with the highest token.
     latest: Option<Grant>,
-    /// When its lease last began, or `None` if it was released.
+    /// When the latest grant's lease was started or renewed, or `None` if the grant was released.
     renewed: Option<Instant>,
 }
 

@@ -1,6 +1,6 @@
-//! Consensus on one value, among nodes of which a minority may crash.
+//! Single-value consensus that tolerates the crash of a minority of the nodes.
 //!
-//! After "Paxos Made Simple" (Lamport, 2001). The proposers are clients, and the acceptors the nodes.
+//! Based on "Paxos Made Simple" (Lamport, 2001). The proposers are clients, and the acceptors are nodes.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,19 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::lock;
 
-/// The number of an attempt. Two proposers never take the same.
+/// Identifies and orders the attempts. No two proposers use the same ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Rises with each attempt of a proposer.
+    /// Increases with each of the proposer's attempts.
     pub round: u64,
-    /// Who tries.
+    /// The proposer's id, which breaks ties.
     pub proposer: u32,
 }
 
-/// A ballot, and the value that is proposed in it.
+/// A ballot and its proposed value.
 pub type Proposal = (Ballot, u64);
 
-/// An acceptor has promised to follow this later ballot.
+/// An acceptor's rejection, which contains the higher ballot that it has promised.
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("promised to follow {0:?}")]
 pub struct Refusal(pub Ballot);
@@ -40,26 +40,27 @@ impl ServiceError for Refusal {
     }
 }
 
-/// An acceptor. It refuses with an error, so that a proposer learns as early as can be that a majority will not follow it.
+/// A Paxos acceptor. It rejects a stale ballot with an error, so that the proposer fails as soon as a
+/// majority is out of reach.
 #[gorums::service(package = "protocols.paxos", codec = "postcard", mock)]
 pub trait Acceptor {
-    /// Phase 1: asks for a promise to ignore earlier ballots. Returns the latest proposal that was accepted.
+    /// Phase 1: promises to reject lower ballots, and returns the last accepted proposal.
     #[quorumcall(idempotent)]
     async fn prepare(&self, ballot: Ballot) -> Result<Option<Proposal>, Refusal>;
 
-    /// Phase 2: asks to accept a proposal.
+    /// Phase 2: accepts a proposal, unless the acceptor has promised a higher ballot.
     #[quorumcall(idempotent)]
     async fn accept(&self, ballot: Ballot, value: u64) -> Result<(), Refusal>;
 }
 
-/// What an acceptor must not forget.
+/// An acceptor's durable state.
 #[derive(Clone, Copy, Debug, Default)]
 struct Memory {
     promised: Ballot,
     accepted: Option<Proposal>,
 }
 
-/// A node. What it remembers has to outlast its process, and be on disk before it answers.
+/// An in-memory acceptor. In production, its state must survive a restart, and be on disk before it replies.
 #[derive(Clone, Debug, Default)]
 pub struct Node(Arc<Mutex<Memory>>);
 
@@ -74,13 +75,13 @@ impl Acceptor for Node {
     }
 }
 
-/// Takes part in a ballot, unless it was promised not to.
+/// Promises to reject ballots below `ballot`. Fails if a higher ballot has already been promised.
 fn follow(memory: &mut Memory, ballot: Ballot) -> Result<&mut Memory, Refusal> {
     memory.promised = memory.promised.max(ballot);
     if memory.promised == ballot { Ok(memory) } else { Err(Refusal(memory.promised)) }
 }
 
-/// Proposes values.
+/// A client that proposes values to the acceptors.
 #[derive(Debug)]
 pub struct Proposer {
     ballot: Ballot,
@@ -88,22 +89,22 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// A proposer with an id that no other has, nor this one had before it was started again.
+    /// Creates a proposer. The id must be unique, and a proposer that restarts needs a new one.
     pub fn new(id: u32, nodes: Configuration) -> Self {
         Self { ballot: Ballot { round: 0, proposer: id }, nodes }
     }
 
-    /// Makes one attempt to have a value chosen: its own, or one that may have been chosen before. Gives the value that is
-    /// chosen then, for good.
+    /// Makes one attempt to get a value chosen: either `own`, or a value that may have been chosen earlier.
+    /// Returns the chosen value, which never changes afterwards.
     ///
     /// # Errors
     ///
-    /// No majority followed, as others are trying as well, or did not answer in time. To be tried again, after a pause that
-    /// differs from that of the others. What was proposed may be chosen later all the same.
+    /// Fails if competing proposers or timeouts leave the attempt without a majority. Retry after a random
+    /// delay. The proposed value may still be chosen later.
     pub async fn propose(&mut self, own: u64) -> Result<u64, QuorumError> {
         self.ballot.round += 1;
         self.attempt(own).await.inspect_err(|error| {
-            // The next ballot has to beat those that the acceptors have promised to follow.
+            // The next ballot must exceed those that the acceptors have promised.
             let rounds = error.service_errors::<Refusal>().map(|(_, Refusal(promised))| promised.round);
             self.ballot.round = rounds.fold(self.ballot.round, u64::max);
         })
@@ -112,12 +113,14 @@ impl Proposer {
     async fn attempt(&self, own: u64) -> Result<u64, QuorumError> {
         let promised = self.nodes.prepare(self.ballot).decide(majority().map(latest)).await?;
         let value = promised.map_or(own, |(_, value)| value);
+
         self.nodes.accept(self.ballot, value).essential(true).majority().await?;
         Ok(value)
     }
 }
 
-/// The proposal of the latest ballot that any of the acceptors has accepted: if a value is chosen, it is that.
+/// Returns the accepted proposal with the highest ballot. If a value has been chosen, this proposal contains
+/// it.
 fn latest(promises: Successes<Option<Proposal>>) -> Option<Proposal> {
     promises.into_iter().filter_map(|(_, accepted)| accepted).max()
 }

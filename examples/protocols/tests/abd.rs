@@ -1,4 +1,4 @@
-//! A register whose writer fails half-way, step by step.
+//! A scripted test of the ABD register, in which a write fails halfway.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use gorums::testing::Cluster;
 use gorums::{NodeId, Server, ServerContext, Status};
 use protocols::abd::{Client, Register, RegisterServer, Replica, Tagged};
 
-/// A replica that can be told to take nothing.
+/// A replica that can be made to reject all writes.
 #[derive(Clone, Default)]
 struct Moody {
     replica: Replica,
@@ -28,8 +28,8 @@ impl Register for Moody {
     }
 }
 
-/// A write that failed may still be read. If its timestamp were taken again for another value, two readers could see
-/// different values of one write, and neither would be written back over the other.
+/// A failed write may still be read. If its timestamp were reused, two readers could see different values
+/// with the same timestamp, and a write-back of one would never replace the other.
 #[tokio::test(start_paused = true)]
 async fn a_timestamp_is_never_used_for_two_values() {
     let replicas = [Moody::default(), Moody::default(), Moody::default()];
@@ -40,13 +40,17 @@ async fn a_timestamp_is_never_used_for_two_values() {
     let mut cluster = Cluster::in_memory(3, server).await;
     let configuration = cluster.configuration();
     let mut client = Client::new(1, configuration.clone());
-    // Only node 1 takes the first value.
+
+    // The first write fails, and only node 1 stores its value.
     replicas[1..].iter().for_each(|replica| replica.refuses.store(true, Ordering::SeqCst));
     assert!(client.write(7).await.is_err());
+
+    // The second write reaches only nodes 2 and 3.
     replicas[1..].iter().for_each(|replica| replica.refuses.store(false, Ordering::SeqCst));
     cluster.stop(1).await;
     let written = client.write(8).await.unwrap();
-    // Whichever majority a reader asks, it sees the value that was written.
+
+    // A reader must see the second value, even if its majority includes node 1.
     cluster.start(1).await;
     configuration.wait_connected().await.unwrap();
     cluster.stop(2).await;
@@ -55,6 +59,7 @@ async fn a_timestamp_is_never_used_for_two_values() {
     let first = configuration.only([1]);
     let held = Client::new(2, first).read().await.unwrap();
     assert_eq!((held.value, held.timestamp), (8, written), "it was written back");
+
     drop((client, configuration));
     cluster.finish().await;
 }

@@ -1,4 +1,4 @@
-//! The erasure-coded store with objects of many sizes, lost nodes, and wrong arguments.
+//! Tests the erasure-coded store with objects of many sizes, lost nodes, and invalid arguments.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::cmp::Reverse;
@@ -21,7 +21,7 @@ async fn cluster(nodes: u32) -> Cluster {
 }
 
 fn data(len: usize) -> Bytes {
-    // A prime period, so that no two shards are equal.
+    // The period is prime, so that no two shards are equal.
     (0..len).map(|index| (index % 251) as u8).collect()
 }
 
@@ -53,7 +53,7 @@ async fn any_four_of_six_shards_reconstruct_an_object() {
             cluster.restart(second).await;
             sleep(TIMEOUT).await;
 
-            // The order of the nodes does not matter, because each shard has its index.
+            // The order of the nodes does not matter, because each shard carries its index.
             let reversed = cluster.configuration().sorted_by(|node| Reverse(node.id()));
             let read = Client::new(reversed, 4).unwrap().read("object").await.unwrap();
             assert_eq!(read.unwrap(), data(1_000), "without nodes {first} and {second}");

@@ -1,4 +1,4 @@
-//! The proposer alone: what it makes of what acceptors say, and of the order in which they say it.
+//! Tests the proposer against mock acceptors, which control the replies and their order.
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
 use gorums::QuorumErrorKind;
@@ -10,19 +10,20 @@ const fn ballot(round: u64, proposer: u32) -> Ballot {
     Ballot { round, proposer }
 }
 
-/// A value that an acceptor has accepted in an earlier ballot.
+/// Returns a proposal that another proposer made in an earlier ballot.
 const fn accepted(round: u64, value: u64) -> Proposal {
     (ballot(round, 9), value)
 }
 
 const NOTHING: Option<Proposal> = None;
 
-/// Three acceptors that accept whatever they are asked to.
+/// Returns three mock acceptors that accept every proposal, and a proposer that calls them.
 fn acceptors() -> (MockNodes<AcceptorMock>, Proposer) {
     let nodes = AcceptorMock::nodes(3);
     for node in &nodes {
         node.accept.replies(());
     }
+
     let proposer = Proposer::new(1, nodes.configuration());
     (nodes, proposer)
 }
@@ -33,7 +34,9 @@ async fn an_own_value_is_proposed_if_nothing_was_accepted() {
     for node in &nodes {
         node.prepare.replies(NOTHING);
     }
+
     assert_eq!(proposer.propose(7).await.unwrap(), 7);
+
     for node in &nodes {
         node.accept.received(1).await;
         assert_eq!(node.prepare.requests(), [ballot(1, 1)]);
@@ -41,7 +44,7 @@ async fn an_own_value_is_proposed_if_nothing_was_accepted() {
     }
 }
 
-/// Of a majority, and not of whoever else there is: so it matters who answers first.
+/// Only the first majority of promises counts, so the value depends on which acceptors reply first.
 #[tokio::test(start_paused = true)]
 async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
     for (order, value) in
@@ -50,6 +53,7 @@ async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
         let (nodes, mut proposer) = acceptors();
         let mut held: Vec<_> = nodes.iter().map(|node| Some(node.prepare.hold())).collect();
         let promises = [NOTHING, Some(accepted(1, 11)), Some(accepted(2, 22))];
+
         let release = async {
             for node in &nodes {
                 node.prepare.received(1).await;
@@ -59,17 +63,19 @@ async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
             }
         };
         let (chosen, ()) = tokio::join!(proposer.propose(7), release);
+
         assert_eq!(chosen.unwrap(), value, "{order:?}");
         nodes[0].accept.received(1).await;
         assert_eq!(nodes[0].accept.requests()[0].1, value);
     }
 }
 
-/// An acceptor that follows a later ballot is no obstacle; two are, and then nobody is asked to accept.
+/// The attempt survives one acceptor's rejection. After two, it fails without reaching the accept phase.
 #[tokio::test(start_paused = true)]
 async fn a_majority_that_follows_another_ends_the_attempt() {
     let (nodes, mut proposer) = acceptors();
     let refusal = || Refusal(ballot(5, 2)).to_status();
+
     nodes[0].prepare.fails(refusal());
     nodes[1].prepare.replies(NOTHING);
     nodes[2].prepare.replies(NOTHING);
@@ -93,11 +99,13 @@ async fn an_attempt_that_is_overtaken_between_its_phases_fails() {
     for node in &nodes {
         node.prepare.replies(NOTHING);
     }
+
+    // One acceptor promises a higher ballot between the phases and another is down, which leaves no majority.
     nodes[0].accept.fails(Refusal(ballot(5, 2)).to_status());
     nodes.stop(2).await;
-    // One acceptor has promised and then followed another, one is gone: there is no majority.
     let error = proposer.propose(7).await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+
     nodes.start(2).await;
     nodes[0].accept.replies(());
     assert_eq!(proposer.propose(7).await.unwrap(), 7);

@@ -1,4 +1,4 @@
-//! The register is atomic.
+//! Checks that the ABD register is atomic.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -31,8 +31,8 @@ impl Model for Register {
     }
 }
 
-/// The results so far. Their timestamps are the order in which the operations took effect (Lynch, "Distributed Algorithms",
-/// lemma 13.16).
+/// The results so far, by timestamp. The timestamps give the order in which the operations took effect
+/// (Lynch, "Distributed Algorithms", lemma 13.16).
 #[derive(Default)]
 struct Timestamps(RefCell<BTreeMap<Timestamp, u64>>);
 
@@ -41,13 +41,14 @@ impl Timestamps {
         self.0.borrow().keys().next_back().copied()
     }
 
-    /// Adds the result of an operation that began when `before` was the newest timestamp.
+    /// Records and checks the result of an operation that began when `before` was the newest timestamp.
     fn add(&self, op: &Op, before: Option<Timestamp>, Tagged { timestamp, value }: Tagged) {
         assert_eq!(
             *self.0.borrow_mut().entry(timestamp).or_insert(value),
             value,
             "two values of {timestamp:?}"
         );
+
         let is_same_read = Some(timestamp) == before && matches!(op, Op::Read);
         assert!(Some(timestamp) > before || is_same_read, "{op:?} has {timestamp:?} after {before:?}");
     }
@@ -58,6 +59,7 @@ fn a_register_is_atomic() {
     Simulation::new().seeds(14).must_reach(["a read", "a write"]).run(async |sim| {
         let (history, timestamps) = (sim.history::<Register>(), Rc::new(Timestamps::default()));
         add_replicas(&sim);
+
         for number in 1..=4 {
             let (history, timestamps) = (history.clone(), timestamps.clone());
             sim.client(format!("client{number}"), async move |host| {
@@ -74,7 +76,8 @@ fn a_register_is_atomic() {
                         timestamps.add(&op, before, got.clone());
                         Ok::<_, gorums::QuorumError>(got.value)
                     };
-                    // The last one succeeds, when all is well.
+
+                    // Stop at the first success after the faults have ended.
                     if history.record(op.clone(), operation).await.is_ok() && elapsed() > HEALED {
                         break;
                     }
@@ -83,6 +86,7 @@ fn a_register_is_atomic() {
                 Ok(())
             });
         }
+
         sim.nemesis(Nemesis::during(HEALED)).await;
     });
 }
@@ -91,6 +95,7 @@ fn a_register_is_atomic() {
 fn the_register_tolerates_one_failed_node() {
     Simulation::new().seeds(3).run(async |sim| {
         add_replicas(&sim);
+
         let workload = Workload::<Register>::new().read(|_| Op::Read).write(Op::Write);
         sim.workload(workload.nemesis(Nemesis::during(HEALED)).tolerates(1), async |user| {
             let mut client = Client::new(user.id(), user.host().configuration().connect_lazy()?);

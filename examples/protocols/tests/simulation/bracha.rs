@@ -1,4 +1,5 @@
-//! All correct nodes deliver the same, although node 4 of four lies: as twins, or by forging messages.
+//! Checks that all correct nodes deliver the same values, although one of the four nodes is Byzantine. That
+//! node either runs as twins or forges messages.
 
 mod workload;
 
@@ -15,17 +16,17 @@ use tokio::time::sleep;
 use crate::{HEALED, MS, impatient, pause};
 
 const LIAR: u32 = 4;
-/// Broadcasts of each node.
+/// The number of broadcasts that each node starts.
 const BROADCASTS: u64 = 3;
 const LIE: &str = "a broadcast of the liar was delivered";
 const SILENCE: &str = "a broadcast of the liar was not delivered";
 
-/// What a node keeps across crashes.
+/// The state of a node that survives crashes.
 #[derive(Default)]
 struct Disk {
     memory: Memory,
     has_broadcast: Cell<bool>,
-    /// By origin and number.
+    /// The delivered values, by origin and broadcast number.
     delivered: RefCell<BTreeMap<(u32, u64), u64>>,
 }
 
@@ -39,7 +40,7 @@ fn correct_nodes_deliver_the_same_beside_twins() {
     });
 }
 
-/// Twins never claim that another node has sent something, or skip a step.
+/// Covers attacks that twins cannot make: lying about another node's broadcast, and skipping steps.
 #[test]
 fn correct_nodes_deliver_the_same_beside_a_forger() {
     Simulation::new().seeds(7).must_reach([LIE, SILENCE]).run(async |sim| {
@@ -55,14 +56,18 @@ async fn correct_nodes_deliver_the_same(sim: &Sim) {
         sim.node(id, async move |host| take_part(&host, &own).await);
         disk
     });
+
     sim.nemesis(Nemesis::during(HEALED)).await;
-    // What any correct node delivers is on its way once the liar has stopped.
+
+    // Stop the liar, and give the correct nodes time to finish every delivery.
     sim.hosts().iter().filter(|host| host.id() == LIAR).for_each(Host::crash);
     sleep(6_000 * MS).await;
+
     let first = disks[0].delivered.borrow();
     for (id, disk) in (1..).zip(&disks) {
         assert_eq!(*disk.delivered.borrow(), *first, "node {id} has delivered something else than node 1");
     }
+
     for number in 0..BROADCASTS {
         for origin in 1..LIAR {
             assert_eq!(first.get(&(origin, number)), Some(&value_of(origin, number)), "{origin}'s {number}");
@@ -81,12 +86,15 @@ fn member(host: &Host) -> Result<BoundSystem> {
     Ok(host.system_with(|system| system.server(server).configuration(peers))?)
 }
 
+/// Follows the protocol: starts this node's broadcasts once, and records everything that it delivers.
 async fn take_part(host: &Host, disk: &Disk) -> Result {
     let (bound, (sender, mut receiver)) = (member(host)?, mpsc::unbounded_channel());
     let node = Node::start(bound.configuration().clone(), disk.memory.clone(), sender);
     let _system = bound.add_service(BroadcastServer::new(node.clone())).serve();
+
     let origin = host.id().get();
     for number in (0..BROADCASTS).filter(|_| !disk.has_broadcast.get()) {
+        // A twin broadcasts different values than the original.
         node.broadcast(Message {
             origin,
             number,
@@ -94,6 +102,7 @@ async fn take_part(host: &Host, disk: &Disk) -> Result {
         });
     }
     disk.has_broadcast.set(true);
+
     while let Some(Message { origin, number, value }) = receiver.recv().await {
         let again = disk.delivered.borrow_mut().insert((origin, number), value);
         assert_eq!(again, None, "{host} has delivered {number} of {origin} twice");
@@ -101,10 +110,11 @@ async fn take_part(host: &Host, disk: &Disk) -> Result {
     Ok(())
 }
 
-/// Tells different nodes different things, of its own broadcasts and of those of others, again and again.
+/// Keeps sending conflicting messages to the other nodes, about both its own broadcasts and theirs.
 async fn forge(host: &Host) -> Result {
     let system = member(host)?.serve();
-    // Sometimes it tells nearly everybody the same, so that its broadcast is delivered.
+
+    // With an extreme bias, most nodes receive the same value, so the liar's broadcast can be delivered.
     let bias = random(0..100);
     loop {
         for member in &system.configuration().without([LIAR]) {
@@ -112,7 +122,8 @@ async fn forge(host: &Host) -> Result {
             let origin = if chance(0.5) { LIAR } else { random(1..=LIAR.into()) as u32 };
             let value = if random(0..100) < bias { 7 } else { 8 };
             let (message, kind) = (Message { origin, number: random(0..BROADCASTS), value }, random(0..3));
-            // Whether it arrives is of no concern.
+
+            // The forger does not care whether the message arrives.
             tokio::spawn(async move {
                 match kind {
                     0 => member.initial(message).await,
@@ -130,26 +141,31 @@ async fn a_refused_message_is_repeated_slowly_until_the_nodes_are_closed() {
     let mut without_service = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     let nodes = without_service.configuration();
     let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
+
     node.broadcast(Message { origin: 1, number: 1, value: 7 });
     sleep(25_000 * MS).await;
+
     assert_eq!(nodes.nodes()[0].stats().queue.sent, 3);
+
     nodes.close().await;
     without_service.finish().await;
     sleep(25_000 * MS).await;
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
 }
 
-/// A node that is down may miss any number of messages, so each has to cost little.
+/// A node that is down may miss any number of messages, so each pending message must be cheap.
 #[tokio::test(start_paused = true)]
 async fn a_message_waits_for_a_node_that_is_down() {
     let mut cluster = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     cluster.kill(1).await;
     let nodes = cluster.configuration();
     let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
+
     node.broadcast(Message { origin: 1, number: 1, value: 7 });
     sleep(12_000 * MS).await;
     let queue = || nodes.nodes()[0].stats().queue;
     assert_eq!((queue().offered, queue().sent), (3, 0), "one attempt for each timeout");
+
     cluster.start(1).await;
     sleep(6_000 * MS).await;
     assert_eq!(queue().sent, 1);

@@ -1,4 +1,4 @@
-//! Every transaction has one outcome, on which the participants, the log and the caller agree.
+//! Checks that every transaction has one outcome, on which the participants, the log and the caller agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,7 +18,7 @@ use crate::{HEALED, eventually, impatient, maybe_cancel, pause};
 const PARTICIPANTS: usize = 3;
 const COORDINATORS: [u32; 2] = [1, 2];
 const CALLERS: usize = 2;
-/// Few enough for some transactions to conflict.
+/// The number of keys, which is small enough that some transactions conflict.
 const KEYS: u64 = 8;
 
 const COMMITTED: &str = "a transaction committed during the faults";
@@ -50,6 +50,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
             host.serve(Server::builder().add_service(ParticipantServer::new(participant.clone()))).await
         });
     }
+
     let coordinators = COORDINATORS.map(|id| {
         let world = world.clone();
         sim.host(format!("coordinator{id}"), async move |host| coordinate(&host, id, &world, bug).await)
@@ -77,7 +78,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     }
 }
 
-/// What the test observes. It outlasts all crashes.
+/// The test's observations, which survive all crashes.
 #[derive(Default)]
 struct World {
     /// Each transaction writes a unique value, which is its index here.
@@ -95,9 +96,9 @@ struct Transaction {
     id: Option<TransactionId>,
     is_logging: bool,
     is_logged: bool,
-    /// What its caller was told.
+    /// The outcome that was reported to the caller.
     reported: Option<Outcome>,
-    /// What the participants that prepared it have done.
+    /// The outcome at each participant that prepared the transaction.
     applied: Vec<Outcome>,
 }
 
@@ -123,7 +124,7 @@ impl World {
     }
 }
 
-/// A participant that reports what it does.
+/// A participant that records its actions in the `World`.
 #[derive(Clone)]
 struct Observed {
     store: Store,
@@ -237,7 +238,7 @@ impl SimLog {
         Ok(if bytes.is_empty() { Content::default() } else { postcard::from_bytes(&bytes).unwrap() })
     }
 
-    /// Changes the file, without a sync.
+    /// Updates the file without syncing it.
     fn update<T>(&self, change: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
         let mut content = Self::read(&self.file)?;
         let output = change(&mut content);

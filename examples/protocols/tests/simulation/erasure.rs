@@ -1,4 +1,5 @@
-//! The store is linearizable, its object can always be reconstructed, and old versions are deleted.
+//! Checks that the store is linearizable, that its object can always be reconstructed, and that old versions
+//! are deleted.
 
 use std::error::Error;
 use std::sync::{Arc, Mutex};
@@ -108,7 +109,7 @@ async fn read(client: &Client) -> Result<u64, Box<dyn Error>> {
     Ok(value)
 }
 
-/// An object of one to three stripes. Its length and all its shards depend on the value.
+/// Returns an object of one to three stripes, whose length and shards all depend on `value`.
 fn stripes(value: u64) -> Vec<Vec<u8>> {
     let stripe = |number: u64| {
         (0..20 + value % 7).flat_map(|word| (value + (number + word) * value).to_le_bytes()).collect()
@@ -124,7 +125,7 @@ async fn versions(drives: &[Drive]) -> Vec<Versions> {
     versions
 }
 
-/// Checks that enough shards remain of the committed version, or of a newer one.
+/// Checks that the committed version, or a newer one, still has enough shards.
 fn assert_recoverable(nodes: &[Versions]) {
     let Some(committed) = nodes.iter().filter_map(|node| node.committed).max() else {
         return;

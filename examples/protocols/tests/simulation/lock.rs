@@ -1,4 +1,5 @@
-//! The lock has one holder at a time, its tokens increase, and a clean exit releases it.
+//! Checks that the lock has one holder at a time, that its tokens increase, and that a clean exit releases
+//! it.
 
 use std::cell::RefCell;
 use std::io;
@@ -81,6 +82,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
             Ok(())
         });
     }
+
     let changes_hands = async |what| {
         let before = world.borrow().holders;
         eventually(what, async || world.borrow().holders >= before + 2).await;
@@ -89,7 +91,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     sim.nemesis(Nemesis::during(HEALED).crash_clients()).await;
     changes_hands("the lock changes hands after the faults").await;
 
-    // Each majority takes a turn, and then all nodes restart.
+    // Stop each node in turn, so that every majority is used. Then restart all nodes together.
     for node in &nodes {
         node.lose_power();
         changes_hands("the lock changes hands while a node is down").await;
@@ -100,7 +102,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     changes_hands("the lock changes hands after a restart").await;
 }
 
-/// Runs short-lived programs one after the other. Each must get the lock at its first attempt.
+/// Runs short-lived programs in sequence. Each must acquire the lock on its first attempt.
 pub async fn exit_script(sim: Sim, bug: Option<Bug>) {
     add_nodes(&sim, bug);
     for id in 1..=8 {
@@ -122,7 +124,7 @@ pub async fn exit_script(sim: Sim, bug: Option<Bug>) {
     }
 }
 
-/// What the test observes. It outlasts all crashes.
+/// The test's observations, which survive all crashes.
 #[derive(Default)]
 struct World {
     holders: u64,

@@ -1,6 +1,6 @@
-//! The protocols in simulations in which nodes crash and pause, and links are cut or slow.
+//! Runs the protocols in simulations where nodes crash and pause, and links are cut or slow.
 //!
-//! `GORUMS_SEEDS=2000` runs that many seeds, and `GORUMS_SEED=17` one.
+//! Set `GORUMS_SEEDS=2000` to run 2,000 seeds, or `GORUMS_SEED=17` to run only seed 17.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 mod abd;
@@ -18,22 +18,22 @@ use gorums::testing::sim::{chance, random};
 use tokio::time::{sleep, timeout};
 
 const MS: Duration = Duration::from_millis(1);
-/// From then on nothing is broken any more.
+/// The simulated time at which all faults end.
 const HEALED: Duration = Duration::from_secs(4);
 /// How long a protocol may take to make progress after the faults.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
-/// Options that notice within half a second that a peer is gone.
+/// Sets short timeouts, which detect a dead peer within half a second.
 fn impatient(nodes: ConfigurationBuilder) -> ConfigurationBuilder {
     nodes.connect_timeout(200 * MS).keepalive(200 * MS, 200 * MS).timeout(400 * MS)
 }
 
-/// Sleeps for a random time of less than `ms`.
+/// Sleeps for a random duration of less than `ms` milliseconds.
 async fn pause(ms: u64) {
     sleep(Duration::from_millis(random(0..ms))).await;
 }
 
-/// Runs an operation for a caller that often gives up within `ms`. Returns `None` if it did.
+/// Runs an operation, but sometimes cancels it within `ms` milliseconds. Returns `None` if it was cancelled.
 async fn maybe_cancel<T>(ms: u64, operation: impl Future<Output = T>) -> Option<T> {
     if chance(0.3) {
         timeout(Duration::from_millis(random(0..ms)), operation).await.ok()

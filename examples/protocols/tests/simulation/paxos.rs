@@ -1,4 +1,4 @@
-//! One value is chosen, and it is one that was proposed.
+//! Checks that Paxos chooses exactly one of the proposed values.
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -16,16 +16,20 @@ fn one_proposed_value_is_chosen() {
     Simulation::new().seeds(14).must_reach([REPEATED]).run(async |sim| {
         let chosen = Rc::new(OnceCell::new());
         add_acceptors(&sim);
+
         for number in 1..=4 {
             let chosen = chosen.clone();
             sim.client(format!("proposer{number}"), async move |host| {
                 let mut proposer = Proposer::new(number, impatient(host.configuration()).connect_lazy()?);
                 pause(500).await;
-                // Proposes again and again, as a chosen value must stay, and a last time when all is well.
+
+                // Keep proposing to check that the chosen value never changes. Stop at the first success
+                // after the faults have ended.
                 loop {
                     if let Ok(value) = proposer.propose(1_000 + u64::from(number)).await {
                         assert!((1_001..=1_004).contains(&value), "{value} was not proposed");
                         assert_eq!(*chosen.get_or_init(|| value), value, "two values were chosen");
+
                         if elapsed() > HEALED {
                             return Ok(());
                         }
@@ -35,6 +39,7 @@ fn one_proposed_value_is_chosen() {
                 }
             });
         }
+
         sim.nemesis(Nemesis::during(HEALED)).await;
     });
 }
@@ -55,6 +60,7 @@ impl Model for WriteOnce {
 fn consensus_tolerates_one_failed_node() {
     Simulation::new().seeds(3).run(async |sim| {
         add_acceptors(&sim);
+
         let workload = Workload::<WriteOnce>::new().write(|number| number).clients(3);
         sim.workload(workload.nemesis(Nemesis::during(HEALED)).tolerates(1), async |client| {
             let mut proposer = Proposer::new(client.id(), client.host().configuration().connect_lazy()?);

@@ -1,5 +1,5 @@
-//! Registers with well-known bugs, which the default workload has to find without a hint, and bugs that the
-//! simulations of the example protocols have to find.
+//! Checks that the simulator finds planted bugs. The default workload must find well-known register bugs
+//! unaided, and each example protocol's simulation must find the bugs planted in that protocol.
 
 mod abd;
 mod caspaxos;
@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::abd::{Op, Register};
 
-/// A bug counts as missed after so many seeds.
+/// A bug counts as missed if this many seeds do not find it.
 const SEEDS: u64 = 300;
 const DEFAULT_SEEDS: u64 = 20;
 
@@ -28,7 +28,7 @@ fn load<T: DeserializeOwned + Default>(file: &File) -> T {
     if bytes.is_empty() { T::default() } else { postcard::from_bytes(&bytes).unwrap() }
 }
 
-/// Replaces the content of the file, and syncs it. Unless it `waits`, the sync runs in the background.
+/// Replaces the file's contents and syncs it. Without `wait_for_sync`, the sync runs in the background.
 async fn save(file: &File, content: &impl Serialize, waits: bool) {
     file.replace(&postcard::to_allocvec(content).unwrap()).unwrap();
     if waits {
@@ -39,7 +39,7 @@ async fn save(file: &File, content: &impl Serialize, waits: bool) {
     }
 }
 
-/// Prints the first seed that finds each bug, and returns the bugs that none finds.
+/// Prints the first seed that finds each bug, and returns the bugs that no seed finds.
 fn missed<B: Copy + Debug + Send + Sync + 'static>(
     seeds: u64,
     bugs: &[B],
@@ -60,6 +60,7 @@ fn missed_with<B: Copy + Debug + Send + Sync + 'static>(
         let Err(failure) = simulation.try_run(async move |sim| script(sim, Some(bug)).await) else {
             return true;
         };
+
         assert!(failure.reason().contains(symptom), "{bug:?}: {failure}");
         eprintln!("{bug:?}: seed {}", failure.seed().unwrap());
         false
@@ -80,7 +81,9 @@ fn the_registers_pass_without_their_bugs() {
 #[ignore = "slow: takes about a minute"]
 fn failover_bugs_are_found_by_the_default_run() {
     assert_eq!(missed(DEFAULT_SEEDS, failover::LEASE_BUGS, failover::script), []);
-    // The starvation ends once keepalive has detected the silent node, which is well within the default recovery time.
+
+    // `SequentialReplication` is missed: its starvation ends once keepalive detects the silent node, which is
+    // well within the default recovery time.
     assert_eq!(
         missed_with("no progress", DEFAULT_SEEDS, failover::LIVENESS_BUGS, failover::script),
         [failover::Bug::SequentialReplication]
@@ -100,6 +103,8 @@ fn all_but_the_hard_bugs_are_found() {
     assert_eq!(missed(SEEDS, caspaxos::BUGS, caspaxos::script), []);
     assert_eq!(missed(SEEDS, commit::BUGS, commit::script), []);
     assert_eq!(missed(SEEDS, primary_backup::BUGS, primary_backup::script), []);
+
+    // The hard bugs may be missed, so they are only reported.
     eprintln!(
         "missed: {:?}",
         (

@@ -1,4 +1,4 @@
-//! Broadcasts are delivered while one node out of four is out, or runs as twins.
+//! Checks that broadcasts are delivered while one of four nodes is down or runs as twins.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -24,12 +24,14 @@ fn the_broadcast_tolerates_one_failed_node_out_of_four() {
                 sim.node(id, program);
             }
         }
+
         let workload = Workload::<Identity>::new().write(|number| number).clients(1);
         sim.workload(workload.nemesis(Nemesis::during(HEALED / 2)).tolerates(1), async |client| {
             let nodes = client.host().configuration().timeout(500 * MS).connect_lazy()?;
             let broadcast = async |number| -> sim::Result<u64> {
                 let origin = &nodes.nodes()[sim::random(..u64::from(LIAR)) as usize];
                 origin.submit(number).await?;
+
                 Ok(nodes.delivered(number).decide(matching(3)).await?[0].1)
             };
             client.run(broadcast).await
@@ -38,7 +40,7 @@ fn the_broadcast_tolerates_one_failed_node_out_of_four() {
     });
 }
 
-/// A broadcast delivers the value that was submitted.
+/// A model in which each broadcast delivers the value that was submitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Identity;
 
@@ -53,7 +55,7 @@ impl Model for Identity {
 
 #[gorums::service(codec = "postcard")]
 trait Frontend {
-    /// Broadcasts a number, with itself as the value.
+    /// Starts a broadcast that uses `number` as both its number and its value.
     async fn submit(&self, number: u64) -> Result<(), Status>;
 
     /// Waits until this node has delivered a broadcast, and returns its value.
@@ -94,9 +96,11 @@ impl Frontend for Member {
 async fn serve(host: &Host, disk: &Arc<Disk>) -> sim::Result {
     let (bound, (sender, mut receiver)) = (host.system()?, mpsc::unbounded_channel());
     let node = Node::start(bound.configuration().clone(), disk.memory.clone(), sender);
+
     let member = Member { id: host.id().get(), node: node.clone(), disk: disk.clone() };
     let _system =
         bound.add_service(BroadcastServer::new(node)).add_service(FrontendServer::new(member)).serve();
+
     while let Some(Message { number, value, .. }) = receiver.recv().await {
         disk.delivered.lock().unwrap().insert(number, value);
         disk.changed.notify_waiters();

@@ -14,10 +14,10 @@ use crate::abd::Op;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bug {
     NoWriteBack,
-    /// A read returns as soon as one node has taken its write-back.
+    /// A read returns as soon as one node has stored its write-back.
     ShortWriteBack,
     TimestampWithoutWriter,
-    /// A writer takes the timestamp of its failed write again.
+    /// A writer reuses the timestamp of its failed write.
     TimestampReused,
     /// A node stores a value that is older than its own.
     OlderValueStored,
@@ -46,6 +46,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
             host.serve(Server::builder().add_service(RegisterServer::new(replica))).await
         });
     }
+
     sim.workload(workload().tolerates(1), async move |client| {
         let nodes = client.host().configuration().connect_lazy()?;
         let writer = if bug == Some(Bug::TimestampWithoutWriter) { 0 } else { client.id() };
@@ -75,12 +76,14 @@ impl Register for Replica {
         if new.timestamp <= load(&file)?.timestamp && self.bug != Some(Bug::OlderValueStored) {
             return Ok(());
         }
+
         if self.bug == Some(Bug::TruncateThenWrite) {
             file.set_len(0)?;
             file.append(&new.encode_to_vec())?;
         } else {
             file.replace(&new.encode_to_vec())?;
         }
+
         if self.bug == Some(Bug::AckBeforeSync) {
             let file = file.clone();
             tokio::spawn(async move { file.sync().await });
@@ -97,7 +100,7 @@ impl Register for Replica {
 
 struct Client {
     nodes: Configuration,
-    /// The timestamp of its last write.
+    /// The timestamp of this client's last write.
     last: Timestamp,
     bug: Option<Bug>,
 }
@@ -106,6 +109,7 @@ impl Client {
     async fn execute(&mut self, op: Op) -> Result<u64, QuorumError> {
         let mut tagged = self.nodes.query(()).newest().await?;
         let mut needed = self.nodes.len() / 2 + 1;
+
         match (op, self.bug) {
             (Op::Read, Some(Bug::NoWriteBack)) => return Ok(tagged.value),
             (Op::Read, Some(Bug::ShortWriteBack)) => needed = 1,
@@ -116,6 +120,7 @@ impl Client {
                 tagged = Tagged { timestamp: self.last, value };
             }
         }
+
         self.nodes.store(tagged.clone()).threshold(needed).await?;
         Ok(tagged.value)
     }

@@ -1,4 +1,4 @@
-//! A register that runs one round of Paxos for each operation, with one bug at a time.
+//! A register that runs one round of Paxos per operation, with one bug at a time.
 
 use gorums::quorum::{QuorumRule, Successes, majority};
 use gorums::testing::sim::{File, Sim};
@@ -14,13 +14,13 @@ pub enum Bug {
     PromiseNotSynced,
     AcceptNotSynced,
     AcceptIgnoresPromise,
-    /// Accepting a ballot does not raise the promise to it.
+    /// Accepting a ballot does not raise the acceptor's promise to that ballot.
     AcceptKeepsPromise,
     BallotWithoutProposer,
-    /// A proposer adopts the value of any promise, and not that of the latest ballot.
+    /// A proposer adopts the value from an arbitrary promise, instead of the one with the highest ballot.
     AnyValueAdopted,
     ReadSkipsAccept,
-    /// A write that may have taken effect is tried again.
+    /// A write is retried even though it may have taken effect.
     AmbiguousWriteRetried,
     /// A node keeps one ballot for both phases, so a promise makes its accepted value look newer.
     PromiseRenewsAccepted,
@@ -45,6 +45,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
             host.serve(Server::builder().add_service(AcceptorServer::new(node))).await
         });
     }
+
     sim.workload(workload().tolerates(1), async move |client| {
         let nodes = client.host().configuration().connect_lazy()?;
         let proposer = if bug == Some(Bug::BallotWithoutProposer) { 0 } else { client.id() };
@@ -67,7 +68,7 @@ struct Node {
 }
 
 impl Node {
-    /// Leaves out the sync if the node has the bug `skips_sync`.
+    /// Saves the state, but skips the sync if `skips_sync` is this node's planted bug.
     async fn save(&self, file: &File, stored: &Stored, skips_sync: Bug) {
         file.replace(&postcard::to_allocvec(stored).unwrap()).unwrap();
         if self.bug != Some(skips_sync) {
@@ -83,6 +84,7 @@ impl Acceptor for Node {
         if ballot < promised {
             return Err(Refusal(promised));
         }
+
         let renews = self.bug == Some(Bug::PromiseRenewsAccepted);
         let kept = accepted.map(|(old, value)| (if renews { ballot } else { old }, value));
         self.save(&file, &Stored { promised: ballot, accepted: kept }, Bug::PromiseNotSynced).await;
@@ -95,6 +97,7 @@ impl Acceptor for Node {
         if ballot < promised && self.bug != Some(Bug::AcceptIgnoresPromise) {
             return Err(Refusal(promised));
         }
+
         let promised =
             if self.bug == Some(Bug::AcceptKeepsPromise) { promised } else { promised.max(ballot) };
         self.save(&file, &Stored { promised, accepted: Some((ballot, value)) }, Bug::AcceptNotSynced).await;
@@ -123,6 +126,7 @@ impl Proposer {
     async fn attempt(&mut self, op: &Op) -> Result<u64, Failed> {
         self.ballot.round += 1;
         let (ballot, bug) = (self.ballot, self.bug);
+
         let adopt = move |promises: Successes<Option<Proposal>>| {
             let mut accepted = promises.into_iter().filter_map(|(_, accepted)| accepted);
             if bug == Some(Bug::AnyValueAdopted) {
@@ -131,8 +135,10 @@ impl Proposer {
                 accepted.max_by_key(|(ballot, _)| *ballot)
             }
         };
+
         let adopted = self.nodes.prepare(ballot).decide(majority().map(adopt)).await;
         let current = adopted.map_err(|error| self.fail(error, false))?.map_or(0, |(_, value)| value);
+
         let value = match op {
             Op::Read if bug == Some(Bug::ReadSkipsAccept) => return Ok(current),
             Op::Read => current,
@@ -142,7 +148,7 @@ impl Proposer {
         accepted.map(|()| value).map_err(|error| self.fail(error, true))
     }
 
-    /// Learns which round the next ballot has to beat.
+    /// Wraps the error, and raises the round so that the next ballot exceeds the acceptors' promises.
     fn fail(&mut self, error: QuorumError, has_proposed: bool) -> Failed {
         let rounds = error.service_errors::<Refusal>().map(|(_, Refusal(promised))| promised.round);
         self.ballot.round = rounds.fold(self.ballot.round, u64::max);
@@ -154,7 +160,7 @@ impl Proposer {
 #[error("{error}")]
 struct Failed {
     error: QuorumError,
-    /// It has failed in the second phase. The first one changes no value.
+    /// Whether the attempt failed in the accept phase. The prepare phase never changes the value.
     has_proposed: bool,
 }
 

@@ -1,6 +1,8 @@
-//! A register that is written by two-phase commit, and read at any one participant, with one bug at a time.
+//! A register that is written with two-phase commit and read from any single participant, with one bug at a
+//! time.
 //!
-//! The coordinator runs one transaction after the other. It logs only its latest commit: all later transactions count as aborted.
+//! The coordinator runs one transaction at a time. It logs only its latest commit, and all later transactions
+//! count as aborted.
 
 use std::time::Duration;
 
@@ -27,9 +29,9 @@ pub enum Bug {
     AbortAtRestart,
     /// A participant aborts its prepared transaction after twice the coordinator's timeout.
     AbortAfterTimeout,
-    /// The coordinator commits if no participant has refused in time.
+    /// The coordinator commits unless a participant votes no before the timeout.
     SilenceCountsAsYes,
-    /// After a restart, the coordinator counts on from its latest commit.
+    /// After a restart, the coordinator resumes numbering from its latest commit.
     TransactionIdReused,
 }
 
@@ -47,6 +49,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     for id in PARTICIPANTS {
         sim.node(id, async move |host| Replica::run(host, bug).await);
     }
+
     sim.workload(workload(), async |client| {
         let nodes = client.host().configuration().connect_lazy()?;
         let execute = async |op| match op {
@@ -62,7 +65,8 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
 struct Transaction {
     id: u64,
     value: u64,
-    /// The latest commit before it. This decides the transaction that a participant may still have prepared.
+    /// The id of the preceding commit. This settles any earlier transaction that a participant still has
+    /// prepared.
     after: u64,
 }
 
@@ -95,7 +99,7 @@ struct Log {
 
 struct Leader {
     participants: Configuration,
-    /// The id of the latest transaction. Locked while one runs.
+    /// The id of the latest transaction. Locked while a transaction runs.
     begun: Mutex<u64>,
     log: Mutex<File>,
     bug: Option<Bug>,
@@ -107,6 +111,7 @@ impl Leader {
         let file = host.file("log");
         let Log { begun, committed } = load(&file);
         let begun = if bug == Some(Bug::TransactionIdReused) { committed } else { begun };
+
         let leader = Self { participants, begun: Mutex::new(begun), log: Mutex::new(file), bug };
         host.serve(Server::builder().add_service(CoordinatorServer::new(leader))).await
     }
@@ -118,15 +123,18 @@ impl Coordinator for Leader {
         *begun += 1;
         let (id, Log { committed: after, .. }) = (*begun, load(&*self.log.lock().await));
         save(&*self.log.lock().await, &Log { begun: id, committed: after }, true).await;
+
         if let Err(error) = self.participants.prepare(Transaction { id, value, after }).all().await
             && (error.kind() != QuorumErrorKind::DeadlineExceeded
                 || self.bug != Some(Bug::SilenceCountsAsYes))
         {
             return Err(Status::aborted("a participant has not voted yes"));
         }
+
         let waits = self.bug != Some(Bug::CommitBeforeSync);
         save(&*self.log.lock().await, &Log { begun: id, committed: id }, waits).await;
-        // A participant that misses this asks for the outcome.
+
+        // A participant that misses this message asks the coordinator for the outcome.
         let _ = self.participants.commit(id).send();
         Ok(())
     }
@@ -139,9 +147,9 @@ impl Coordinator for Leader {
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
     value: u64,
-    /// The latest transaction for which it has voted.
+    /// The latest transaction that this participant has voted for.
     voted: u64,
-    /// The value of that transaction, until it is committed.
+    /// The value of the transaction in `voted`, until it is committed.
     prepared: Option<u64>,
 }
 
@@ -153,7 +161,7 @@ impl Stored {
 
 struct Replica {
     coordinator: Node,
-    /// With the time of the latest vote, or of the start.
+    /// The replica's file, and the time of its latest vote or restart.
     file: Mutex<(File, Instant)>,
     bug: Option<Bug>,
 }
@@ -164,6 +172,7 @@ impl Replica {
         if bug == Some(Bug::AbortAtRestart) {
             save(&file, &Stored { prepared: None, ..load(&file) }, true).await;
         }
+
         let coordinator = nodes.node(COORDINATOR).unwrap().clone();
         let replica = Self { coordinator, file: Mutex::new((file, Instant::now())), bug };
         host.serve(Server::builder().add_service(ParticipantServer::new(replica))).await
@@ -195,6 +204,7 @@ impl Participant for Replica {
             let (file, voted_at) = &*self.file.lock().await;
             (load::<Stored>(file), voted_at.elapsed())
         };
+
         let gives_up = self.bug == Some(Bug::AbortAfterTimeout) && waited > 2 * TIMEOUT;
         if stored.prepared.is_some() && !gives_up {
             let latest = self.coordinator.latest_commit(()).await?;

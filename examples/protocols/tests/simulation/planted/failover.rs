@@ -15,7 +15,8 @@ use crate::abd::Op;
 
 const HEARTBEAT: Duration = Duration::from_millis(500);
 const LEASE: Duration = Duration::from_secs(9);
-/// A node neither campaigns nor votes for a new leader until the old one has been silent for this long. It outlasts the lease.
+/// A node neither campaigns nor votes for a new leader until the old one has been silent for this long. This
+/// must be longer than `LEASE`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -56,9 +57,11 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
             host.serve(Server::builder().add_service(LeasedServer::from_arc(replica))).await
         });
     }
+
     sim.workload(workload().tolerates(1), async move |client| {
         let (nodes, mut leader) =
             (client.host().configuration().timeout(2 * CALL_TIMEOUT).connect_lazy()?, 0);
+
         let execute = async |op| {
             let write = if let Op::Write(value) = op { Some(value) } else { None };
             nodes.nodes()[leader].execute(write).await.inspect_err(|error| {
@@ -74,7 +77,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     .await;
 }
 
-/// The start of a campaign, and the candidate.
+/// The time at which a campaign started, and the candidate's id.
 type Ballot = (Duration, u32);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -92,12 +95,12 @@ trait Leased {
     #[quorumcall(idempotent)]
     async fn prepare(&self, ballot: Ballot) -> Result<State, Status>;
 
-    /// Also serves as the heartbeat.
+    /// Replicates the leader's state. This also serves as the heartbeat.
     #[quorumcall(idempotent)]
     async fn accept(&self, state: State) -> Result<(), Status>;
 }
 
-/// Everything except `leadership` survives a crash.
+/// A node's state. Everything except `leadership` survives a crash.
 #[derive(Default)]
 struct Local {
     promised: Ballot,
@@ -126,7 +129,7 @@ impl Replica {
         self.local.lock().unwrap()
     }
 
-    /// Steps down if the lease has expired.
+    /// Runs `act` if this node is the leader. Steps down first if the lease has expired.
     fn as_leader<T>(&self, act: impl FnOnce(&mut Leadership) -> T) -> Result<T, Status> {
         let mut local = self.local();
         local.leadership.take_if(|leadership| match self.bug {
@@ -137,6 +140,7 @@ impl Replica {
             }
             _ => elapsed() > leadership.lease_start + LEASE,
         });
+
         local.leadership.as_mut().map(act).ok_or_else(|| Status::failed_precondition("not the leader"))
     }
 
@@ -147,6 +151,7 @@ impl Replica {
                 leadership.ticks_since_renewal += 1;
                 leadership.proposed
             });
+
             // A failed heartbeat or campaign is repeated at the next tick.
             if let Ok(state) = proposed {
                 let _ = self.commit(state).await;
@@ -167,12 +172,15 @@ impl Replica {
 
     async fn campaign(&self) -> Result<(), Status> {
         let ballot = (elapsed(), self.id);
+
         if self.bug == Some(Bug::ElectionNeedsAllNodes) {
             self.nodes.prepare(ballot).all().await?;
         }
         let newest = self.nodes.prepare(ballot).decide(quorum::newest(|state: &State| *state)).await?.value;
+
         let state = State { ballot, ..newest };
         self.replicate(state).await?;
+
         self.local().leadership = Some(Leadership {
             proposed: state,
             committed: state,
@@ -200,6 +208,7 @@ impl Replica {
             }
             accepted
         };
+
         match self.bug {
             Some(Bug::CommitNeedsAllNodes) => Ok(self.nodes.accept(state).all().await?),
             Some(Bug::SequentialReplication) => match timeout(CALL_TIMEOUT, in_sequence).await {
@@ -215,6 +224,7 @@ impl Replica {
         if ballot < local.promised {
             return Err(Status::aborted("the ballot is outdated"));
         }
+
         local.promised = ballot;
         local.leadership.take_if(|leadership| leadership.proposed.ballot < ballot);
         Ok(local)
@@ -224,6 +234,7 @@ impl Replica {
 impl Leased for Replica {
     async fn execute(&self, write: Option<u64>) -> Result<u64, Status> {
         let Some(value) = write else { return self.as_leader(|leadership| leadership.committed.value) };
+
         let state = self.as_leader(|Leadership { proposed, .. }| {
             *proposed = State { index: proposed.index + 1, value, ..*proposed };
             *proposed

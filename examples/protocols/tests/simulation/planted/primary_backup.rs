@@ -1,6 +1,7 @@
-//! A register with a primary for each view, in the manner of Viewstamped Replication, with one bug at a time.
+//! A register with one primary per view, as in Viewstamped Replication, with one bug at a time.
 //!
-//! The primary replicates its whole state, and not a log. It stays primary until it restarts or hears of a later view.
+//! The primary replicates its whole state instead of a log. It stays primary until it restarts or learns of a
+//! later view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,34 +16,35 @@ use super::{load, save, workload};
 use crate::abd::Op;
 
 const NODES: u32 = 3;
-/// The number of replies that a node needs from the other nodes. With the node itself, they are a majority.
+/// The number of replies that a node needs from the other nodes to form a majority together with itself.
 const OTHERS_NEEDED: usize = NODES as usize / 2;
-/// The pause between two heartbeats. Several fit into `TIMEOUT`, so that a late one starts no view change.
+/// The heartbeat interval. Several heartbeats fit into `TIMEOUT`, so that one late heartbeat does not start a
+/// view change.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 /// How long a node waits for replies. A backup waits for its primary up to twice as long.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// Longer than `TIMEOUT`, so that a client hears why the primary has failed.
+/// Longer than `TIMEOUT`, so that a client receives the primary's error instead of timing out.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bug {
-    /// A view change chooses the state with the highest op number, whatever its view.
+    /// A view change chooses the state with the highest op number, regardless of its view.
     NewestByOpNumber,
     /// A backup acknowledges the writes of a view that it has left.
     OldViewAccepted,
-    /// After a restart, a node is in the view of its state, and not in the one that it has promised.
+    /// A node restarts in the view of its stored state, instead of the view that it has promised.
     ViewNotPersisted,
     BackupAcksBeforeSync,
     ReadWithoutQuorum,
-    /// A read returns the latest write of the primary, even if no backup has it yet.
+    /// A read returns the primary's latest write, even if no backup has it yet.
     UncommittedValueRead,
-    /// A new primary serves while its state is still on the way to the backups.
+    /// A new primary serves requests before its state has reached the backups.
     ServesBeforeInstall,
-    /// A view change needs one state less than a majority.
+    /// A view change waits for one node fewer than a majority.
     ViewChangeWithoutMajority,
-    /// A primary that restarts goes on with its stored state, without a view change.
+    /// A restarted primary resumes from its stored state, without a view change.
     PrimaryAfterRestart,
-    /// A node takes the next view number, and not the next one of its own.
+    /// A node takes the next view number, even if that view belongs to another node.
     ViewNumberShared,
 }
 
@@ -56,13 +58,15 @@ pub const BUGS: &[Bug] = &[
     Bug::PrimaryAfterRestart,
     Bug::ViewNumberShared,
 ];
-/// Each takes several faults in one order. The first usually just lets an ambiguous write take effect late, which is linearizable.
+/// Bugs that need several faults in a particular order. `NewestByOpNumber` usually just lets an ambiguous
+/// write take effect late, which is linearizable.
 pub const HARD_BUGS: &[Bug] = &[Bug::NewestByOpNumber, Bug::ServesBeforeInstall];
 
 pub async fn script(sim: Sim, bug: Option<Bug>) {
     for id in 1..=NODES {
         sim.node(id, async move |host| Replica::run(host, id, bug).await);
     }
+
     sim.workload(workload().tolerates(1), async |client| {
         let nodes = client.host().configuration().timeout(CLIENT_TIMEOUT).connect_lazy()?;
         let mut own = Client { nodes, primary: 1 };
@@ -73,7 +77,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
 
 struct Client {
     nodes: Configuration,
-    /// The node that has answered last, or the next one to try.
+    /// The node that replied last, or the next one to try.
     primary: u32,
 }
 
@@ -88,6 +92,7 @@ impl Client {
                 Op::Write(value) => node.write(value).await.map(|()| value),
             };
             let Err(error) = &result else { return result };
+
             self.primary = self.primary % NODES + 1;
             if self.primary == first || (matches!(op, Op::Write(_)) && error.is_ambiguous()) {
                 return result;
@@ -117,36 +122,37 @@ trait Viewstamped {
     #[rpc]
     async fn write(&self, value: u64) -> Result<(), Status>;
 
-    /// Promises to refuse all earlier views.
+    /// Promises to reject all earlier views, and returns the node's state.
     #[quorumcall(idempotent)]
     async fn change_view(&self, view: u64) -> Result<State, Status>;
 
-    /// Carries a write, or the first state of a view.
+    /// Stores a write, or the initial state of a view.
     #[quorumcall(idempotent)]
     async fn replicate(&self, state: State) -> Result<(), Status>;
 
-    /// Succeeds unless the node is in a later view. It is also the heartbeat.
+    /// Succeeds unless the node is in a later view. This also serves as the heartbeat.
     #[quorumcall(idempotent)]
     async fn confirm(&self, view: u64) -> Result<(), Status>;
 }
 
 struct Local {
     file: File,
-    /// The latest view that it has heard of.
+    /// The latest view that this node has seen.
     view: u64,
     state: State,
-    /// Only on a primary that serves: the latest state that a majority has.
+    /// The latest state that a majority has stored, or `None` unless this node is a serving primary.
     committed: Option<State>,
-    /// When it starts a view change, unless it hears from a primary.
+    /// When this node will start a view change, unless it hears from a primary first.
     suspects_at: Instant,
 }
 
 impl Local {
-    /// Moves to the view of a message, unless that is over. Returns whether the view is new.
+    /// Moves to a message's view, and returns whether that view is new. Fails if the view is outdated.
     fn enter(&mut self, view: u64) -> Result<bool, Status> {
         if view < self.view {
             return Err(Status::failed_precondition("the view is over"));
         }
+
         let is_new = view > self.view;
         if is_new {
             (self.view, self.committed) = (view, None);
@@ -164,7 +170,7 @@ impl Local {
     }
 }
 
-/// Random, so that two backups seldom start a view change together.
+/// Returns a randomized deadline, so that two backups rarely start a view change at the same time.
 fn next_suspicion() -> Instant {
     Instant::now() + TIMEOUT + Duration::from_millis(random(0..TIMEOUT.as_millis() as u64))
 }
@@ -184,11 +190,13 @@ fn primary_of(view: u64) -> u32 {
 impl Replica {
     async fn run(host: Host, id: u32, bug: Option<Bug>) -> SimResult {
         let others = host.configuration().timeout(TIMEOUT).connect_lazy()?.without([id]);
+
         let file = host.file("state");
         let (view, state): (u64, State) = load(&file);
         let view = if bug == Some(Bug::ViewNotPersisted) { state.view } else { view };
         let was_primary = view > 0 && state.view == view && primary_of(view) == id;
         let committed = (was_primary && bug == Some(Bug::PrimaryAfterRestart)).then_some(state);
+
         let local = Mutex::new(Local { file, view, state, committed, suspects_at: next_suspicion() });
         let replica = Arc::new(Self { id, others, local, bug });
         tokio::spawn(replica.clone().watch());
@@ -202,10 +210,11 @@ impl Replica {
                 let local = self.local.lock().await;
                 (local.committed, local.suspects_at)
             };
+
             if let Some(State { view, .. }) = committed {
                 let _ = self.others.confirm(view).threshold(OTHERS_NEEDED).await;
             } else if Instant::now() >= suspects_at {
-                // After a failure, it tries again with a later view.
+                // A failed view change is retried with a later view.
                 let _ = self.take_over().await;
             }
             sleep(HEARTBEAT).await;
@@ -222,11 +231,13 @@ impl Replica {
             self.promise(&mut local, view).await?;
             (view, local.state)
         };
+
         let needed = OTHERS_NEEDED - usize::from(self.bug == Some(Bug::ViewChangeWithoutMajority));
         let states = self.others.change_view(view).send().first_n(needed).await;
         if states.len() < needed {
             return Err(Status::unavailable("no majority for the view"));
         }
+
         let states = states.into_iter().map(|(_, state)| state).chain([own]);
         let newest = if self.bug == Some(Bug::NewestByOpNumber) {
             states.max_by_key(|state| state.op)
@@ -234,6 +245,7 @@ impl Replica {
             states.max_by_key(State::version)
         };
         let state = State { view, ..newest.unwrap() };
+
         {
             let mut local = self.local.lock().await;
             local.enter(view)?;
@@ -253,10 +265,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Brings a state that the primary has stored to a majority, and then serves it.
+    /// Replicates the primary's stored state to a majority, and then starts serving that state.
     async fn commit(&self, state: State) -> Result<(), Status> {
         let replicated = self.others.replicate(state).threshold(OTHERS_NEEDED).await;
         replicated.map_err(|_| Status::unknown("the state may be at the primary only"))?;
+
         let mut local = self.local.lock().await;
         if local.view == state.view && local.committed.is_none_or(|committed| committed.op < state.op) {
             local.committed = Some(state);
@@ -272,6 +285,7 @@ impl Viewstamped for Replica {
             let committed = local.serving()?;
             if self.bug == Some(Bug::UncommittedValueRead) { local.state } else { committed }
         };
+
         if self.bug != Some(Bug::ReadWithoutQuorum) {
             self.others.confirm(view).threshold(OTHERS_NEEDED).await?;
         }
@@ -301,6 +315,7 @@ impl Viewstamped for Replica {
         if self.bug != Some(Bug::OldViewAccepted) {
             entered?;
         }
+
         if state.version() > local.state.version() {
             local.state = state;
             local.save(self.bug != Some(Bug::BackupAcksBeforeSync)).await;
