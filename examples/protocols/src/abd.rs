@@ -55,18 +55,18 @@ pub trait Register {
 /// A node's copy of the register. This state must survive a restart.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
-    held: Arc<Mutex<Tagged>>,
+    current: Arc<Mutex<Tagged>>,
 }
 
 impl Register for Replica {
     async fn query(&self, _: &ServerContext, (): ()) -> Result<Tagged, Status> {
-        Ok(lock(&self.held).clone())
+        Ok(lock(&self.current).clone())
     }
 
     async fn store(&self, _: &ServerContext, new: Tagged) -> Result<(), Status> {
-        let mut held = lock(&self.held);
-        if new.timestamp > held.timestamp {
-            *held = new;
+        let mut current = lock(&self.current);
+        if new.timestamp > current.timestamp {
+            *current = new;
         }
         Ok(())
     }
@@ -111,6 +111,6 @@ impl Client {
     ///
     /// Fails if no majority replies in time.
     pub async fn read(&self) -> Result<Tagged, QuorumError> {
-        self.nodes.query(()).newest().write_back(|held| self.nodes.store(held).majority()).await
+        self.nodes.query(()).newest().write_back(|newest| self.nodes.store(newest).majority()).await
     }
 }

@@ -63,7 +63,7 @@ enum Step {
 }
 
 /// A quorum rule that decides once enough nodes have sent the same value.
-type Same = Matching<fn(&u64) -> u64, u64, u64>;
+type Tally = Matching<fn(&u64) -> u64, u64, u64>;
 
 /// A node's state for one broadcast. The tallies count only the first message of each kind from each node.
 #[derive(Clone, Debug)]
@@ -72,16 +72,17 @@ struct Instance {
     is_ready: bool,
     has_delivered: bool,
     /// Needs more than (n + f) / 2 echoes, which only one value can get.
-    echoes: Same,
-    /// f + 1 ready: a correct node is.
-    some_ready: Same,
-    /// 2f + 1 ready: f + 1 correct nodes are, and all others will be.
-    enough_ready: Same,
+    echoes: Tally,
+    /// Needs f + 1 ready messages, at least one of which is from a correct node.
+    some_ready: Tally,
+    /// Needs 2f + 1 ready messages. Then f + 1 correct nodes are ready, and all others will follow.
+    enough_ready: Tally,
 }
 
 impl Instance {
     fn new(nodes: &[NodeId]) -> Self {
-        let (n, f) = (nodes.len(), nodes.len().saturating_sub(1) / 3);
+        let n = nodes.len();
+        let f = n.saturating_sub(1) / 3;
         let rule = |needed| {
             let mut rule = matching(needed);
             rule.begin(nodes);
@@ -140,11 +141,11 @@ impl Node {
     /// used before.
     pub fn broadcast(&self, message: Message) {
         let mut inner = lock(&self.memory.inner);
-        self.send_first(&mut inner, Step::Initial(message));
+        self.send_and_record(&mut inner, Step::Initial(message));
     }
 
     /// Sends a step, and records it so that it is resent after a restart.
-    fn send_first(&self, inner: &mut Inner, step: Step) {
+    fn send_and_record(&self, inner: &mut Inner, step: Step) {
         self.send(&step);
         inner.sent.push(step);
     }
@@ -152,7 +153,8 @@ impl Node {
     /// Sends a step to every node, and keeps retrying until that node acknowledges it.
     fn send(&self, step: &Step) {
         for node in &self.nodes {
-            let (node, step) = (node.clone(), step.clone());
+            let node = node.clone();
+            let step = step.clone();
             tokio::spawn(async move {
                 loop {
                     let call = match &step {
@@ -178,7 +180,7 @@ impl Node {
     }
 
     /// Handles a member's message, and takes any of the paper's three steps that it enables.
-    fn take(&self, from: NodeId, step: &Step) {
+    fn receive(&self, from: NodeId, step: &Step) {
         let mut inner = lock(&self.memory.inner);
         let (Step::Initial(message) | Step::Echo(message) | Step::Ready(message)) = step;
         let key = (message.origin, message.number);
@@ -198,31 +200,31 @@ impl Node {
             }
         }
 
-        let with = |value| Message { value, ..message.clone() };
+        let with_value = |value| Message { value, ..message.clone() };
         let supported = agreed(&instance.echoes).or_else(|| agreed(&instance.some_ready));
         let mut next = Vec::new();
 
         // Step 1: echo the origin's value, or a value that enough other nodes support.
         if let Some(value) = initial.or(supported).filter(|_| !instance.has_echoed) {
             instance.has_echoed = true;
-            next.push(Step::Echo(with(value)));
+            next.push(Step::Echo(with_value(value)));
         }
 
         // Step 2: send ready once enough nodes support a value.
         if let Some(value) = supported.filter(|_| !instance.is_ready) {
             instance.is_ready = true;
-            next.push(Step::Ready(with(value)));
+            next.push(Step::Ready(with_value(value)));
         }
 
         // Step 3: deliver once 2f + 1 nodes are ready.
         if let Some(value) = agreed(&instance.enough_ready).filter(|_| !instance.has_delivered) {
             instance.has_delivered = true;
             // The application may have dropped the receiver.
-            let _ = self.delivered.send(with(value));
+            let _ = self.delivered.send(with_value(value));
         }
 
         for step in next {
-            self.send_first(&mut inner, step);
+            self.send_and_record(&mut inner, step);
         }
     }
 
@@ -234,23 +236,23 @@ impl Node {
 }
 
 /// Returns the value that enough nodes have sent, if there is one.
-fn agreed(rule: &Same) -> Option<u64> {
-    rule.clone().output().and_then(|named| named.first().map(|(_, value)| *value))
+fn agreed(tally: &Tally) -> Option<u64> {
+    tally.clone().output().and_then(|votes| votes.first().map(|(_, value)| *value))
 }
 
 impl Broadcast for Node {
     async fn initial(&self, ctx: &ServerContext, message: Message) -> Result<(), Status> {
-        self.take(self.sender(ctx)?, &Step::Initial(message));
+        self.receive(self.sender(ctx)?, &Step::Initial(message));
         Ok(())
     }
 
     async fn echo(&self, ctx: &ServerContext, message: Message) -> Result<(), Status> {
-        self.take(self.sender(ctx)?, &Step::Echo(message));
+        self.receive(self.sender(ctx)?, &Step::Echo(message));
         Ok(())
     }
 
     async fn ready(&self, ctx: &ServerContext, message: Message) -> Result<(), Status> {
-        self.take(self.sender(ctx)?, &Step::Ready(message));
+        self.receive(self.sender(ctx)?, &Step::Ready(message));
         Ok(())
     }
 }

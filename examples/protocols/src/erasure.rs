@@ -223,7 +223,8 @@ impl Client {
         let seen = replies.iter().flat_map(|(_, versions)| versions.stored.iter().chain(&versions.committed));
         let number = seen.map(|version| version.number).max().unwrap_or(0) + 1;
 
-        Ok(Version { number, client: self.id, write: self.writes.fetch_add(1, Ordering::Relaxed) })
+        let write = self.writes.fetch_add(1, Ordering::Relaxed);
+        Ok(Version { number, client: self.id, write })
     }
 
     async fn committed_version(&self, name: &str) -> Result<Option<Version>, QuorumError> {
@@ -303,8 +304,8 @@ impl Code {
 
         let parity = reed_solomon_simd::encode(self.data, self.parity, padded.chunks(shard_len))?;
 
-        let parts =
-            padded.chunks(shard_len).map(Bytes::copy_from_slice).chain(parity.into_iter().map(Bytes::from));
+        let data_parts = padded.chunks(shard_len).map(Bytes::copy_from_slice);
+        let parts = data_parts.chain(parity.into_iter().map(Bytes::from));
         let shards =
             parts.enumerate().map(|(index, bytes)| Shard { version, index, code: self, stripe_len, bytes });
         Ok(shards.map(Chunk::Shard).collect())

@@ -66,19 +66,26 @@ pub struct Node(Arc<Mutex<Memory>>);
 
 impl Acceptor for Node {
     async fn prepare(&self, ballot: Ballot) -> Result<Option<Proposal>, Refusal> {
-        Ok(follow(&mut lock(&self.0), ballot)?.accepted)
+        let mut memory = lock(&self.0);
+        promise(&mut memory, ballot)?;
+        Ok(memory.accepted)
     }
 
     async fn accept(&self, ballot: Ballot, value: u64) -> Result<(), Refusal> {
-        follow(&mut lock(&self.0), ballot)?.accepted = Some((ballot, value));
+        let mut memory = lock(&self.0);
+        promise(&mut memory, ballot)?;
+        memory.accepted = Some((ballot, value));
         Ok(())
     }
 }
 
 /// Promises to reject ballots below `ballot`. Fails if a higher ballot has already been promised.
-fn follow(memory: &mut Memory, ballot: Ballot) -> Result<&mut Memory, Refusal> {
-    memory.promised = memory.promised.max(ballot);
-    if memory.promised == ballot { Ok(memory) } else { Err(Refusal(memory.promised)) }
+fn promise(memory: &mut Memory, ballot: Ballot) -> Result<(), Refusal> {
+    if ballot < memory.promised {
+        return Err(Refusal(memory.promised));
+    }
+    memory.promised = ballot;
+    Ok(())
 }
 
 /// A client that proposes values to the acceptors.

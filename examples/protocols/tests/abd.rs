@@ -10,18 +10,18 @@ use protocols::abd::{Client, Register, RegisterServer, Replica, Tagged};
 
 /// A replica that can be made to reject all writes.
 #[derive(Clone, Default)]
-struct Moody {
+struct FlakyReplica {
     replica: Replica,
-    refuses: Arc<AtomicBool>,
+    rejects_writes: Arc<AtomicBool>,
 }
 
-impl Register for Moody {
+impl Register for FlakyReplica {
     async fn query(&self, ctx: &ServerContext, request: ()) -> Result<Tagged, Status> {
         self.replica.query(ctx, request).await
     }
 
     async fn store(&self, ctx: &ServerContext, new: Tagged) -> Result<(), Status> {
-        if self.refuses.load(Ordering::SeqCst) {
+        if self.rejects_writes.load(Ordering::SeqCst) {
             return Err(Status::resource_exhausted("the disk is full"));
         }
         self.replica.store(ctx, new).await
@@ -31,8 +31,8 @@ impl Register for Moody {
 /// A failed write may still be read. If its timestamp were reused, two readers could see different values
 /// with the same timestamp, and a write-back of one would never replace the other.
 #[tokio::test(start_paused = true)]
-async fn a_timestamp_is_never_used_for_two_values() {
-    let replicas = [Moody::default(), Moody::default(), Moody::default()];
+async fn timestamp_of_failed_write_is_not_reused() {
+    let replicas = [FlakyReplica::default(), FlakyReplica::default(), FlakyReplica::default()];
     let nodes = replicas.clone();
     let server = move |id: NodeId| {
         Server::builder().add_service(RegisterServer::new(nodes[id.get() as usize - 1].clone()))
@@ -42,11 +42,11 @@ async fn a_timestamp_is_never_used_for_two_values() {
     let mut client = Client::new(1, configuration.clone());
 
     // The first write fails, and only node 1 stores its value.
-    replicas[1..].iter().for_each(|replica| replica.refuses.store(true, Ordering::SeqCst));
+    replicas[1..].iter().for_each(|replica| replica.rejects_writes.store(true, Ordering::SeqCst));
     assert!(client.write(7).await.is_err());
 
     // The second write reaches only nodes 2 and 3.
-    replicas[1..].iter().for_each(|replica| replica.refuses.store(false, Ordering::SeqCst));
+    replicas[1..].iter().for_each(|replica| replica.rejects_writes.store(false, Ordering::SeqCst));
     cluster.stop(1).await;
     let written = client.write(8).await.unwrap();
 
@@ -55,10 +55,13 @@ async fn a_timestamp_is_never_used_for_two_values() {
     configuration.wait_connected().await.unwrap();
     cluster.stop(2).await;
     let read = client.read().await.unwrap();
-    assert_eq!((read.value, read.timestamp), (8, written));
-    let first = configuration.only([1]);
-    let held = Client::new(2, first).read().await.unwrap();
-    assert_eq!((held.value, held.timestamp), (8, written), "it was written back");
+    assert_eq!(read.value, 8);
+    assert_eq!(read.timestamp, written);
+
+    let first_node = configuration.only([1]);
+    let stored = Client::new(2, first_node).read().await.unwrap();
+    assert_eq!(stored.value, 8, "the read should have repaired node 1");
+    assert_eq!(stored.timestamp, written, "the read should have repaired node 1");
 
     drop((client, configuration));
     cluster.finish().await;

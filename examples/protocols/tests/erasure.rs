@@ -26,7 +26,7 @@ fn data(len: usize) -> Bytes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn objects_of_any_size_are_read_back() {
+async fn objects_of_any_size_round_trip() {
     for (nodes, data_shards) in [(2, 1), (3, 1), (5, 3), (6, 4)] {
         let mut cluster = cluster(nodes).await;
         let client = Client::new(cluster.configuration(), data_shards).unwrap();
@@ -62,7 +62,7 @@ async fn any_four_of_six_shards_reconstruct_an_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_source_leaves_the_old_object() {
+async fn source_error_leaves_old_object_intact() {
     let mut cluster = cluster(5).await;
     let client = Client::new(cluster.configuration(), 3).unwrap();
     client.write("object", data(10)).await.unwrap();
@@ -74,7 +74,7 @@ async fn a_failed_source_leaves_the_old_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_never_mixes_two_versions() {
+async fn read_stream_never_mixes_versions() {
     let mut cluster = cluster(5).await;
     let client = Client::new(cluster.configuration(), 3).unwrap();
     client.write_stream("object", stream::iter([Ok(data(10)), Ok(data(20))]), TIMEOUT).await.unwrap();

@@ -1,5 +1,5 @@
 //! Tests the proposer against mock acceptors, which control the replies and their order.
-#![allow(clippy::unwrap_used, reason = "a test may")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use gorums::QuorumErrorKind;
 use gorums::testing::MockNodes;
@@ -29,7 +29,7 @@ fn acceptors() -> (MockNodes<AcceptorMock>, Proposer) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_own_value_is_proposed_if_nothing_was_accepted() {
+async fn proposes_own_value_if_none_was_accepted() {
     let (nodes, mut proposer) = acceptors();
     for node in &nodes {
         node.prepare.replies(NOTHING);
@@ -46,10 +46,9 @@ async fn an_own_value_is_proposed_if_nothing_was_accepted() {
 
 /// Only the first majority of promises counts, so the value depends on which acceptors reply first.
 #[tokio::test(start_paused = true)]
-async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
-    for (order, value) in
-        [([0, 1, 2], 11), ([1, 0, 2], 11), ([0, 2, 1], 22), ([2, 1, 0], 22), ([1, 2, 0], 22)]
-    {
+async fn adopts_value_of_highest_ballot_in_majority() {
+    let cases = [([0, 1, 2], 11), ([1, 0, 2], 11), ([0, 2, 1], 22), ([2, 1, 0], 22), ([1, 2, 0], 22)];
+    for (order, value) in cases {
         let (nodes, mut proposer) = acceptors();
         let mut held: Vec<_> = nodes.iter().map(|node| Some(node.prepare.hold())).collect();
         let promises = [NOTHING, Some(accepted(1, 11)), Some(accepted(2, 22))];
@@ -72,7 +71,7 @@ async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
 
 /// The attempt survives one acceptor's rejection. After two, it fails without reaching the accept phase.
 #[tokio::test(start_paused = true)]
-async fn a_majority_that_follows_another_ends_the_attempt() {
+async fn attempt_fails_if_majority_promised_higher_ballot() {
     let (nodes, mut proposer) = acceptors();
     let refusal = || Refusal(ballot(5, 2)).to_status();
 
@@ -82,19 +81,19 @@ async fn a_majority_that_follows_another_ends_the_attempt() {
     assert_eq!(proposer.propose(7).await.unwrap(), 7);
 
     nodes[1].prepare.fails(refusal());
-    let asked = nodes[2].accept.calls();
+    let accept_calls = nodes[2].accept.calls();
     let error = proposer.propose(8).await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
-    assert_eq!(nodes[2].accept.calls(), asked);
-    assert_eq!(nodes[2].prepare.requests(), [ballot(1, 1), ballot(2, 1)], "each attempt is a new ballot");
+    assert_eq!(nodes[2].accept.calls(), accept_calls);
+    assert_eq!(nodes[2].prepare.requests(), [ballot(1, 1), ballot(2, 1)], "each attempt uses a new ballot");
 
     nodes[1].prepare.replies(NOTHING);
     proposer.propose(8).await.unwrap();
-    assert_eq!(nodes[2].prepare.requests()[2], ballot(6, 1), "it beats the ballot of the refusals");
+    assert_eq!(nodes[2].prepare.requests()[2], ballot(6, 1), "the retry must exceed the promised ballot");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_attempt_that_is_overtaken_between_its_phases_fails() {
+async fn attempt_fails_if_preempted_between_phases() {
     let (nodes, mut proposer) = acceptors();
     for node in &nodes {
         node.prepare.replies(NOTHING);

@@ -43,11 +43,8 @@ impl Timestamps {
 
     /// Records and checks the result of an operation that began when `before` was the newest timestamp.
     fn add(&self, op: &Op, before: Option<Timestamp>, Tagged { timestamp, value }: Tagged) {
-        assert_eq!(
-            *self.0.borrow_mut().entry(timestamp).or_insert(value),
-            value,
-            "two values of {timestamp:?}"
-        );
+        let recorded = *self.0.borrow_mut().entry(timestamp).or_insert(value);
+        assert_eq!(recorded, value, "two values share {timestamp:?}");
 
         let is_same_read = Some(timestamp) == before && matches!(op, Op::Read);
         assert!(Some(timestamp) > before || is_same_read, "{op:?} has {timestamp:?} after {before:?}");
@@ -55,26 +52,28 @@ impl Timestamps {
 }
 
 #[test]
-fn a_register_is_atomic() {
+fn register_is_atomic() {
     Simulation::new().seeds(14).must_reach(["a read", "a write"]).run(async |sim| {
-        let (history, timestamps) = (sim.history::<Register>(), Rc::new(Timestamps::default()));
+        let history = sim.history::<Register>();
+        let timestamps = Rc::new(Timestamps::default());
         add_replicas(&sim);
 
         for number in 1..=4 {
-            let (history, timestamps) = (history.clone(), timestamps.clone());
+            let history = history.clone();
+            let timestamps = timestamps.clone();
             sim.client(format!("client{number}"), async move |host| {
                 let mut client = Client::new(number, impatient(host.configuration()).connect_lazy()?);
                 for value in u64::from(number) * 1_000.. {
-                    let (op, before) =
-                        (if chance(0.4) { Op::Write(value) } else { Op::Read }, timestamps.newest());
+                    let op = if chance(0.4) { Op::Write(value) } else { Op::Read };
+                    let before = timestamps.newest();
                     let operation = async {
-                        let got = match op {
+                        let tagged = match op {
                             Op::Read => client.read().await?,
                             Op::Write(_) => Tagged { timestamp: client.write(value).await?, value },
                         };
                         reached(if matches!(op, Op::Read) { "a read" } else { "a write" });
-                        timestamps.add(&op, before, got.clone());
-                        Ok::<_, gorums::QuorumError>(got.value)
+                        timestamps.add(&op, before, tagged.clone());
+                        Ok::<_, gorums::QuorumError>(tagged.value)
                     };
 
                     // Stop at the first success after the faults have ended.
@@ -92,7 +91,7 @@ fn a_register_is_atomic() {
 }
 
 #[test]
-fn the_register_tolerates_one_failed_node() {
+fn register_tolerates_one_failed_node() {
     Simulation::new().seeds(3).run(async |sim| {
         add_replicas(&sim);
 

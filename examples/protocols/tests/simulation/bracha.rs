@@ -18,8 +18,8 @@ use crate::{HEALED, MS, impatient, pause};
 const LIAR: u32 = 4;
 /// The number of broadcasts that each node starts.
 const BROADCASTS: u64 = 3;
-const LIE: &str = "a broadcast of the liar was delivered";
-const SILENCE: &str = "a broadcast of the liar was not delivered";
+const LIE_DELIVERED: &str = "one of the liar's broadcasts was delivered";
+const LIE_DROPPED: &str = "one of the liar's broadcasts was not delivered";
 
 /// The state of a node that survives crashes.
 #[derive(Default)]
@@ -32,28 +32,28 @@ struct Disk {
 
 /// Both copies of the liar follow the protocol, but broadcast different values, each to the nodes that it reaches.
 #[test]
-fn correct_nodes_deliver_the_same_beside_twins() {
-    Simulation::new().seeds(7).must_reach([LIE]).run(async |sim| {
+fn correct_nodes_agree_despite_twins() {
+    Simulation::new().seeds(7).must_reach([LIE_DELIVERED]).run(async |sim| {
         let disks = [Disk::default(), Disk::default()];
-        sim.twins(LIAR, async move |host| take_part(&host, &disks[usize::from(host.is_twin())]).await);
-        correct_nodes_deliver_the_same(&sim).await;
+        sim.twins(LIAR, async move |host| run_node(&host, &disks[usize::from(host.is_twin())]).await);
+        assert_correct_nodes_agree(&sim).await;
     });
 }
 
 /// Covers attacks that twins cannot make: lying about another node's broadcast, and skipping steps.
 #[test]
-fn correct_nodes_deliver_the_same_beside_a_forger() {
-    Simulation::new().seeds(7).must_reach([LIE, SILENCE]).run(async |sim| {
+fn correct_nodes_agree_despite_forged_messages() {
+    Simulation::new().seeds(7).must_reach([LIE_DELIVERED, LIE_DROPPED]).run(async |sim| {
         sim.node(LIAR, async |host| forge(&host).await);
-        correct_nodes_deliver_the_same(&sim).await;
+        assert_correct_nodes_agree(&sim).await;
     });
 }
 
-async fn correct_nodes_deliver_the_same(sim: &Sim) {
+async fn assert_correct_nodes_agree(sim: &Sim) {
     let disks = [1, 2, 3].map(|id| {
         let disk = Rc::new(Disk::default());
-        let own = disk.clone();
-        sim.node(id, async move |host| take_part(&host, &own).await);
+        let node_disk = disk.clone();
+        sim.node(id, async move |host| run_node(&host, &node_disk).await);
         disk
     });
 
@@ -65,14 +65,19 @@ async fn correct_nodes_deliver_the_same(sim: &Sim) {
 
     let first = disks[0].delivered.borrow();
     for (id, disk) in (1..).zip(&disks) {
-        assert_eq!(*disk.delivered.borrow(), *first, "node {id} has delivered something else than node 1");
+        assert_eq!(*disk.delivered.borrow(), *first, "node {id} and node 1 delivered different values");
     }
 
     for number in 0..BROADCASTS {
         for origin in 1..LIAR {
-            assert_eq!(first.get(&(origin, number)), Some(&value_of(origin, number)), "{origin}'s {number}");
+            let expected = value_of(origin, number);
+            assert_eq!(
+                first.get(&(origin, number)),
+                Some(&expected),
+                "broadcast {number} from node {origin}"
+            );
         }
-        reached(if first.contains_key(&(LIAR, number)) { LIE } else { SILENCE });
+        reached(if first.contains_key(&(LIAR, number)) { LIE_DELIVERED } else { LIE_DROPPED });
     }
 }
 
@@ -81,31 +86,29 @@ fn value_of(origin: u32, number: u64) -> u64 {
 }
 
 fn member(host: &Host) -> Result<BoundSystem> {
-    let (server, peers) =
-        (Server::builder().keepalive(200 * MS, 200 * MS), impatient(Configuration::builder()));
+    let server = Server::builder().keepalive(200 * MS, 200 * MS);
+    let peers = impatient(Configuration::builder());
     Ok(host.system_with(|system| system.server(server).configuration(peers))?)
 }
 
 /// Follows the protocol: starts this node's broadcasts once, and records everything that it delivers.
-async fn take_part(host: &Host, disk: &Disk) -> Result {
-    let (bound, (sender, mut receiver)) = (member(host)?, mpsc::unbounded_channel());
+async fn run_node(host: &Host, disk: &Disk) -> Result {
+    let bound = member(host)?;
+    let (sender, mut receiver) = mpsc::unbounded_channel();
     let node = Node::start(bound.configuration().clone(), disk.memory.clone(), sender);
     let _system = bound.add_service(BroadcastServer::new(node.clone())).serve();
 
     let origin = host.id().get();
     for number in (0..BROADCASTS).filter(|_| !disk.has_broadcast.get()) {
         // A twin broadcasts different values than the original.
-        node.broadcast(Message {
-            origin,
-            number,
-            value: value_of(origin, number) + 50 * u64::from(host.is_twin()),
-        });
+        let value = value_of(origin, number) + 50 * u64::from(host.is_twin());
+        node.broadcast(Message { origin, number, value });
     }
     disk.has_broadcast.set(true);
 
     while let Some(Message { origin, number, value }) = receiver.recv().await {
-        let again = disk.delivered.borrow_mut().insert((origin, number), value);
-        assert_eq!(again, None, "{host} has delivered {number} of {origin} twice");
+        let previous = disk.delivered.borrow_mut().insert((origin, number), value);
+        assert_eq!(previous, None, "{host} delivered broadcast {number} from node {origin} twice");
     }
     Ok(())
 }
@@ -121,7 +124,8 @@ async fn forge(host: &Host) -> Result {
             let member = member.clone();
             let origin = if chance(0.5) { LIAR } else { random(1..=LIAR.into()) as u32 };
             let value = if random(0..100) < bias { 7 } else { 8 };
-            let (message, kind) = (Message { origin, number: random(0..BROADCASTS), value }, random(0..3));
+            let message = Message { origin, number: random(0..BROADCASTS), value };
+            let kind = random(0..3);
 
             // The forger does not care whether the message arrives.
             tokio::spawn(async move {
@@ -137,7 +141,7 @@ async fn forge(host: &Host) -> Result {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_message_is_repeated_slowly_until_the_nodes_are_closed() {
+async fn rejected_message_is_retried_slowly_until_close() {
     let mut without_service = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     let nodes = without_service.configuration();
     let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
@@ -155,7 +159,7 @@ async fn a_refused_message_is_repeated_slowly_until_the_nodes_are_closed() {
 
 /// A node that is down may miss any number of messages, so each pending message must be cheap.
 #[tokio::test(start_paused = true)]
-async fn a_message_waits_for_a_node_that_is_down() {
+async fn message_waits_for_node_to_restart() {
     let mut cluster = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     cluster.kill(1).await;
     let nodes = cluster.configuration();
@@ -164,7 +168,8 @@ async fn a_message_waits_for_a_node_that_is_down() {
     node.broadcast(Message { origin: 1, number: 1, value: 7 });
     sleep(12_000 * MS).await;
     let queue = || nodes.nodes()[0].stats().queue;
-    assert_eq!((queue().offered, queue().sent), (3, 0), "one attempt for each timeout");
+    assert_eq!(queue().offered, 3, "expected one attempt per timeout");
+    assert_eq!(queue().sent, 0);
 
     cluster.start(1).await;
     sleep(6_000 * MS).await;

@@ -36,20 +36,20 @@ pub enum Bug {
 }
 
 #[test]
-fn holders_exclude_each_other_and_their_tokens_increase() {
+fn lock_is_exclusive_and_tokens_increase() {
     let simulation = Simulation::new().seeds(8).realistic_disks();
     let states = [ACQUIRED, CANCELLED, RENEWED, EXPIRED, FENCED, RESTARTED];
     simulation.must_reach(states).run(async |sim| script(sim, None).await);
 }
 
 #[test]
-fn a_clean_exit_releases_the_lock() {
+fn clean_exit_releases_lock() {
     let simulation = Simulation::new().seeds(8).realistic_disks();
     simulation.must_reach([CANCELLED]).run(async |sim| exit_script(sim, None).await);
 }
 
 #[test]
-fn a_restarted_node_keeps_the_lease_and_the_token() {
+fn restarted_node_keeps_lease_and_token() {
     Simulation::new().seeds(2).run(async |sim| {
         let nodes = add_nodes(&sim, None);
         sim.client("client", async move |host| {

@@ -9,7 +9,7 @@ use protocols::paxos::{AcceptorServer, Node, Proposer};
 
 use crate::{HEALED, impatient, pause};
 
-const REPEATED: &str = "a proposer asked again while there were faults";
+const REPEATED: &str = "a proposer tried again during the faults";
 
 #[test]
 fn one_proposed_value_is_chosen() {

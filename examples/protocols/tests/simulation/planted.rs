@@ -29,9 +29,9 @@ fn load<T: DeserializeOwned + Default>(file: &File) -> T {
 }
 
 /// Replaces the file's contents and syncs it. Without `wait_for_sync`, the sync runs in the background.
-async fn save(file: &File, content: &impl Serialize, waits: bool) {
+async fn save(file: &File, content: &impl Serialize, wait_for_sync: bool) {
     file.replace(&postcard::to_allocvec(content).unwrap()).unwrap();
-    if waits {
+    if wait_for_sync {
         file.sync().await.unwrap();
     } else {
         let file = file.clone();
@@ -56,7 +56,8 @@ fn missed_with<B: Copy + Debug + Send + Sync + 'static>(
     script: impl AsyncFn(Sim, Option<B>) + Copy + Send + Sync + 'static,
 ) -> Vec<B> {
     let is_missed = |bug: &B| {
-        let (bug, simulation) = (*bug, Simulation::new().fixed_seeds(1..seeds + 1).shrink(false));
+        let bug = *bug;
+        let simulation = Simulation::new().fixed_seeds(1..seeds + 1).shrink(false);
         let Err(failure) = simulation.try_run(async move |sim| script(sim, Some(bug)).await) else {
             return true;
         };
@@ -69,7 +70,7 @@ fn missed_with<B: Copy + Debug + Send + Sync + 'static>(
 }
 
 #[test]
-fn the_registers_pass_without_their_bugs() {
+fn registers_pass_without_planted_bugs() {
     Simulation::new().seeds(1).run(async |sim| abd::script(sim, None).await);
     Simulation::new().seeds(1).run(async |sim| caspaxos::script(sim, None).await);
     Simulation::new().seeds(1).run(async |sim| commit::script(sim, None).await);
@@ -79,7 +80,7 @@ fn the_registers_pass_without_their_bugs() {
 
 #[test]
 #[ignore = "slow: takes about a minute"]
-fn failover_bugs_are_found_by_the_default_run() {
+fn default_run_finds_failover_bugs() {
     assert_eq!(missed(DEFAULT_SEEDS, failover::LEASE_BUGS, failover::script), []);
 
     // `SequentialReplication` is missed: its starvation ends once keepalive detects the silent node, which is
@@ -91,7 +92,7 @@ fn failover_bugs_are_found_by_the_default_run() {
 }
 
 #[test]
-fn a_missing_sync_is_found_by_the_default_run() {
+fn default_run_finds_missing_sync() {
     assert_eq!(missed(DEFAULT_SEEDS, &[caspaxos::Bug::AcceptNotSynced], caspaxos::script), []);
     assert_eq!(missed(DEFAULT_SEEDS, &[commit::Bug::VoteBeforeSync], commit::script), []);
 }
@@ -105,18 +106,16 @@ fn all_but_the_hard_bugs_are_found() {
     assert_eq!(missed(SEEDS, primary_backup::BUGS, primary_backup::script), []);
 
     // The hard bugs may be missed, so they are only reported.
-    eprintln!(
-        "missed: {:?}",
-        (
-            missed(SEEDS, abd::HARD_BUGS, abd::script),
-            missed(SEEDS, caspaxos::HARD_BUGS, caspaxos::script),
-            missed(SEEDS, primary_backup::HARD_BUGS, primary_backup::script)
-        )
+    let missed_hard_bugs = (
+        missed(SEEDS, abd::HARD_BUGS, abd::script),
+        missed(SEEDS, caspaxos::HARD_BUGS, caspaxos::script),
+        missed(SEEDS, primary_backup::HARD_BUGS, primary_backup::script),
     );
+    eprintln!("missed: {missed_hard_bugs:?}");
 }
 
 #[test]
-fn the_commit_simulation_finds_an_aborted_commit() {
+fn commit_simulation_finds_abort_after_commit() {
     use crate::commit::{Bug, script};
 
     let bugs = [Bug::AbortWhenCallerGivesUp, Bug::AbortAfterFailedWrite];
@@ -124,7 +123,7 @@ fn the_commit_simulation_finds_an_aborted_commit() {
 }
 
 #[test]
-fn the_lock_simulations_find_a_leak_and_a_forgotten_grant() {
+fn lock_simulations_find_leaked_and_forgotten_grants() {
     use crate::lock::{Bug, exit_script, script};
 
     assert_eq!(missed_with("still locked", DEFAULT_SEEDS, &[Bug::ExitWithoutClose], exit_script), []);
@@ -132,7 +131,7 @@ fn the_lock_simulations_find_a_leak_and_a_forgotten_grant() {
 }
 
 #[test]
-fn the_erasure_simulation_finds_a_destroyed_object() {
+fn erasure_simulation_finds_destroyed_object() {
     use crate::erasure::{Bug, script};
 
     assert_eq!(missed_with("is destroyed", DEFAULT_SEEDS, &[Bug::OverwriteInPlace], script), []);

@@ -13,7 +13,7 @@ use super::LIAR;
 use crate::{HEALED, MS};
 
 #[test]
-fn the_broadcast_tolerates_one_failed_node_out_of_four() {
+fn broadcast_tolerates_one_failed_node_of_four() {
     Simulation::new().seeds(2).run(async |sim| {
         for id in 1..=LIAR {
             let disks = <[Arc<Disk>; 2]>::default();
@@ -32,7 +32,8 @@ fn the_broadcast_tolerates_one_failed_node_out_of_four() {
                 let origin = &nodes.nodes()[sim::random(..u64::from(LIAR)) as usize];
                 origin.submit(number).await?;
 
-                Ok(nodes.delivered(number).decide(matching(3)).await?[0].1)
+                let deliveries = nodes.delivered(number).decide(matching(3)).await?;
+                Ok(deliveries[0].1)
             };
             client.run(broadcast).await
         })
@@ -94,7 +95,8 @@ impl Frontend for Member {
 }
 
 async fn serve(host: &Host, disk: &Arc<Disk>) -> sim::Result {
-    let (bound, (sender, mut receiver)) = (host.system()?, mpsc::unbounded_channel());
+    let bound = host.system()?;
+    let (sender, mut receiver) = mpsc::unbounded_channel();
     let node = Node::start(bound.configuration().clone(), disk.memory.clone(), sender);
 
     let member = Member { id: host.id().get(), node: node.clone(), disk: disk.clone() };

@@ -50,8 +50,8 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     sim.workload(workload().tolerates(1), async move |client| {
         let nodes = client.host().configuration().connect_lazy()?;
         let writer = if bug == Some(Bug::TimestampWithoutWriter) { 0 } else { client.id() };
-        let mut own = Client { nodes, last: Timestamp { number: 0, writer }, bug };
-        client.run(async |op| own.execute(op).await).await
+        let mut register = Client { nodes, last: Timestamp { number: 0, writer }, bug };
+        client.run(async |op| register.execute(op).await).await
     })
     .await;
 }

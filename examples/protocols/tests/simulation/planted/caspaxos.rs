@@ -48,9 +48,9 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
 
     sim.workload(workload().tolerates(1), async move |client| {
         let nodes = client.host().configuration().connect_lazy()?;
-        let proposer = if bug == Some(Bug::BallotWithoutProposer) { 0 } else { client.id() };
-        let mut own = Proposer { nodes, ballot: Ballot { round: 0, proposer }, bug };
-        client.run(async |op| own.execute(&op).await).await
+        let id = if bug == Some(Bug::BallotWithoutProposer) { 0 } else { client.id() };
+        let mut proposer = Proposer { nodes, ballot: Ballot { round: 0, proposer: id }, bug };
+        client.run(async |op| proposer.execute(&op).await).await
     })
     .await;
 }
@@ -125,7 +125,8 @@ impl Proposer {
 
     async fn attempt(&mut self, op: &Op) -> Result<u64, Failed> {
         self.ballot.round += 1;
-        let (ballot, bug) = (self.ballot, self.bug);
+        let ballot = self.ballot;
+        let bug = self.bug;
 
         let adopt = move |promises: Successes<Option<Proposal>>| {
             let mut accepted = promises.into_iter().filter_map(|(_, accepted)| accepted);
@@ -137,7 +138,8 @@ impl Proposer {
         };
 
         let adopted = self.nodes.prepare(ballot).decide(majority().map(adopt)).await;
-        let current = adopted.map_err(|error| self.fail(error, false))?.map_or(0, |(_, value)| value);
+        let adopted = adopted.map_err(|error| self.fail(error, false))?;
+        let current = adopted.map_or(0, |(_, value)| value);
 
         let value = match op {
             Op::Read if bug == Some(Bug::ReadSkipsAccept) => return Ok(current),

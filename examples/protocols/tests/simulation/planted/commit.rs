@@ -121,7 +121,8 @@ impl Coordinator for Leader {
     async fn write(&self, _: &ServerContext, value: u64) -> Result<(), Status> {
         let mut begun = self.begun.lock().await;
         *begun += 1;
-        let (id, Log { committed: after, .. }) = (*begun, load(&*self.log.lock().await));
+        let id = *begun;
+        let Log { committed: after, .. } = load(&*self.log.lock().await);
         save(&*self.log.lock().await, &Log { begun: id, committed: after }, true).await;
 
         if let Err(error) = self.participants.prepare(Transaction { id, value, after }).all().await
@@ -131,8 +132,8 @@ impl Coordinator for Leader {
             return Err(Status::aborted("a participant has not voted yes"));
         }
 
-        let waits = self.bug != Some(Bug::CommitBeforeSync);
-        save(&*self.log.lock().await, &Log { begun: id, committed: id }, waits).await;
+        let wait_for_sync = self.bug != Some(Bug::CommitBeforeSync);
+        save(&*self.log.lock().await, &Log { begun: id, committed: id }, wait_for_sync).await;
 
         // A participant that misses this message asks the coordinator for the outcome.
         let _ = self.participants.commit(id).send();
@@ -168,7 +169,8 @@ struct Replica {
 
 impl Replica {
     async fn run(host: Host, bug: Option<Bug>) -> SimResult {
-        let (nodes, file) = (host.configuration().timeout(TIMEOUT).connect_lazy()?, host.file("value"));
+        let nodes = host.configuration().timeout(TIMEOUT).connect_lazy()?;
+        let file = host.file("value");
         if bug == Some(Bug::AbortAtRestart) {
             save(&file, &Stored { prepared: None, ..load(&file) }, true).await;
         }
@@ -185,7 +187,8 @@ impl Participant for Replica {
         let mut stored: Stored = load(file);
         if transaction.id > stored.voted {
             stored.commit(transaction.after);
-            (stored.voted, stored.prepared) = (transaction.id, Some(transaction.value));
+            stored.voted = transaction.id;
+            stored.prepared = Some(transaction.value);
             *voted_at = Instant::now();
             save(file, &stored, self.bug != Some(Bug::VoteBeforeSync)).await;
         }

@@ -59,8 +59,8 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     }
 
     sim.workload(workload().tolerates(1), async move |client| {
-        let (nodes, mut leader) =
-            (client.host().configuration().timeout(2 * CALL_TIMEOUT).connect_lazy()?, 0);
+        let nodes = client.host().configuration().timeout(2 * CALL_TIMEOUT).connect_lazy()?;
+        let mut leader = 0;
 
         let execute = async |op| {
             let write = if let Op::Write(value) = op { Some(value) } else { None };
@@ -167,7 +167,8 @@ impl Replica {
 
     fn may_elect(&self, candidate: u32) -> bool {
         let local = self.local();
-        local.promised.1 == candidate || elapsed() > local.last_heartbeat + ELECTION_TIMEOUT
+        let (_, leader) = local.promised;
+        leader == candidate || elapsed() > local.last_heartbeat + ELECTION_TIMEOUT
     }
 
     async fn campaign(&self) -> Result<(), Status> {
@@ -196,7 +197,8 @@ impl Replica {
         self.replicate(state).await?;
         self.as_leader(|leadership| {
             leadership.committed = leadership.committed.max(state);
-            (leadership.lease_start, leadership.ticks_since_renewal) = (leadership.lease_start.max(start), 1);
+            leadership.lease_start = leadership.lease_start.max(start);
+            leadership.ticks_since_renewal = 1;
         })
     }
 
@@ -251,7 +253,8 @@ impl Leased for Replica {
 
     async fn accept(&self, state: State) -> Result<(), Status> {
         let mut local = self.promise(state.ballot)?;
-        (local.accepted, local.last_heartbeat) = (local.accepted.max(state), elapsed());
+        local.accepted = local.accepted.max(state);
+        local.last_heartbeat = elapsed();
         Ok(())
     }
 }

@@ -69,8 +69,8 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
 
     sim.workload(workload().tolerates(1), async |client| {
         let nodes = client.host().configuration().timeout(CLIENT_TIMEOUT).connect_lazy()?;
-        let mut own = Client { nodes, primary: 1 };
-        client.run(async |op| own.execute(&op).await).await
+        let mut register = Client { nodes, primary: 1 };
+        client.run(async |op| register.execute(&op).await).await
     })
     .await;
 }
@@ -155,7 +155,8 @@ impl Local {
 
         let is_new = view > self.view;
         if is_new {
-            (self.view, self.committed) = (view, None);
+            self.view = view;
+            self.committed = None;
         }
         self.suspects_at = next_suspicion();
         Ok(is_new)
@@ -165,8 +166,8 @@ impl Local {
         self.committed.ok_or_else(|| Status::failed_precondition("not the primary"))
     }
 
-    async fn save(&self, waits: bool) {
-        save(&self.file, &(self.view, self.state), waits).await;
+    async fn save(&self, wait_for_sync: bool) {
+        save(&self.file, &(self.view, self.state), wait_for_sync).await;
     }
 }
 
@@ -222,7 +223,7 @@ impl Replica {
     }
 
     async fn take_over(&self) -> Result<(), Status> {
-        let (view, own) = {
+        let (view, local_state) = {
             let mut local = self.local.lock().await;
             let mut view = local.view + 1;
             while primary_of(view) != self.id && self.bug != Some(Bug::ViewNumberShared) {
@@ -238,7 +239,7 @@ impl Replica {
             return Err(Status::unavailable("no majority for the view"));
         }
 
-        let states = states.into_iter().map(|(_, state)| state).chain([own]);
+        let states = states.into_iter().map(|(_, state)| state).chain([local_state]);
         let newest = if self.bug == Some(Bug::NewestByOpNumber) {
             states.max_by_key(|state| state.op)
         } else {
