@@ -1,11 +1,11 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use common::TlsOptions;
 
-/// The least time that nodes have to answer a ping or a call.
+/// The minimum time that a node gets to answer a ping or a call.
 pub(crate) const LEAST_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Tools for gorums nodes.
@@ -24,7 +24,8 @@ pub(crate) enum Command {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Top {
-    /// The nodes, as `host:port` or `1=host:port`, separated by commas or spaces. Without an id, a node gets its place in the list.
+    /// The nodes, as `host:port` or `1=host:port`, separated by commas or spaces. A node's id defaults to its
+    /// position in the list.
     #[arg(required = true, value_delimiter = ',', value_parser = common::options::node_or_address, value_name = "ADDRESS")]
     pub(crate) nodes: Vec<(Option<u32>, String)>,
     /// How often to ping the nodes and update the view, such as 500ms or 2s.
@@ -33,7 +34,7 @@ pub(crate) struct Top {
     /// Also call this rpc on each node with an empty request, such as storage.Storage.ReadRPC.
     #[arg(long, value_name = "METHOD")]
     pub(crate) method: Option<String>,
-    /// How many times a second to call the method on each node.
+    /// How many times per second to call the method on each node.
     #[arg(long, default_value_t = 10, requires = "method", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) rate: u32,
     /// Print the table once, as soon as the state of each node is known. The exit code is 1 if a node is not
@@ -47,13 +48,14 @@ pub(crate) struct Top {
     pub(crate) tls: TlsOptions,
 }
 
-/// A number with `ms` or `s`, from 50 ms to an hour.
+/// Parses a duration such as `500ms` or `2s`, which must be between 50 ms and one hour.
 fn interval(text: &str) -> Result<Duration, String> {
     let bad = || format!("`{text}` is not a valid time: use a value from 50ms to 3600s, such as 500ms or 2s");
     let (number, unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 1),
         None => (text.strip_suffix('s').ok_or_else(bad)?, 1_000),
     };
+
     let millis = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     let millis = millis.filter(|millis| (50..=3_600_000).contains(millis)).ok_or_else(bad)?;
     Ok(Duration::from_millis(millis))
@@ -67,6 +69,7 @@ mod tests {
     fn intervals() {
         assert_eq!(interval("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(interval("2s"), Ok(Duration::from_secs(2)));
+
         for bad in ["", "5", "s", "1m", "49ms", "-1s", "3601s", "99999999999999999999s"] {
             assert!(interval(bad).is_err(), "{bad}");
         }

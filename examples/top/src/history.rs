@@ -1,11 +1,12 @@
-//! The latest latencies of a node, as bars.
+//! A node's recent latencies, rendered as a sparkline.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// So many of the latest values; a gap where the node was not connected.
+/// The most recent `length` latencies. `None` marks a time when the node was disconnected or had no
+/// measurement.
 #[derive(Debug)]
 pub(crate) struct History {
     values: VecDeque<Option<Duration>>,
@@ -28,7 +29,8 @@ impl History {
         self.values.iter().flatten().max().copied().unwrap_or_default()
     }
 
-    /// The newest `width` values from left to right, the oldest first. A full bar is `longest`; a gap is a space.
+    /// Renders the last `width` values, oldest first. A full bar represents `longest`, and a missing value is
+    /// a space.
     pub(crate) fn bars(&self, width: usize, longest: Duration) -> String {
         let hidden = self.values.len().saturating_sub(width);
         let bar = |value: &Option<Duration>| {
@@ -51,6 +53,7 @@ mod tests {
         for value in [Some(99), Some(1), Some(8), None, Some(4)] {
             history.push(value.map(Duration::from_millis));
         }
+
         assert_eq!(history.longest(), Duration::from_millis(8));
         assert_eq!(history.bars(10, history.longest()), "▁█ ▄");
         assert_eq!(history.bars(2, history.longest()), " ▄");
@@ -60,6 +63,7 @@ mod tests {
     fn nothing_is_shown_before_the_first_value() {
         let mut history = History::new(4);
         assert_eq!(history.bars(4, history.longest()), "");
+
         history.push(Some(Duration::ZERO));
         assert_eq!(history.bars(4, history.longest()), "▁");
     }

@@ -1,4 +1,4 @@
-//! A live view of gorums nodes in the terminal: `gorums top --help` tells more.
+//! A live view of gorums nodes in the terminal. Run `gorums top --help` for usage.
 
 mod args;
 mod history;
@@ -34,6 +34,7 @@ fn run(top: &Top) -> Result<ExitCode, Box<dyn std::error::Error>> {
     if let Some(method) = &top.method {
         probe::start(&runtime, &configuration, method, top.rate);
     }
+
     let code = show(top, &runtime, &configuration);
     runtime.block_on(configuration.abort());
     Ok(code?)
@@ -43,7 +44,8 @@ fn configure(top: &Top) -> Result<Configuration, Box<dyn std::error::Error>> {
     let builder = Tls::connector(top.tls.tls()?.as_ref())?(Configuration::builder())
         .keepalive(top.every, top.every.max(args::LEAST_PATIENCE))
         .timeout(args::LEAST_PATIENCE);
-    // Without ids, any node may answer at an address.
+
+    // If no ids are given, accept whichever node answers at each address.
     let builder = if top.nodes.iter().all(|(id, _)| id.is_none()) {
         builder.nodes(top.nodes.iter().map(|(_, address)| address))
     } else {
@@ -59,7 +61,8 @@ fn show(top: &Top, runtime: &Runtime, configuration: &Configuration) -> std::io:
     if top.plain || !stdout().is_terminal() {
         return runtime.block_on(plain::repeat(configuration, top.every));
     }
-    // Dials the nodes: nothing is connected before it is used.
+
+    // A lazy configuration connects only on first use, so start dialling now.
     let dialled = configuration.clone();
     runtime.spawn(async move { dialled.wait_connected().await });
     screen::run(configuration, top.every)

@@ -1,4 +1,4 @@
-//! The nodes as text, for pipes and scripts.
+//! Plain text output, for pipes and scripts.
 
 use std::io::{IsTerminal, Write, stdout};
 use std::pin::pin;
@@ -11,18 +11,19 @@ use tokio::time::{Instant, interval};
 
 use crate::view::{self, View};
 
-/// Prints one table when each node is connected or known not to be.
+/// Prints one table, as soon as every node is either connected or known to be unreachable.
 pub(crate) async fn once(configuration: &Configuration) -> std::io::Result<ExitCode> {
     let connected = configuration.wait_connected().await.is_ok();
     print(&table(configuration))?;
     Ok(if connected { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
-/// Prints a table at each interval, until it is interrupted or nobody reads any more.
+/// Prints a table at each interval, until Ctrl-C is pressed or the output pipe is closed.
 pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> std::io::Result<ExitCode> {
     let _ = configuration.wait_connected().await;
+
     let (start, mut ticks) = (Instant::now(), interval(every));
-    // One listener for all tables, so that it also hears a Ctrl-C while a table is printed.
+    // Reuse one signal listener, so that a Ctrl-C is not lost while a table is being printed.
     let mut interrupted = pin!(ctrl_c());
     loop {
         tokio::select! {
@@ -30,9 +31,11 @@ pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> st
             _ = &mut interrupted => return Ok(ExitCode::SUCCESS),
             _ = ticks.tick() => {}
         }
+
         let up = configuration.iter().filter(|node| node.state() == NodeState::Connected).count();
         let (after, size) = (start.elapsed().as_secs_f64(), configuration.len());
         let text = format!("after {after:.1} s, {up} of {size} nodes connected\n{}\n", table(configuration));
+
         match print(&text) {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
             printed => printed?,
@@ -40,17 +43,20 @@ pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> st
     }
 }
 
-/// On a terminal, the columns that fit. Otherwise all of them, with one line for each node.
+/// Formats the table. A terminal gets only the columns that fit. Other outputs get all columns, with one line
+/// per node.
 fn table(configuration: &Configuration) -> String {
     let (stats, causes) = (configuration.stats(), view::connect_errors(configuration));
+
     if stdout().is_terminal() {
         let mut view = View::new(configuration.len());
         view.look(&stats);
         view.set_connect_errors(causes);
         return view.text(common::output::width());
     }
+
     let mut lines: Vec<_> = stats.to_string().lines().map(common::advice::for_operators).collect();
-    // The last column is the error.
+    // Add each connect error to the last column, which contains the node's last error or `-`.
     for (line, node) in lines.iter_mut().skip(1).zip(&stats.nodes) {
         if let Some(cause) = causes.get(&node.id) {
             *line = line.strip_suffix('-').map_or_else(|| format!("{line}: "), str::to_owned) + cause;

@@ -1,4 +1,4 @@
-//! Calls of a method of each node, at a rate.
+//! Calls a method on each node at a fixed rate.
 
 use std::time::Duration;
 
@@ -7,11 +7,13 @@ use gorums::{Configuration, Node};
 use tokio::runtime::Runtime;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Calls `method` of each node so many times a second, until the nodes are closed.
+/// Starts calling `method` on each node `rate` times per second, until the configuration is closed.
 pub(crate) fn start(runtime: &Runtime, configuration: &Configuration, method: &str, rate: u32) {
-    // Once in the life of the program: methods are known when one is compiled, except to tools like this one.
+    // Methods are normally statics, but this one is known only at run time. It is leaked only once per
+    // process.
     let name: &'static str = Box::leak(method.to_owned().into_boxed_str());
     let method: &'static Method<(), ()> = Box::leak(Box::new(Method::prost(name, CallType::Rpc)));
+
     for node in configuration {
         runtime.spawn(call(node.clone(), method, Duration::from_secs(1) / rate));
     }
@@ -19,12 +21,13 @@ pub(crate) fn start(runtime: &Runtime, configuration: &Configuration, method: &s
 
 async fn call(node: Node, method: &'static Method<(), ()>, every: Duration) {
     let mut ticks = interval(every);
-    // A node that hangs gets no more calls in one go when it comes back.
+    // Skip missed ticks, instead of catching up with a burst of calls.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     while node.state() != gorums::NodeState::Closed {
         ticks.tick().await;
         let reply = NodeTarget::rpc(&node, method, ()).send();
-        // What becomes of it is seen in the counters of the node. A slow one is not waited for.
+        // Do not wait for the reply. The outcome shows up in the node's counters.
         tokio::spawn(reply);
     }
 }

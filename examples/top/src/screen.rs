@@ -1,4 +1,4 @@
-//! The terminal: draws the view at each interval, and listens to keys.
+//! The interactive terminal UI, which redraws the view at each interval and handles key presses.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers
 
 use crate::view::{View, connect_errors};
 
-/// Shows the nodes until somebody has enough of it. The terminal is as before when this returns, or panics.
+/// Shows the nodes until the user quits. Restores the terminal on return or panic.
 pub(crate) fn run(configuration: &Configuration, every: Duration) -> std::io::Result<ExitCode> {
     let mut terminal = ratatui::try_init()?;
     let shown = show(&mut terminal, configuration, every);
@@ -26,9 +26,12 @@ fn show(
     loop {
         view.look(&configuration.stats());
         view.set_connect_errors(connect_errors(configuration));
+
+        // Until the next update, redraw after every event, such as a resize.
         let next = Instant::now() + every;
         loop {
             terminal.draw(|frame| view.draw(frame, frame.area()))?;
+
             let left = next.saturating_duration_since(Instant::now());
             if left.is_zero() || !event::poll(left)? {
                 break;

@@ -1,4 +1,4 @@
-//! What is shown of a configuration: a row for each node, with its latest latencies as bars.
+//! Renders a configuration as a table, with one row per node and a sparkline of its recent latencies.
 
 mod layout;
 
@@ -17,10 +17,10 @@ use ratatui::widgets::{Block, Paragraph, Wrap};
 use self::layout::Row;
 use crate::history::History;
 
-/// The number of bars of each node.
+/// The number of bars in each node's sparkline.
 const BARS: usize = 10;
 
-/// A configuration over time.
+/// A configuration's latest statistics, and each node's latency history.
 #[derive(Debug)]
 pub(crate) struct View {
     latest: Option<ConfigurationStats>,
@@ -29,7 +29,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// A view of so many nodes.
+    /// Creates an empty view for the given number of nodes.
     pub(crate) fn new(nodes: usize) -> Self {
         Self {
             latest: None,
@@ -38,7 +38,7 @@ impl View {
         }
     }
 
-    /// Takes in how the nodes are now.
+    /// Records a new snapshot of the configuration's statistics.
     pub(crate) fn look(&mut self, stats: &ConfigurationStats) {
         for (history, node) in self.histories.iter_mut().zip(&stats.nodes) {
             history.push(latency(node).filter(|_| node.state == NodeState::Connected));
@@ -46,25 +46,30 @@ impl View {
         self.latest = Some(stats.clone());
     }
 
-    /// Sets why nodes are unreachable, from [`connect_errors`].
+    /// Sets the reasons why nodes are unreachable, as returned by [`connect_errors`].
     pub(crate) fn set_connect_errors(&mut self, errors: BTreeMap<NodeId, String>) {
         self.connect_errors = errors;
     }
 
-    /// Draws what was seen last: the table, and the errors below it.
+    /// Draws the latest snapshot: the table, with the errors below it.
     pub(crate) fn draw(&self, frame: &mut Frame<'_>, area: Rect) {
         let Some(stats) = &self.latest else { return };
         let block = Block::bordered().title(title(stats)).title_bottom(" q to quit ");
         let inner = block.inner(area);
+
         let (table, hidden) = layout::table(self.rows(), inner.width.into());
         let errors: Vec<_> = self.errors().map(Line::from).collect();
-        // A long table leaves a third of the screen to the errors.
+
+        // If there are errors, reserve a third of the screen for them.
         let room = if errors.is_empty() { inner.height } else { inner.height - inner.height / 3 };
         let height = table.len().min(room.into());
+
+        // The bottom line lists the rows and columns that do not fit.
         let hidden_rows = (table.len() > height).then(|| format!("{} nodes", table.len() - height));
         let hidden: Vec<_> = hidden_rows.as_deref().into_iter().chain(hidden).collect();
         let note =
             if hidden.is_empty() { String::new() } else { format!(" no room for {} ", hidden.join(", ")) };
+
         let [above, below] =
             Layout::vertical([Constraint::Length(height as u16), Constraint::Fill(1)]).areas(inner);
         frame.render_widget(block.title_bottom(note), area);
@@ -72,7 +77,7 @@ impl View {
         frame.render_widget(Paragraph::new(errors).wrap(Wrap { trim: true }).style(Color::Yellow), below);
     }
 
-    /// The same as plain lines, for a terminal of this width.
+    /// Formats the table and the errors as plain text, for a terminal of the given width.
     pub(crate) fn text(&self, width: u16) -> String {
         let (table, _) = layout::table(self.rows(), width.into());
         table.iter().map(ToString::to_string).chain(self.errors()).collect::<Vec<_>>().join("\n")
@@ -83,12 +88,12 @@ impl View {
     }
 
     fn rows(&self) -> Vec<Row> {
-        // All nodes have one scale, so that a slow one is seen as such.
+        // All nodes share one scale, so that a slow node stands out.
         let longest = self.histories.iter().map(History::longest).max().unwrap_or_default();
         self.nodes().zip(&self.histories).map(|(node, history)| row(node, history, longest)).collect()
     }
 
-    /// Why nodes are unreachable, and then the last errors of the others.
+    /// Returns the connect errors of the unreachable nodes, followed by the other nodes' last errors.
     fn errors(&self) -> impl Iterator<Item = String> {
         let others = self.nodes().filter(|node| !self.connect_errors.contains_key(&node.id));
         let past = others.filter_map(|node| {
@@ -98,7 +103,7 @@ impl View {
     }
 }
 
-/// Says for each unreachable node why it is.
+/// Describes why each unreachable node cannot be reached.
 pub(crate) fn connect_errors(configuration: &Configuration) -> BTreeMap<NodeId, String> {
     configuration.iter().filter_map(|node| Some((node.id(), describe(&*node.connect_error()?)))).collect()
 }
@@ -113,7 +118,7 @@ fn title(stats: &ConfigurationStats) -> Line<'static> {
     ])
 }
 
-/// That of calls, if there were any; else that of pings.
+/// Returns the node's call latency, or its ping latency if there have been no calls.
 fn latency(node: &NodeReport) -> Option<Duration> {
     node.stats.latency.or(node.stats.ping)
 }
@@ -126,6 +131,7 @@ fn row(node: &NodeReport, history: &History, longest: Duration) -> Row {
         NodeState::Closed => ("closed", Color::DarkGray),
         _ => ("idle", Color::Yellow),
     };
+
     let queue = node.stats.queue;
     let waiting = if queue.queued == 0 {
         "-".to_owned()
@@ -134,6 +140,7 @@ fn row(node: &NodeReport, history: &History, longest: Duration) -> Row {
     };
     let wait = Some(node.stats.wait).filter(|wait| !wait.is_zero());
     let worry = |bad: bool| if bad { Style::from(Color::Red) } else { Style::new() };
+
     [
         Span::from(node.id.to_string()),
         Span::from(node.address.clone()),
@@ -174,10 +181,11 @@ mod tests {
 
     use super::*;
 
-    /// What is on a screen of this size.
+    /// Draws the view on a screen of the given size, and returns the screen's lines.
     fn drawn(view: &View, width: u16, height: u16) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
         terminal.draw(|frame| view.draw(frame, frame.area())).unwrap();
+
         let buffer = terminal.backend().buffer();
         let row = |y| (0..width).map(|x| buffer[(x, y)].symbol()).collect();
         (0..height).map(row).collect()
@@ -186,10 +194,12 @@ mod tests {
     fn stats(configuration: &Configuration) -> ConfigurationStats {
         let mut stats = configuration.stats();
         stats.pending = 7;
+
         stats.nodes[0].state = NodeState::Connected;
         stats.nodes[0].stats.ping = Some(Duration::from_micros(80));
         stats.nodes[0].stats.latency = Some(Duration::from_micros(120));
         stats.nodes[0].stats.wait = Duration::from_millis(750);
+
         stats.nodes[1].state = NodeState::Unreachable;
         stats.nodes[1].stats.queue.queued = 17;
         stats.nodes[1].stats.queue.queued_bytes = 2_120;
@@ -207,6 +217,7 @@ mod tests {
             view.look(&stats(&configuration));
         }
         let screen = drawn(&view, 170, 6);
+
         assert!(screen[0].contains("gorums 1 of 2 nodes connected, 7 calls in flight"), "{screen:#?}");
         for text in ["1    10.0.0.1:80", "connected", "120 µs", "███ ", "750.0 ms"] {
             assert!(screen[2].contains(text), "{text}: {screen:#?}");
@@ -215,6 +226,7 @@ mod tests {
             assert!(screen[3].contains(text), "{text}: {screen:#?}");
         }
         assert!(screen[4].contains("node 2, last error: the connection broke after"), "{screen:#?}");
+
         configuration.close().await;
     }
 
@@ -226,6 +238,7 @@ mod tests {
         let mut view = View::new(2);
         view.look(&stats);
         view.set_connect_errors([(stats.nodes[1].id, "a long cause ".repeat(9) + "ends here")].into());
+
         let words = |width| -> Vec<String> {
             drawn(&view, width, 24)[1..4]
                 .concat()
@@ -239,6 +252,7 @@ mod tests {
             assert!(words(width).iter().all(|word| whole.contains(word)), "{:#?}", drawn(&view, width, 24));
         }
         let screen = drawn(&view, 80, 24).join("\n");
+
         for text in
             [nodes[1], "unreachable", "120 µs", "17 (2 KiB)", "123456789012", "ends here", "no room for"]
         {
@@ -246,17 +260,19 @@ mod tests {
         }
     }
 
-    /// Whatever the terminal is, it is drawn.
+    /// Drawing must not panic, however small the terminal is.
     #[tokio::test]
     async fn small_screens_and_many_nodes() {
         let addresses = (1..=100).map(|node| format!("10.0.0.{node}:80"));
         let configuration = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
         let mut view = View::new(100);
+
         for (width, height) in [(1, 1), (10, 3), (80, 24), (300, 200)] {
             drawn(&view, width, height);
             view.look(&configuration.stats());
             drawn(&view, width, height);
         }
+
         configuration.close().await;
     }
 }

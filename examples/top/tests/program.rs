@@ -1,4 +1,4 @@
-//! The program, as it is used in scripts.
+//! Runs the `gorums top` binary as a script would, without a terminal.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::process::{Output, Stdio};
@@ -10,6 +10,7 @@ use gorums::{Server, ServerContext, ServerHandle, Status};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
+
 
 #[gorums::service(package = "test")]
 trait Echo {
@@ -51,9 +52,11 @@ async fn run(mut command: Command) -> (Output, String) {
 #[tokio::test]
 async fn once_tells_by_its_exit_code_whether_all_are_there() {
     let (addresses, handles) = servers().await;
+
     let (output, table) = run(top(&addresses, &["--once"])).await;
     assert!(output.status.success(), "{output:?}");
     assert_eq!(table.matches(" connected ").count(), 3, "{table}");
+
     handles[1].shutdown().await;
     let (output, table) = run(top(&addresses, &["--once"])).await;
     assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -70,7 +73,8 @@ async fn a_pipe_gets_tables_until_nobody_reads() {
     let more = ["--every", "50ms", "--method", "test.Echo.Echo", "--rate", "1000"];
     let mut child = top(&addresses, &more).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    // Calls are counted, so the tables are live: a later one has a latency.
+
+    // The tables are live, so node 3 eventually shows a latency and some sent requests.
     let live = async {
         while let Some(line) = lines.next_line().await.unwrap() {
             let cells: Vec<_> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
@@ -81,6 +85,7 @@ async fn a_pipe_gets_tables_until_nobody_reads() {
         panic!("it has ended");
     };
     timeout(Duration::from_secs(60), live).await.unwrap();
+
     drop(lines);
     assert!(timeout(Duration::from_secs(60), child.wait()).await.unwrap().unwrap().success());
 }
@@ -95,10 +100,12 @@ async fn nodes_with_ids_and_tls_are_reached_or_their_row_says_why_not() {
     let closed = common::processes::free_addresses(1).unwrap().remove(0);
     let nodes = [format!("7={}", server.local_addr()), format!("9={closed}")];
     tokio::spawn(server.serve());
+
     for (options, expected) in [(&client[..], " connected "), (&[], "give --tls-ca")] {
         let mut command = top(&nodes, &["--once"]);
         command.args(options);
         let (_, table) = run(command).await;
+
         let rows: Vec<_> = table.lines().skip(1).collect();
         assert!(rows.len() == 2 && rows[0].starts_with("7 ") && rows[0].contains(expected), "{table}");
         assert!(rows[1].starts_with("9 ") && rows[1].contains("refused"), "{table}");
@@ -117,6 +124,7 @@ async fn mistakes_are_explained() {
         command.args(&arguments);
         let (output, _) = run(command).await;
         let text = String::from_utf8(output.stderr).unwrap();
+
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {text}");
         assert!(text.contains(said), "{arguments:?}: {text}");
     }

@@ -1,4 +1,5 @@
-//! Fits the table into a terminal. A column is shown whole or not at all, so no number is ever cut.
+//! Fits the table into a terminal. A column is either shown in full or hidden, so no number is ever
+//! truncated.
 
 use ratatui::style::Modifier;
 use ratatui::text::{Line, Span};
@@ -24,8 +25,10 @@ pub(super) type Row = [Span<'static>; COLUMNS.len()];
 /// Returns the headings and rows as lines of at most `width` characters, and the headings of the hidden columns.
 pub(super) fn table(mut rows: Vec<Row>, width: usize) -> (Vec<Line<'static>>, Vec<&'static str>) {
     rows.insert(0, COLUMNS.map(|(heading, _)| Span::styled(heading, Modifier::BOLD)));
+
     let mut by_rank: Vec<_> = (0..COLUMNS.len()).collect();
     by_rank.sort_by_key(|column| COLUMNS[*column].1);
+
     // Each width includes a gap, which the last column does not need.
     let (mut widths, mut left) = ([None; COLUMNS.len()], width + 1);
     for column in by_rank {
@@ -35,6 +38,7 @@ pub(super) fn table(mut rows: Vec<Row>, width: usize) -> (Vec<Line<'static>>, Ve
             left -= needed;
         }
     }
+
     let line = |row: Row| {
         let cells = row.into_iter().zip(widths).filter_map(|(cell, width)| {
             let padding = Span::raw(" ".repeat(width? - cell.width()));
@@ -44,6 +48,7 @@ pub(super) fn table(mut rows: Vec<Row>, width: usize) -> (Vec<Line<'static>>, Ve
         line.spans.pop();
         line
     };
+
     let hidden =
         COLUMNS.iter().zip(widths).filter(|(_, width)| width.is_none()).map(|((heading, _), _)| *heading);
     (rows.into_iter().map(line).collect(), hidden.collect())
