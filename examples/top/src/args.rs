@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use common::TlsOptions;
 
 /// The minimum time that a node gets to answer a ping or a call.
-pub(crate) const LEAST_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tools for gorums nodes.
 #[derive(Debug, Parser)]
@@ -50,14 +50,15 @@ pub(crate) struct Top {
 
 /// Parses a duration such as `500ms` or `2s`, which must be between 50 ms and one hour.
 fn interval(text: &str) -> Result<Duration, String> {
-    let bad = || format!("`{text}` is not a valid time: use a value from 50ms to 3600s, such as 500ms or 2s");
-    let (number, unit) = match text.strip_suffix("ms") {
+    let invalid =
+        || format!("`{text}` is not a valid time: use a value from 50ms to 3600s, such as 500ms or 2s");
+    let (number, millis_per_unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 1),
-        None => (text.strip_suffix('s').ok_or_else(bad)?, 1_000),
+        None => (text.strip_suffix('s').ok_or_else(invalid)?, 1_000),
     };
 
-    let millis = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    let millis = millis.filter(|millis| (50..=3_600_000).contains(millis)).ok_or_else(bad)?;
+    let millis = number.parse::<u64>().ok().and_then(|number| number.checked_mul(millis_per_unit));
+    let millis = millis.filter(|millis| (50..=3_600_000).contains(millis)).ok_or_else(invalid)?;
     Ok(Duration::from_millis(millis))
 }
 
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intervals() {
+    fn parses_and_validates_intervals() {
         assert_eq!(interval("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(interval("2s"), Ok(Duration::from_secs(2)));
 

@@ -35,8 +35,8 @@ impl History {
         let hidden = self.values.len().saturating_sub(width);
         let bar = |value: &Option<Duration>| {
             let Some(value) = value else { return ' ' };
-            let part = value.as_secs_f64() / longest.as_secs_f64().max(f64::MIN_POSITIVE);
-            let level = (1..8_u8).take_while(|&level| part * 8.0 > f64::from(level)).count();
+            let fraction = value.as_secs_f64() / longest.as_secs_f64().max(f64::MIN_POSITIVE);
+            let level = (1..8_u8).take_while(|&level| fraction * 8.0 > f64::from(level)).count();
             BARS[level]
         };
         self.values.iter().skip(hidden).map(bar).collect()
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_for_each_value_and_a_gap_for_none() {
+    fn renders_values_as_bars_and_missing_values_as_gaps() {
         let mut history = History::new(4);
         for value in [Some(99), Some(1), Some(8), None, Some(4)] {
             history.push(value.map(Duration::from_millis));
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_shown_before_the_first_value() {
+    fn renders_empty_history_and_zero_latency() {
         let mut history = History::new(4);
         assert_eq!(history.bars(4, history.longest()), "");
 

@@ -41,15 +41,17 @@ fn run(top: &Top) -> Result<ExitCode, Box<dyn std::error::Error>> {
 }
 
 fn configure(top: &Top) -> Result<Configuration, Box<dyn std::error::Error>> {
-    let builder = Tls::connector(top.tls.tls()?.as_ref())?(Configuration::builder())
-        .keepalive(top.every, top.every.max(args::LEAST_PATIENCE))
-        .timeout(args::LEAST_PATIENCE);
+    let apply_tls = Tls::connector(top.tls.tls()?.as_ref())?;
+    let builder = apply_tls(Configuration::builder())
+        .keepalive(top.every, top.every.max(args::MIN_TIMEOUT))
+        .timeout(args::MIN_TIMEOUT);
 
     // If no ids are given, accept whichever node answers at each address.
     let builder = if top.nodes.iter().all(|(id, _)| id.is_none()) {
         builder.nodes(top.nodes.iter().map(|(_, address)| address))
     } else {
-        builder.node_map((1..).zip(&top.nodes).map(|(place, (id, address))| (id.unwrap_or(place), address)))
+        let nodes = (1..).zip(&top.nodes).map(|(position, (id, address))| (id.unwrap_or(position), address));
+        builder.node_map(nodes)
     };
     Ok(builder.connect_lazy()?)
 }

@@ -22,7 +22,8 @@ pub(crate) async fn once(configuration: &Configuration) -> std::io::Result<ExitC
 pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> std::io::Result<ExitCode> {
     let _ = configuration.wait_connected().await;
 
-    let (start, mut ticks) = (Instant::now(), interval(every));
+    let start = Instant::now();
+    let mut ticks = interval(every);
     // Reuse one signal listener, so that a Ctrl-C is not lost while a table is being printed.
     let mut interrupted = pin!(ctrl_c());
     loop {
@@ -32,9 +33,13 @@ pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> st
             _ = ticks.tick() => {}
         }
 
-        let up = configuration.iter().filter(|node| node.state() == NodeState::Connected).count();
-        let (after, size) = (start.elapsed().as_secs_f64(), configuration.len());
-        let text = format!("after {after:.1} s, {up} of {size} nodes connected\n{}\n", table(configuration));
+        let connected = configuration.iter().filter(|node| node.state() == NodeState::Connected).count();
+        let elapsed = start.elapsed().as_secs_f64();
+        let size = configuration.len();
+        let text = format!(
+            "after {elapsed:.1} s, {connected} of {size} nodes connected\n{}\n",
+            table(configuration)
+        );
 
         match print(&text) {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
@@ -46,11 +51,12 @@ pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> st
 /// Formats the table. A terminal gets only the columns that fit. Other outputs get all columns, with one line
 /// per node.
 fn table(configuration: &Configuration) -> String {
-    let (stats, causes) = (configuration.stats(), view::connect_errors(configuration));
+    let stats = configuration.stats();
+    let causes = view::connect_errors(configuration);
 
     if stdout().is_terminal() {
         let mut view = View::new(configuration.len());
-        view.look(&stats);
+        view.update(&stats);
         view.set_connect_errors(causes);
         return view.text(common::output::width());
     }

@@ -12,9 +12,9 @@ use crate::view::{View, connect_errors};
 /// Shows the nodes until the user quits. Restores the terminal on return or panic.
 pub(crate) fn run(configuration: &Configuration, every: Duration) -> std::io::Result<ExitCode> {
     let mut terminal = ratatui::try_init()?;
-    let shown = show(&mut terminal, configuration, every);
+    let result = show(&mut terminal, configuration, every);
     ratatui::restore();
-    shown.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 fn show(
@@ -24,29 +24,27 @@ fn show(
 ) -> std::io::Result<()> {
     let mut view = View::new(configuration.len());
     loop {
-        view.look(&configuration.stats());
+        view.update(&configuration.stats());
         view.set_connect_errors(connect_errors(configuration));
 
         // Until the next update, redraw after every event, such as a resize.
-        let next = Instant::now() + every;
+        let next_update = Instant::now() + every;
         loop {
             terminal.draw(|frame| view.draw(frame, frame.area()))?;
 
-            let left = next.saturating_duration_since(Instant::now());
-            if left.is_zero() || !event::poll(left)? {
+            let remaining = next_update.saturating_duration_since(Instant::now());
+            if remaining.is_zero() || !event::poll(remaining)? {
                 break;
             }
-            if is_end(&event::read()?) {
+            if is_quit_key(&event::read()?) {
                 return Ok(());
             }
         }
     }
 }
 
-fn is_end(event: &Event) -> bool {
+fn is_quit_key(event: &Event) -> bool {
     let Event::Key(key) = event else { return false };
-    let control = key.modifiers.contains(KeyModifiers::CONTROL);
-    key.kind == KeyEventKind::Press
-        && (matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
-            || control && key.code == KeyCode::Char('c'))
+    let is_ctrl_c = key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c');
+    key.kind == KeyEventKind::Press && (is_ctrl_c || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc))
 }

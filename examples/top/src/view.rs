@@ -39,7 +39,7 @@ impl View {
     }
 
     /// Records a new snapshot of the configuration's statistics.
-    pub(crate) fn look(&mut self, stats: &ConfigurationStats) {
+    pub(crate) fn update(&mut self, stats: &ConfigurationStats) {
         for (history, node) in self.histories.iter_mut().zip(&stats.nodes) {
             history.push(latency(node).filter(|_| node.state == NodeState::Connected));
         }
@@ -57,7 +57,7 @@ impl View {
         let block = Block::bordered().title(title(stats)).title_bottom(" q to quit ");
         let inner = block.inner(area);
 
-        let (table, hidden) = layout::table(self.rows(), inner.width.into());
+        let (table, hidden_columns) = layout::table(self.rows(), inner.width.into());
         let errors: Vec<_> = self.errors().map(Line::from).collect();
 
         // If there are errors, reserve a third of the screen for them.
@@ -66,7 +66,7 @@ impl View {
 
         // The bottom line lists the rows and columns that do not fit.
         let hidden_rows = (table.len() > height).then(|| format!("{} nodes", table.len() - height));
-        let hidden: Vec<_> = hidden_rows.as_deref().into_iter().chain(hidden).collect();
+        let hidden: Vec<_> = hidden_rows.as_deref().into_iter().chain(hidden_columns).collect();
         let note =
             if hidden.is_empty() { String::new() } else { format!(" no room for {} ", hidden.join(", ")) };
 
@@ -96,10 +96,11 @@ impl View {
     /// Returns the connect errors of the unreachable nodes, followed by the other nodes' last errors.
     fn errors(&self) -> impl Iterator<Item = String> {
         let others = self.nodes().filter(|node| !self.connect_errors.contains_key(&node.id));
-        let past = others.filter_map(|node| {
-            Some(for_operators(&format!("node {}, last error: {}", node.id, node.last_error.as_ref()?)))
+        let last_errors = others.filter_map(|node| {
+            let error = node.last_error.as_ref()?;
+            Some(for_operators(&format!("node {}, last error: {error}", node.id)))
         });
-        self.connect_errors.iter().map(|(id, cause)| format!("node {id}: {cause}")).chain(past)
+        self.connect_errors.iter().map(|(id, cause)| format!("node {id}: {cause}")).chain(last_errors)
     }
 }
 
@@ -139,7 +140,7 @@ fn row(node: &NodeReport, history: &History, longest: Duration) -> Row {
         format!("{} ({})", queue.queued, bytes(queue.queued_bytes))
     };
     let wait = Some(node.stats.wait).filter(|wait| !wait.is_zero());
-    let worry = |bad: bool| if bad { Style::from(Color::Red) } else { Style::new() };
+    let red_if = |is_bad: bool| if is_bad { Style::from(Color::Red) } else { Style::new() };
 
     [
         Span::from(node.id.to_string()),
@@ -149,10 +150,10 @@ fn row(node: &NodeReport, history: &History, longest: Duration) -> Row {
         Span::from(format!("{:BARS$}", history.bars(BARS, longest))).style(Color::Cyan),
         Span::from(node.stats.ping.map_or_else(|| "-".to_owned(), time)),
         Span::from(node.stats.window.map_or_else(|| "-".to_owned(), bytes)),
-        Span::from(waiting).style(worry(queue.queued > 0)),
-        Span::from(node.stats.missed.to_string()).style(worry(node.stats.missed > 0)),
-        Span::from(node.stats.refused.to_string()).style(worry(node.stats.refused > 0)),
-        Span::from(wait.map_or_else(|| "-".to_owned(), time)).style(worry(wait.is_some())),
+        Span::from(waiting).style(red_if(queue.queued > 0)),
+        Span::from(node.stats.missed.to_string()).style(red_if(node.stats.missed > 0)),
+        Span::from(node.stats.refused.to_string()).style(red_if(node.stats.refused > 0)),
+        Span::from(wait.map_or_else(|| "-".to_owned(), time)).style(red_if(wait.is_some())),
         Span::from(node.stats.connections.to_string()),
     ]
 }
@@ -182,7 +183,7 @@ mod tests {
     use super::*;
 
     /// Draws the view on a screen of the given size, and returns the screen's lines.
-    fn drawn(view: &View, width: u16, height: u16) -> Vec<String> {
+    fn render(view: &View, width: u16, height: u16) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
         terminal.draw(|frame| view.draw(frame, frame.area())).unwrap();
 
@@ -209,14 +210,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_row_for_each_node() {
+    async fn shows_one_row_per_node() {
         let configuration =
             Configuration::builder().nodes(["10.0.0.1:80", "10.0.0.2:80"]).connect_lazy().unwrap();
         let mut view = View::new(2);
         for _ in 0..3 {
-            view.look(&stats(&configuration));
+            view.update(&stats(&configuration));
         }
-        let screen = drawn(&view, 170, 6);
+        let screen = render(&view, 170, 6);
 
         assert!(screen[0].contains("gorums 1 of 2 nodes connected, 7 calls in flight"), "{screen:#?}");
         for text in ["1    10.0.0.1:80", "connected", "120 µs", "███ ", "750.0 ms"] {
@@ -231,27 +232,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_narrow_screen_cuts_no_cell_and_shows_the_whole_cause() {
+    async fn narrow_screen_does_not_truncate_cells_or_errors() {
         let nodes = ["192.168.100.101:18080", "192.168.100.102:18080"];
         let mut stats = stats(&Configuration::builder().nodes(nodes).connect_lazy().unwrap());
         stats.nodes[1].stats.missed = 123_456_789_012;
         let mut view = View::new(2);
-        view.look(&stats);
+        view.update(&stats);
         view.set_connect_errors([(stats.nodes[1].id, "a long cause ".repeat(9) + "ends here")].into());
 
         let words = |width| -> Vec<String> {
-            drawn(&view, width, 24)[1..4]
+            render(&view, width, 24)[1..4]
                 .concat()
                 .replace('│', " ")
                 .split_whitespace()
                 .map(str::to_owned)
                 .collect()
         };
-        let whole = words(200);
+        let all_words = words(200);
         for width in 10..130 {
-            assert!(words(width).iter().all(|word| whole.contains(word)), "{:#?}", drawn(&view, width, 24));
+            assert!(
+                words(width).iter().all(|word| all_words.contains(word)),
+                "{:#?}",
+                render(&view, width, 24)
+            );
         }
-        let screen = drawn(&view, 80, 24).join("\n");
+        let screen = render(&view, 80, 24).join("\n");
 
         for text in
             [nodes[1], "unreachable", "120 µs", "17 (2 KiB)", "123456789012", "ends here", "no room for"]
@@ -262,15 +267,15 @@ mod tests {
 
     /// Drawing must not panic, however small the terminal is.
     #[tokio::test]
-    async fn small_screens_and_many_nodes() {
+    async fn draws_many_nodes_at_any_screen_size() {
         let addresses = (1..=100).map(|node| format!("10.0.0.{node}:80"));
         let configuration = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
         let mut view = View::new(100);
 
         for (width, height) in [(1, 1), (10, 3), (80, 24), (300, 200)] {
-            drawn(&view, width, height);
-            view.look(&configuration.stats());
-            drawn(&view, width, height);
+            render(&view, width, height);
+            view.update(&configuration.stats());
+            render(&view, width, height);
         }
 
         configuration.close().await;

@@ -1,6 +1,7 @@
 //! Runs the `gorums top` binary as a script would, without a terminal.
 #![allow(missing_docs, clippy::unwrap_used)]
 
+use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+const LATENCY_COLUMN: usize = 3;
+const SENT_COLUMN: usize = 8;
 
 #[gorums::service(package = "test")]
 trait Echo {
@@ -27,7 +30,8 @@ impl Echo for Node {
 }
 
 async fn servers() -> (Vec<String>, Vec<ServerHandle>) {
-    let (mut addresses, mut handles) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut handles = Vec::new();
     for _ in 0..3 {
         let server = Server::builder().add_service(EchoServer::new(Node)).bind("127.0.0.1:0").await.unwrap();
         addresses.push(server.local_addr().to_string());
@@ -37,9 +41,9 @@ async fn servers() -> (Vec<String>, Vec<ServerHandle>) {
     (addresses, handles)
 }
 
-fn top(addresses: &[String], more: &[&str]) -> Command {
+fn top(addresses: &[String], options: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_gorums"));
-    command.arg("top").arg(addresses.join(",")).args(more).kill_on_drop(true);
+    command.arg("top").arg(addresses.join(",")).args(options).kill_on_drop(true);
     command
 }
 
@@ -50,7 +54,7 @@ async fn run(mut command: Command) -> (Output, String) {
 }
 
 #[tokio::test]
-async fn once_tells_by_its_exit_code_whether_all_are_there() {
+async fn once_exits_with_1_if_a_node_is_unreachable() {
     let (addresses, handles) = servers().await;
 
     let (output, table) = run(top(&addresses, &["--once"])).await;
@@ -60,61 +64,66 @@ async fn once_tells_by_its_exit_code_whether_all_are_there() {
     handles[1].shutdown().await;
     let (output, table) = run(top(&addresses, &["--once"])).await;
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert_eq!(
-        (table.matches(" connected ").count(), table.matches(" unreachable ").count()),
-        (2, 1),
-        "{table}"
-    );
+    assert_eq!(table.matches(" connected ").count(), 2, "{table}");
+    assert_eq!(table.matches(" unreachable ").count(), 1, "{table}");
 }
 
 #[tokio::test]
-async fn a_pipe_gets_tables_until_nobody_reads() {
+async fn prints_tables_until_pipe_is_closed() {
     let (addresses, _handles) = servers().await;
-    let more = ["--every", "50ms", "--method", "test.Echo.Echo", "--rate", "1000"];
-    let mut child = top(&addresses, &more).stdout(Stdio::piped()).spawn().unwrap();
+    let options = ["--every", "50ms", "--method", "test.Echo.Echo", "--rate", "1000"];
+    let mut child = top(&addresses, &options).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
 
     // The tables are live, so node 3 eventually shows a latency and some sent requests.
-    let live = async {
+    let shows_calls = async {
         while let Some(line) = lines.next_line().await.unwrap() {
             let cells: Vec<_> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
-            if cells.first() == Some(&"3") && cells[3] != "-" && cells[8] != "0" {
+            if cells.first() == Some(&"3") && cells[LATENCY_COLUMN] != "-" && cells[SENT_COLUMN] != "0" {
                 return;
             }
         }
-        panic!("it has ended");
+        panic!("the program exited early");
     };
-    timeout(Duration::from_secs(60), live).await.unwrap();
+    timeout(Duration::from_secs(60), shows_calls).await.unwrap();
 
     drop(lines);
-    assert!(timeout(Duration::from_secs(60), child.wait()).await.unwrap().unwrap().success());
+    let status = timeout(Duration::from_secs(60), child.wait()).await.unwrap().unwrap();
+    assert!(status.success());
 }
 
 #[tokio::test]
-async fn nodes_with_ids_and_tls_are_reached_or_their_row_says_why_not() {
+async fn connects_with_ids_and_tls_or_shows_the_cause() {
     let directory = Directory::new(None, "top");
     let issuer = Certificates::new(directory.path());
-    let (own, client) = (issuer.options("node", Some(7)), issuer.options("client", None));
-    let tls = Tls::new((&own[1]).into(), Some(((&own[3]).into(), (&own[5]).into())));
+    let node_options = issuer.options("node", Some(7));
+    let client_options = issuer.options("client", None);
+
+    // The options alternate between flags and their paths.
+    let [ca, certificate, key] = [1, 3, 5].map(|index| PathBuf::from(&node_options[index]));
+    let tls = Tls::new(ca, Some((certificate, key)));
     let server = tls.accept(Server::builder()).unwrap().bind("127.0.0.1:0").await.unwrap();
     let closed = common::processes::free_addresses(1).unwrap().remove(0);
     let nodes = [format!("7={}", server.local_addr()), format!("9={closed}")];
     tokio::spawn(server.serve());
 
-    for (options, expected) in [(&client[..], " connected "), (&[], "give --tls-ca")] {
+    for (options, expected) in [(&client_options[..], " connected "), (&[], "give --tls-ca")] {
         let mut command = top(&nodes, &["--once"]);
         command.args(options);
         let (_, table) = run(command).await;
 
         let rows: Vec<_> = table.lines().skip(1).collect();
-        assert!(rows.len() == 2 && rows[0].starts_with("7 ") && rows[0].contains(expected), "{table}");
-        assert!(rows[1].starts_with("9 ") && rows[1].contains("refused"), "{table}");
+        assert_eq!(rows.len(), 2, "{table}");
+        assert!(rows[0].starts_with("7 "), "{table}");
+        assert!(rows[0].contains(expected), "{table}");
+        assert!(rows[1].starts_with("9 "), "{table}");
+        assert!(rows[1].contains("refused"), "{table}");
     }
 }
 
 #[tokio::test]
-async fn mistakes_are_explained() {
-    for (arguments, said) in [
+async fn invalid_arguments_are_explained() {
+    for (arguments, expected) in [
         (vec!["top"], "ADDRESS"),
         (vec!["top", "localhost"], "it has no port"),
         (vec!["top", "a:1", "--every", "soon"], "is not a valid time"),
@@ -126,6 +135,6 @@ async fn mistakes_are_explained() {
         let text = String::from_utf8(output.stderr).unwrap();
 
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {text}");
-        assert!(text.contains(said), "{arguments:?}: {text}");
+        assert!(text.contains(expected), "{arguments:?}: {text}");
     }
 }

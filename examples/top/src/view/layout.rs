@@ -30,12 +30,13 @@ pub(super) fn table(mut rows: Vec<Row>, width: usize) -> (Vec<Line<'static>>, Ve
     by_rank.sort_by_key(|column| COLUMNS[*column].1);
 
     // Each width includes a gap, which the last column does not need.
-    let (mut widths, mut left) = ([None; COLUMNS.len()], width + 1);
+    let mut widths = [None; COLUMNS.len()];
+    let mut remaining = width + 1;
     for column in by_rank {
         let needed = rows.iter().map(|row| row[column].width()).max().unwrap_or(0) + 1;
-        if needed <= left {
+        if needed <= remaining {
             widths[column] = Some(needed);
-            left -= needed;
+            remaining -= needed;
         }
     }
 

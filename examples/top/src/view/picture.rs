@@ -14,7 +14,8 @@ use super::*;
 const WIDTH: u16 = 100;
 const HEIGHT: u16 = 8;
 // The size of one character, in pixels.
-const CELL: (f64, f64) = (7.8, 18.0);
+const CELL_WIDTH: f64 = 7.8;
+const CELL_HEIGHT: f64 = 18.0;
 
 fn color(cell: &Cell) -> &'static str {
     match cell.fg {
@@ -27,7 +28,8 @@ fn color(cell: &Cell) -> &'static str {
 }
 
 fn svg(buffer: &Buffer) -> String {
-    let (width, height) = (f64::from(WIDTH) * CELL.0 + 20.0, f64::from(HEIGHT) * CELL.1 + 20.0);
+    let width = f64::from(WIDTH) * CELL_WIDTH + 20.0;
+    let height = f64::from(HEIGHT) * CELL_HEIGHT + 20.0;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" font-family=\"monospace\" \
          font-size=\"13\">\n<title>gorums top: three nodes, one of them unreachable</title>\n<rect width=\"100%\" height=\"100%\" rx=\"6\" fill=\"#0d1117\"/>\n"
@@ -38,18 +40,19 @@ fn svg(buffer: &Buffer) -> String {
         while x < WIDTH {
             // Position each word separately, so that the columns line up in any font.
             let fill = color(&buffer[(x, y)]);
-            let belongs = |cell: &&Cell| color(cell) == fill && cell.symbol() != " ";
+            let is_in_word = |cell: &&Cell| color(cell) == fill && cell.symbol() != " ";
             let word: String =
-                (x..WIDTH).map(|x| &buffer[(x, y)]).take_while(belongs).map(Cell::symbol).collect();
+                (x..WIDTH).map(|x| &buffer[(x, y)]).take_while(is_in_word).map(Cell::symbol).collect();
             let length = word.chars().count() as u16;
 
             if length > 0 {
-                let (left, down) = (10.0 + f64::from(x) * CELL.0, 24.0 + f64::from(y) * CELL.1);
-                let (wide, text) =
-                    (f64::from(length) * CELL.0, word.replace('&', "&amp;").replace('<', "&lt;"));
+                let left = 10.0 + f64::from(x) * CELL_WIDTH;
+                let baseline = 24.0 + f64::from(y) * CELL_HEIGHT;
+                let text_width = f64::from(length) * CELL_WIDTH;
+                let text = word.replace('&', "&amp;").replace('<', "&lt;");
                 let _ = writeln!(
                     svg,
-                    "<text x=\"{left:.1}\" y=\"{down:.1}\" fill=\"{fill}\" textLength=\"{wide:.1}\" \
+                    "<text x=\"{left:.1}\" y=\"{baseline:.1}\" fill=\"{fill}\" textLength=\"{text_width:.1}\" \
                      lengthAdjust=\"spacingAndGlyphs\">{text}</text>"
                 );
             }
@@ -60,7 +63,7 @@ fn svg(buffer: &Buffer) -> String {
 }
 
 #[tokio::test]
-async fn the_picture_of_the_guide_is_what_is_drawn() {
+async fn guide_screenshot_is_up_to_date() {
     let nodes = ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"];
     let configuration = Configuration::builder().nodes(nodes).connect_lazy().unwrap();
     let mut view = View::new(3);
@@ -69,7 +72,8 @@ async fn the_picture_of_the_guide_is_what_is_drawn() {
         let mut stats = configuration.stats();
         stats.pending = 7;
         for (index, node) in stats.nodes.iter_mut().enumerate() {
-            let (spread, base) = ((step * 7 + index as u64 * 5) % 11, 90 + 40 * index as u64);
+            let spread = (step * 7 + index as u64 * 5) % 11;
+            let base = 90 + 40 * index as u64;
             node.state = NodeState::Connected;
             node.stats.latency = Some(Duration::from_micros(base + spread * 9));
             node.stats.connections = 1;
@@ -77,10 +81,11 @@ async fn the_picture_of_the_guide_is_what_is_drawn() {
         if step > 15 {
             stats.nodes[2].state = NodeState::Unreachable;
             stats.nodes[2].last_error = Some(NodeErrorKind::ConnectionLost);
-            (stats.nodes[2].stats.queue.queued, stats.nodes[2].stats.queue.queued_bytes) = (17, 2_120);
+            stats.nodes[2].stats.queue.queued = 17;
+            stats.nodes[2].stats.queue.queued_bytes = 2_120;
             stats.nodes[2].stats.missed = 12;
         }
-        view.look(&stats);
+        view.update(&stats);
     }
 
     let mut terminal = Terminal::new(TestBackend::new(WIDTH, HEIGHT)).unwrap();
@@ -92,7 +97,7 @@ async fn the_picture_of_the_guide_is_what_is_drawn() {
         fs::write(&path, &drawn).unwrap();
     }
 
-    let kept = fs::read_to_string(&path).unwrap();
-    assert_eq!(kept, drawn, "see what has changed, then: BLESS=1 cargo test -p top");
+    let saved = fs::read_to_string(&path).unwrap();
+    assert_eq!(saved, drawn, "review the change, then run: BLESS=1 cargo test -p top");
     configuration.close().await;
 }
