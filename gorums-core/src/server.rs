@@ -1,6 +1,6 @@
-//! The server: offers the services of a node to the clients that connect to it.
+//! The server, which offers a node's services to the clients that connect to it.
 //!
-//! Its modules form layers, which ARCHITECTURE.md shows.
+//! See ARCHITECTURE.md for how these modules are layered.
 
 mod accept;
 mod builder;

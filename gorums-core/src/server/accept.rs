@@ -1,4 +1,4 @@
-//! From a listener to a running node stream: accepts connections, shakes hands, and opens streams.
+//! Accepts connections, performs their handshakes, and opens node streams on them.
 
 pub(crate) mod connection;
 mod failures;

@@ -1,4 +1,4 @@
-//! The builder of a server: its services, limits and hooks.
+//! The server builder, which configures services, limits and hooks.
 
 #[cfg(feature = "grpc")]
 mod grpc;
@@ -106,10 +106,12 @@ impl ServerBuilder {
         members: impl IntoIterator<Item = I>,
     ) -> Result<Self, ServerError> {
         let bad = |id| ServerError::BadId { id };
+
         let mut known = OrderedSet::default();
         for id in members {
             known.insert(member(id.number()).ok_or(bad(id.number()))?, ());
         }
+
         let own = member(own.number()).filter(|id| known.contains_key(id)).ok_or(bad(own.number()))?;
         self.membership = Membership { own: Some(own), known };
         Ok(self)
@@ -223,7 +225,7 @@ impl ServerBuilder {
     /// behind a request that is waiting for them.
     ///
     /// ```
-    /// // The disk gains nothing from more than four writers.
+    /// // More than four concurrent writers would not improve disk throughput.
     /// let server = gorums::Server::builder().max_concurrent_handlers("storage.Storage.Write", 4);
     /// ```
     #[must_use]

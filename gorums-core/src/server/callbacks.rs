@@ -1,4 +1,4 @@
-//! Services that a client offers to its nodes, for calls back; and nodes that are in this process.
+//! Serves callbacks from the nodes that a client has dialled, and calls to the local node.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use crate::server::tasks::{Counted, Tasks};
 use crate::transport::PeerCertificates;
 use crate::util::sync::Mutex;
 
-/// The address of a node in this process that nobody else can reach.
+/// The placeholder address of a local node that other processes cannot reach.
 pub(crate) const LOCAL: &str = "local";
 
 impl ConfigurationBuilder {
@@ -71,9 +71,9 @@ impl ConfigurationBuilder {
 #[derive(Clone)]
 pub(super) struct Offered {
     pub(super) services: Services,
-    /// The server of the same process, if it has one.
+    /// The registry of this process's server, if it has one.
     pub(super) registry: Option<Arc<Registry>>,
-    /// Present if the requests come over the configuration of a system.
+    /// Set if the requests arrive through a system's configuration.
     pub(super) drain: Option<Arc<Drain>>,
 }
 
@@ -82,7 +82,7 @@ impl Offered {
         Self { services: Services::new(methods), registry: None, drain: None }
     }
 
-    /// Handles the requests of a channel within the process.
+    /// Handles a channel's requests in-process.
     pub(super) fn serve_locally(&self, channel: Arc<Channel>) -> BoxFuture<'static, ()> {
         Box::pin(loopback::run(channel.clone(), self.handling(channel)))
     }
@@ -104,12 +104,12 @@ impl Callbacks for Offered {
     }
 }
 
-/// The requests that come over one channel.
+/// Handles the requests that arrive on one channel.
 struct ChannelHandling {
     offered: Offered,
     channel: Arc<Channel>,
     tasks: Tasks,
-    /// Cancelled when no request of the last stream will start any more.
+    /// Cancelled once every request on the most recent stream has had its turn.
     last: Mutex<Option<CancellationToken>>,
 }
 
@@ -133,6 +133,7 @@ impl Handling for ChannelHandling {
             self.tasks.clone(),
             self.offered.registry.clone(),
         );
+
         let dispatcher = Dispatcher::new(self.offered.services.clone(), session);
         let last = self.last.lock().replace(dispatcher.dispatched());
         Box::new(dispatcher.after(last))
@@ -144,7 +145,7 @@ impl Handling for ChannelHandling {
 
     fn end(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            // Requests for services that were never offered wait for ever: nobody waits for them.
+            // If the services were never offered, their requests can never finish, so do not wait for them.
             if self.offered.services.offered.is_cancelled() {
                 tokio::select! {
                     biased;
@@ -153,6 +154,7 @@ impl Handling for ChannelHandling {
                     () = self.channel.pool().abort_signal.token().cancelled() => {}
                 }
             }
+
             self.tasks.abort();
             self.tasks.wait().await;
         })

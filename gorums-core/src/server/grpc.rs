@@ -1,7 +1,8 @@
-//! Ordinary gRPC services, on the same port and the same connections as the node streams.
+//! Plain gRPC services, served on the same port and connections as node streams.
 //!
-//! A request that is not a node stream goes to the service that its path names, or else to the [gorums services](plain).
-//! Each call has a task of its own, which ends when the call, its connection or the server does.
+//! A request that is not a node stream is routed to the hosted service named in its path, or else to the
+//! [gorums services](plain). Each call runs in its own task, which ends when the call, its connection or the
+//! server does.
 
 mod body;
 mod call;
@@ -64,27 +65,27 @@ impl GrpcPeer {
     }
 }
 
-/// Starts a call of a service of any type, once the service is ready for it.
+/// A type-erased tonic service. Calling it waits until the service is ready, and then starts the call.
 type Hosted = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// The service that answers a call.
+/// The service that handles a call.
 pub(super) enum Route {
     Hosted(Hosted),
     Plain(Arc<PlainGrpc>),
 }
 
-/// The gRPC services of a server, by their names.
+/// A server's gRPC services, keyed by name.
 #[derive(Default)]
 pub(crate) struct GrpcServices {
     table: HashMap<&'static str, Hosted>,
-    /// Present if the gorums services answer gRPC, too.
+    /// Set if the gorums services also accept plain gRPC calls.
     pub(crate) plain: Option<Arc<PlainGrpc>>,
     #[cfg(feature = "health")]
     pub(crate) health: Option<Health>,
-    /// The descriptors that reflection shows, if it is offered.
+    /// The descriptors to serve, if reflection is enabled.
     #[cfg(feature = "reflection")]
     descriptors: Option<Vec<Vec<u8>>>,
-    /// The names of the services in those, once the server is built.
+    /// The names of the services in `descriptors`. Set when the server is built.
     #[cfg(feature = "reflection")]
     described: Option<Vec<String>>,
 }
@@ -109,7 +110,8 @@ impl GrpcServices {
         self.table.insert(S::NAME, Arc::new(call));
     }
 
-    /// Adds the health service, if it is offered. It has to be the last, as it knows the names of the others.
+    /// Adds the health service, if it is enabled. It must be added last, because it records the names of the
+    /// other services.
     #[cfg(feature = "health")]
     pub(super) fn add_health(
         &mut self,
@@ -133,7 +135,7 @@ impl GrpcServices {
         self.table.is_empty()
     }
 
-    /// The service that a path names.
+    /// Returns the service that handles `path`.
     pub(super) fn route(&self, path: &str) -> Option<Route> {
         let named = path.strip_prefix('/').and_then(|path| path.split_once('/'));
         match named.and_then(|(service, _method)| self.table.get(service)) {

@@ -1,4 +1,4 @@
-//! The handle of a running server.
+//! A handle to a running server.
 
 mod committee;
 #[cfg(feature = "_metrics")]
@@ -116,8 +116,9 @@ impl ServerHandle {
         group: Group,
         mut enough: impl FnMut(&Configuration) -> bool,
     ) -> Option<Configuration> {
-        // A server that has shut down answers at once.
+        // Yield if necessary, because this function returns immediately once the server has shut down.
         cooperate().await;
+
         let mut changes = self.shared.registry.changes(group);
         loop {
             let nodes = self.shared.pool.closing().run_until_cancelled(changes.next()).await??;
@@ -133,6 +134,7 @@ impl ServerHandle {
         let count = |what| {
             shared.tasks.count(what) + shared.lasting_tasks.as_ref().map_or(0, |tasks| tasks.count(what))
         };
+
         ServerStats {
             connections: count(Counted::Connection),
             streams: count(Counted::Stream),

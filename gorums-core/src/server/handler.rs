@@ -1,4 +1,4 @@
-//! The arguments and results of handlers, and the layers around them.
+//! Handler inputs and outputs, and the layers that wrap handlers.
 
 mod abandon;
 pub(crate) mod active;

@@ -40,7 +40,7 @@ pub struct ConnectRequest {
     pub(crate) certificates: Option<PeerCertificates>,
     #[cfg(feature = "grpc")]
     pub(crate) grpc_path: Option<Arc<str>>,
-    /// Programs may rely on this type being unwind safe.
+    /// Wrapped in `AssertUnwindSafe`, because applications may rely on `ConnectRequest` being unwind safe.
     #[cfg(feature = "_mount")]
     pub(crate) extensions: Arc<AssertUnwindSafe<http::Extensions>>,
 }
@@ -90,7 +90,7 @@ impl ConnectRequest {
 
 type Hook = Arc<dyn Fn(ConnectRequest) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
-/// The hooks of a server, in the order in which they are asked.
+/// A server's connect hooks, in the order in which they run.
 #[derive(Clone, Default)]
 pub(crate) struct Hooks(Vec<Hook>);
 
@@ -106,7 +106,8 @@ impl Hooks {
         self.0.is_empty()
     }
 
-    /// Calls one hook after the other. The first that refuses, panics or takes too long decides.
+    /// Runs the hooks in order. Fails as soon as a hook rejects the client or panics, or when `limit`
+    /// expires.
     pub(crate) async fn ask(&self, request: ConnectRequest, limit: Duration) -> Result<(), Status> {
         let asking = AssertUnwindSafe(async {
             for hook in &self.0 {
@@ -114,7 +115,9 @@ impl Hooks {
             }
             Ok::<(), Status>(())
         });
+
         match timeout(limit, asking.catch_unwind()).await {
+            // The client would mistake a rejection with the code `OK` for success.
             Ok(Ok(Err(status))) if status.code() == Code::Ok => {
                 Err(Status::permission_denied(status.message()))
             }

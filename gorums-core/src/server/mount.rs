@@ -1,4 +1,5 @@
-//! A server without a listener: another HTTP server, its host, hands it the requests for node streams.
+//! Mounts a gorums server inside a host HTTP server, which accepts the connections and forwards requests to
+//! it.
 
 use std::convert::Infallible;
 use std::io;
@@ -68,7 +69,7 @@ pub struct MountedServer {
     handle: ServerHandle,
     server: Weak<Serving>,
     plain: Option<Arc<PlainGrpc>>,
-    /// Absent if a `System` decides when the server stops.
+    /// Stops the server when dropped. `None` if a `System` controls the server's lifetime.
     _stop: Option<Arc<DropGuard>>,
 }
 
@@ -96,11 +97,12 @@ impl MountedServer {
         PlainService(self.clone(), PhantomData)
     }
 
-    /// Answers a request of the host. It is not generic, so it is compiled in this crate, where the functions that it calls can
-    /// be inlined.
+    /// Responds to a request from the host server. This function is not generic, so it is compiled in this
+    /// crate, where its callees can be inlined.
     #[inline(never)]
     fn answer(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         let (server, (mut head, body)) = (self.clone(), request.into_parts());
+
         Box::pin(async move {
             let mut origin = origin(std::mem::take(&mut head.extensions));
             if let Some(plain) = &server.plain
@@ -110,6 +112,7 @@ impl MountedServer {
             {
                 return Ok(plain.answer_mounted(server.server.upgrade(), &mut head, body, &mut origin).await);
             }
+
             let opened = Box::pin(open(server.server.upgrade(), head, body, origin)).await;
             Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
         })
@@ -173,7 +176,7 @@ where
 
 impl_debug! { PlainService<S> }
 
-/// Starts a node stream, or returns the response that refuses it.
+/// Starts a node stream, or returns the response that rejects it.
 async fn open(
     server: Option<Arc<Serving>>,
     head: Parts,
@@ -182,6 +185,7 @@ async fn open(
 ) -> Result<Response<Body>, Response<()>> {
     const SHUTS_DOWN: &str = "the node shuts down";
     opening::misdirected(&head, &origin.hop).map_or(Ok(()), Err)?;
+
     let unavailable = |reason| opening::refused(&Status::unavailable(reason), &origin.hop);
     let server = server.ok_or_else(|| unavailable(SHUTS_DOWN))?;
     let admitting =
@@ -192,11 +196,13 @@ async fn open(
         .fences
         .enter(&head.headers)
         .ok_or_else(|| unavailable("the client has opened a newer stream"))?;
+
     let ((duplex, body), mut response) = (Duplex::mounted(body), Response::default());
     let Ok(stream) = NodeStream::open(&server, client, fence, head.headers, &origin, |accepted| {
         response = accepted;
         Ok::<_, Infallible>(duplex)
     });
+
     let shared = server.shared.clone();
     server.tasks.spawn(Counted::Stream, Box::pin(async move { stream.run(&shared).await }));
     Ok(response.map(|()| Body::new(body)))
@@ -227,10 +233,10 @@ impl GrpcPeer {
     }
 }
 
-/// Describes a client by what the host has added to its request.
+/// Builds a client's [`Origin`] from the extensions that the host server added to its request.
 fn origin(extensions: Extensions) -> Origin {
     let over_tcp = extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
-    // Present if the host has used TLS, over any of the transports that tonic knows.
+    // `Some` if the host server used TLS, over any transport that tonic supports.
     let session = over_tcp
         .map(TlsConnectInfo::peer_certs)
         .or_else(|| extensions.get().map(TlsConnectInfo::<()>::peer_certs));
@@ -239,11 +245,13 @@ fn origin(extensions: Extensions) -> Origin {
         extensions.get().map(TlsConnectInfo::<tonic::transport::server::UdsConnectInfo>::peer_certs)
     });
     let needs_proof = session.is_some();
+
     let tcp = over_tcp.map(TlsConnectInfo::get_ref).or_else(|| extensions.get());
     let GrpcPeer { address, certificates } = extensions.get().cloned().unwrap_or_else(|| GrpcPeer {
         address: tcp.and_then(TcpConnectInfo::remote_addr),
         certificates: session.flatten().map(|chain| tls::shown(&chain)),
     });
+
     let connection = address.map(ConnectionId::Hosted);
     Origin { address, certificates, needs_proof, connection, extensions, ..Origin::default() }
 }
@@ -269,7 +277,8 @@ impl ServerBuilder {
         Ok(mounted)
     }
 
-    /// Refuses options that a mounted server would ignore at a risk. Returns the runtime on which it is to run.
+    /// Rejects options that a mounted server cannot safely ignore. Returns the runtime on which the server
+    /// will run.
     pub(crate) fn check_mount(&self) -> Result<Handle, ServerError> {
         let refused = |reason| ServerError::Mount { reason };
         if !self.security.is_plain() && self.security.pins().is_none() {
@@ -278,6 +287,7 @@ impl ServerBuilder {
         if !self.grpc.is_empty() {
             return Err(refused("it has gRPC services, health or reflection; add these to the host"));
         }
+
         Handle::try_current().map_err(|_| refused("there is no Tokio runtime; call this from async code"))
     }
 }

@@ -1,4 +1,4 @@
-//! The peers of a server: its members and clients, where they connect from, and the order of their streams.
+//! Tracks a server's members and clients, where they connect from, and the order of their streams.
 
 pub(crate) mod fence;
 pub(crate) mod origin;

@@ -1,6 +1,8 @@
-//! Where a peer is refused. Each node stream and each gRPC call passes through [`admit`], which has all checks in their order.
+//! Decides whether to admit a peer. Every node stream and gRPC call goes through [`admit`], which runs all
+//! checks in order.
 //!
-//! A peer that was admitted holds a [`Permit`]. A later ban, a new committee or a lack of memory revokes that.
+//! An admitted peer holds a [`Permit`], which can later be revoked by a ban, a new committee or memory
+//! pressure.
 
 mod proof;
 
@@ -22,24 +24,24 @@ use crate::server::serving::{Serving, Shared};
 use crate::transport::{PeerCertificates, TransportError};
 use crate::wire;
 
-/// The longest reason that is logged, in bytes. Hooks may quote what a client has sent.
+/// The maximum length of a logged reason, in bytes. A hook's error may quote client input.
 const MAX_LOGGED_REASON: usize = 1 << 10;
 
-/// A client that was not refused.
+/// A client that has passed the admission checks.
 pub(crate) struct Admitted {
-    /// Its claim, as far as that is believed.
+    /// The part of the client's claim that the server accepts.
     pub(crate) claim: ClientClaim,
     pub(crate) certificates: Option<PeerCertificates>,
     pub(crate) permit: Arc<Permit>,
-    /// Who has opened the main stream, if this stream is for another order key.
+    /// The caller that opened the main stream, if this stream is for another order key.
     pub(crate) main: Option<Caller>,
 }
 
-/// Admits a node stream, or with a `grpc_path`, a call of a gRPC service. Logs a refusal.
+/// Admits a node stream, or a gRPC call if `grpc_path` is set. Logs any rejection.
 ///
 /// # Cancel safety
 ///
-/// The server keeps nothing of a client whose future is dropped.
+/// If the future is dropped, the server keeps no state for the client.
 pub(crate) async fn admit(
     server: &Serving,
     headers: &HeaderMap,
@@ -48,19 +50,23 @@ pub(crate) async fn admit(
 ) -> Result<Admitted, Status> {
     let checks = async {
         let is_stream = grpc_path.is_none();
-        // 1. The stream of an order key needs its main stream. A client may lack that because it was shut out. Then it
-        //    should learn so, and lose its connection.
+
+        // 1. An order key's stream requires a main stream. If that is missing because the client was evicted,
+        //    report the eviction instead, and close the connection.
         let explain = |error| authenticate(server, ClientClaim::Plain, origin).err().unwrap_or(error);
         let main =
             if is_stream { main_stream(server, headers, origin).await.map_err(explain)? } else { None };
-        // 2. Its key or certificate, then its ban, the committee, and its limit of connections.
+
+        // 2. Check the client's key or certificate, then bans, the committee, and its connection limit.
         let claim = main.as_ref().map_or_else(|| ClientClaim::of(headers), |main| main.claim);
         let client = authenticate(server, claim, origin)?;
-        // 3. A gRPC call counts as a request. Those on a stream are counted one by one, in `dispatch/metered.rs`.
+
+        // 3. Count a gRPC call as a request. Requests on a node stream are counted in `dispatch/metered.rs`.
         if !is_stream && client.permit.is_metered() {
             client.permit.admit_request(0, Instant::now())?;
         }
-        // 4. The hooks of the user.
+
+        // 4. Run the user's connect hooks.
         if !server.hooks.is_empty() {
             let request = ConnectRequest {
                 address: origin.address,
@@ -80,25 +86,30 @@ pub(crate) async fn admit(
                     }
                     return Err(reason);
                 }
-                // Boxed, so that the future of a call without hooks stays small.
+                // Boxed to keep the future small when there are no hooks.
                 verdict = Box::pin(server.hooks.ask(request, server.options.handshake_timeout)) => verdict?,
             }
         }
-        // 5. The client has to mean this server. This comes last, so that only admitted clients learn who it is.
+
+        // 5. Check that this is the server the client expects. This comes last, so that only admitted clients
+        //    learn the server's identity.
         let expected = if is_stream { NodeName::read(headers) } else { NodeName::default() };
         server
             .registry
             .check(expected, client.claim)
             .map_err(|wrong| Status::failed_precondition(wrong.0))?;
+
         Ok(Admitted { main: main.filter(|main| main.claim == client.claim), ..client })
     };
+
     checks.await.inspect_err(|status: &Status| {
         let reason = wire::shorten(status.message(), MAX_LOGGED_REASON);
         server.refusals.log(origin.address, &format_args!("{:?}: {reason}", status.code()));
     })
 }
 
-/// Logs it as a refusal if a stream has ended because its data cannot be read. A Go client never shows the status that says so.
+/// Logs a rejection if a stream ended because its data could not be decoded. Go clients never surface that
+/// status themselves.
 pub(crate) fn log_if_unreadable(server: &Shared, address: Option<SocketAddr>, error: &TransportError) {
     if matches!(error, TransportError::Compression(_) | TransportError::Frame(_) | TransportError::Message(_))
     {
@@ -106,6 +117,7 @@ pub(crate) fn log_if_unreadable(server: &Shared, address: Option<SocketAddr>, er
     }
 }
 
+/// Returns the caller that opened this stream's main stream, or `None` if this stream does not depend on one.
 async fn main_stream(
     server: &Shared,
     headers: &HeaderMap,
@@ -118,16 +130,18 @@ async fn main_stream(
         }
         (None, _) => return Ok(None),
     };
+
     let lacks =
         "this server does not have the client's main stream; does one address lead to several servers?";
     main.map(Some).ok_or_else(|| Status::failed_precondition(lacks))
 }
 
-/// Finds out which peer a client is, and gets a permit from that peer's [account](crate::peer::access).
+/// Identifies the client, and obtains a permit from that peer's [account](crate::peer::access).
 fn authenticate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<Admitted, Status> {
     let Proof { claim, certificates, pin } = Proof::of(server, claim, origin)?;
     let named = certificates.as_ref().map(PeerCertificates::node_ids).unwrap_or_default();
-    // A node must not escape its ban or its limits by making no claim, or by claiming an id that is no member's.
+
+    // A node must not be able to evade its ban or limits by omitting its id or claiming a non-member id.
     let (node, aliases) = match claim {
         ClientClaim::Peer(id) if server.registry.is_member(id) => (Some(id), &[][..]),
         ClientClaim::Peer(id) => (Some(id), named),
@@ -136,6 +150,7 @@ fn authenticate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<
         }
     };
     let peer = node.map_or_else(|| PeerId::of_client(origin.address), PeerId::Node);
+
     let permit = server.pool.options().access.admit_stream(peer, aliases, origin.connection, pin);
     Ok(Admitted { claim, certificates, permit: permit.inspect_err(|_| origin.hang_up())?, main: None })
 }

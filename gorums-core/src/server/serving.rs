@@ -1,4 +1,4 @@
-//! The options and the state that all connections of a server share.
+//! Options and state shared by all of a server's connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::server::tasks::Tasks;
 use crate::transport::ServerSecurity;
 use crate::util::sync::Mutex;
 
-/// The options of a server that apply to each of its connections.
+/// Server options that apply to every connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServerOptions {
     pub(crate) handshake_timeout: Duration,
     pub(crate) idle_timeout: Duration,
     pub(crate) drain_timeout: Duration,
-    /// The default depends on whether the server answers gRPC.
+    /// `None` selects the default, which depends on whether the server accepts plain gRPC.
     pub(crate) max_streams: Option<u32>,
     pub(crate) max_connections: usize,
     pub(crate) trusts_claimed_ids: bool,
@@ -33,21 +33,23 @@ pub(crate) struct ServerOptions {
 }
 
 impl ServerOptions {
-    /// The options for ordinary gRPC clients, if they differ from those for gorums peers.
+    /// Returns the options for plain gRPC clients, if they differ from the options for gorums peers.
     pub(crate) fn like_tonic(&self) -> Option<&TonicOptions> {
         (cfg!(feature = "grpc") && self.is_like_tonic).then_some(&self.tonic)
     }
 }
 
-/// tonic does not limit the calls of a connection. This is more than a client can sensibly have.
+/// tonic does not limit calls per connection, so this limit is higher than any reasonable client needs.
 pub(crate) const MAX_CALLS_LIKE_TONIC: u32 = 1 << 16;
-/// The interval that gRPC recommends for servers. tonic sends no pings, and so keeps the connections of dead clients for ever.
+/// The ping interval that gRPC recommends for servers. tonic sends no pings, so it keeps dead connections
+/// open forever.
 const RARE_PINGS: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// The options for ordinary gRPC clients with `plain_grpc_like_tonic`. An explicit setting is also written here, so it wins.
+/// The options for plain gRPC clients under `plain_grpc_like_tonic`. The builder also writes explicit
+/// settings here, so they override the defaults.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TonicOptions {
-    /// The interval and the timeout of pings.
+    /// The ping interval and timeout.
     pub(crate) keepalive: (Duration, Duration),
     pub(crate) idle_timeout: Duration,
     pub(crate) drain_timeout: Duration,
@@ -61,9 +63,10 @@ impl Default for TonicOptions {
         Self {
             keepalive: (RARE_PINGS, RARE_PINGS),
             idle_timeout: Duration::MAX,
-            // tonic waits for ever, but a shutdown has to end (I7). Kubernetes kills a process after this time.
+            // tonic waits forever, but shutdown must be bounded (I7). This matches Kubernetes' default grace
+            // period.
             drain_timeout: Duration::from_secs(30),
-            // The limit of protobuf.
+            // The maximum size of a protobuf message.
             max_reply_size: i32::MAX as usize,
             max_concurrent_requests: MAX_CALLS_LIKE_TONIC as usize,
             drops_abandoned_handlers: true,
@@ -71,14 +74,14 @@ impl Default for TonicOptions {
     }
 }
 
-/// The state that a server's tasks share. Handles do not keep it, so the services and hooks of the user are dropped with the last
-/// task, even if one of them holds a handle.
+/// State shared by a server's tasks. Handles do not reference it, so the user's services and hooks are
+/// dropped with the last task, even if one of them holds a handle.
 pub(crate) struct Serving {
     pub(crate) shared: Arc<Shared>,
     pub(crate) services: Services,
     pub(super) hooks: Hooks,
     pub(super) cluster_id: tokio::sync::watch::Receiver<Option<ClusterId>>,
-    /// The name under which metrics are published, and how often.
+    /// The server's name in metrics, and the publishing interval.
     #[cfg(feature = "_metrics")]
     pub(super) metrics: Option<(String, Duration)>,
 }
@@ -91,37 +94,37 @@ impl std::ops::Deref for Serving {
     }
 }
 
-/// The part of that state which the server's handles share too.
+/// State shared by a server's tasks and its handles.
 pub(crate) struct Shared {
-    /// Once it is [closing](Pool::closing), there are no new connections, streams or requests.
+    /// Once the pool is [closing](Pool::closing), the server accepts no new connections, streams or requests.
     pub(crate) pool: Arc<Pool>,
     pub(crate) options: ServerOptions,
     pub(crate) tasks: Tasks,
-    /// The connections and gRPC calls, if a shutdown gives them more time than the other tasks.
+    /// The connection and gRPC call tasks, if they get a longer drain timeout than the other tasks.
     pub(super) lasting_tasks: Option<Tasks>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) fences: Arc<Fences>,
     pub(crate) security: ServerSecurity,
     pub(crate) refusals: Refusals,
-    /// Held while the committee is replaced, so that two changes do not mix.
+    /// Held while the committee is replaced, so that concurrent changes do not interleave.
     pub(super) changing_committee: Mutex<()>,
 }
 
 impl Shared {
-    /// The tasks of connections and of gRPC calls.
+    /// Returns the task set for connections and gRPC calls.
     pub(super) fn grpc_tasks(&self) -> &Tasks {
         self.lasting_tasks.as_ref().unwrap_or(&self.tasks)
     }
 
     pub(super) async fn wait_for_tasks(&self) {
-        // Connections come first, because they start other tasks.
+        // Wait for connections first, because they spawn other tasks.
         if let Some(tasks) = &self.lasting_tasks {
             tasks.wait().await;
         }
         self.tasks.wait().await;
     }
 
-    /// Ends all tasks without waiting for them.
+    /// Aborts all tasks without waiting for them.
     pub(super) fn abort_tasks(&self) {
         self.pool.closing().cancel();
         self.tasks.abort();
@@ -129,14 +132,19 @@ impl Shared {
         self.pool.abort_signal.raise();
     }
 
-    /// Shuts down in this order, in which each step prepares the next: stop accepting, so that no new connections come; take no more
-    /// requests on each stream; let running handlers finish and their replies be written, within the drain timeout; drop what still
-    /// runs; wait until every task has ended.
+    /// Shuts the server down gracefully. Each step depends on the previous one:
+    ///
+    /// 1. Stop accepting connections.
+    /// 2. Stop accepting requests on each stream.
+    /// 3. Wait up to the drain timeout for running handlers to finish and for their replies to be written.
+    /// 4. Abort the remaining tasks.
+    /// 5. Wait until every task has ended.
     pub(super) async fn shut_down(&self) {
         self.pool.closing().cancel();
+
         let finished = async {
             self.wait_for_tasks().await;
-            // Calls of this process to itself.
+            // Also wait for calls to the local node.
             self.pool.close().await;
         };
         if timeout(self.options.drain_timeout, finished).await.is_err() {
@@ -149,6 +157,7 @@ impl Shared {
             }
             self.wait_for_tasks().await;
         }
+
         self.registry.clear();
         self.pool.abort().await;
     }

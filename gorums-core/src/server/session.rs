@@ -1,4 +1,4 @@
-//! What the handlers of one stream share: whose turn it is, who is running, and the way back to the caller.
+//! State shared by a stream's handlers: the current turn, handler counts, and the outbox for replies.
 
 pub(crate) mod cancellations;
 pub(crate) mod delay;
@@ -45,55 +45,60 @@ use crate::util::sync::Mutex;
 use crate::util::task::Task;
 use crate::wire::{self, LoadReport};
 
-/// Handlers that wait for calls of their own do not count as running. Including them, there may be this many times the
-/// limit.
+/// Handlers that are waiting for nested calls do not count towards the handler limit. The total, including
+/// those handlers, is capped at this multiple of the limit.
 const MAX_NESTED: usize = 16;
-/// The most bytes that a stream's requests may hold while they wait for `max_concurrent_handlers` without counting as running.
-/// It is the least credit for requests, so these at most double the memory of a stream's waiting requests.
+/// How many bytes of a stream's requests may wait for `max_concurrent_handlers` without counting as running.
+/// This equals the minimum request credit, so it at most doubles the memory used by a stream's waiting
+/// requests.
 const MAX_UNCOUNTED_BYTES: u32 = 4 << 20;
 
-/// A stream, as its handlers see it.
+/// The state of a stream that its handlers share.
 pub(crate) struct Session {
     pub(crate) peer: Peer,
     /// Copied from the options, because it is read for every request.
     pub(crate) handler_limit: usize,
-    /// The longest message that either end accepts, as far as this end knows.
+    /// The maximum message size. This end assumes that the peer uses the same limit.
     pub(crate) max_message_size: usize,
-    /// No request starts while the outbox holds this many bytes. The own node's outbox holds only control messages, which all have
-    /// to be read first: one of them may cancel a request that was reported as not run.
+    /// No request starts while the outbox holds at least this many bytes. The local node's outbox holds only
+    /// control messages, and must be emptied first, because one of them may cancel a request that was
+    /// reported as not run.
     outbox_limit: usize,
-    /// The way for requests to the caller.
+    /// Carries callbacks to the caller.
     pub(crate) channel: Arc<Channel>,
-    /// The way for replies, which ends with the stream.
+    /// Carries replies to the caller, until the stream ends.
     pub(crate) outbox: Arc<Outbox>,
-    /// The tasks of the server.
+    /// The server's tasks.
     pub(crate) tasks: Tasks,
-    /// Who else is connected to this process.
+    /// The peers and clients that are connected to this process.
     registry: Option<Arc<Registry>>,
-    /// Present if a system that stops has to wait for these handlers, because they are not among its server's tasks.
+    /// Set if a stopping system must wait for these handlers separately, because they do not run in its
+    /// server's tasks.
     pub(crate) drain: Option<Arc<SessionDrain>>,
-    /// Replaces the peer's metadata, once the configuration of the own node has got a new value.
+    /// Overrides the peer's metadata once the local node's configuration has received new metadata.
     pub(crate) renewed_metadata: Mutex<Option<Arc<MetadataMap>>>,
-    /// The turn of the request that may start.
+    /// The turn number of the request that is allowed to start.
     turn: AtomicU64,
     running: AtomicUsize,
-    /// The running handlers of streaming calls.
+    /// The number of running streaming handlers.
     streaming: AtomicUsize,
-    /// Handlers that wait for calls of their own.
+    /// The number of handlers that are waiting for nested calls.
     waiting: AtomicUsize,
     /// The unused part of [`MAX_UNCOUNTED_BYTES`].
     uncounted_bytes: Semaphore,
-    /// How many requests have waited for half of their time for `max_concurrent_handlers`, and the limit of the latest.
+    /// The number of requests that have spent half their timeout waiting for `max_concurrent_handlers`.
     long_waits_for_limit: AtomicUsize,
+    /// The limit that most recently caused a long wait.
     last_reached_limit: Mutex<Option<Delay>>,
-    /// A caller in another process wants to be told when a streaming call ends.
+    /// Whether a remote caller wants to be notified when a streaming call ends.
     supports_end: AtomicBool,
-    /// The caller needs no method names in replies.
+    /// Whether the caller accepts replies without method names.
     supports_short: AtomicBool,
-    /// The caller understands reports of the load.
+    /// Whether the caller understands load reports.
     supports_load: AtomicBool,
     is_closed: AtomicBool,
-    /// Requests are being started. The turn is checked again before this ends.
+    /// Set while the dispatcher is starting requests. The dispatcher rechecks the turn when it clears this
+    /// flag.
     starting: AtomicBool,
     pub(crate) cancellations: Cancellations,
     /// Wakes the task that starts the remaining requests after the stream has ended.
@@ -110,6 +115,7 @@ impl Session {
     ) -> Arc<Self> {
         let (peer, drain) = source.into_parts(&channel);
         let usual_size = channel.pool().options().transport.max_message_size;
+
         Arc::new(Self {
             max_message_size: peer.reply_limit_like_tonic().unwrap_or(usual_size),
             supports_end: AtomicBool::new(false),
@@ -144,7 +150,7 @@ impl Session {
         self.supports_load.store(announces(headers, wire::FEATURE_BACKLOG), Relaxed);
     }
 
-    /// Whether the peer was shut out, so that none of its requests may start.
+    /// Whether the peer's permit was revoked, in which case none of its requests may start.
     pub(crate) fn is_revoked(&self) -> bool {
         self.peer.permit.as_deref().is_some_and(Permit::is_revoked)
     }
@@ -153,23 +159,24 @@ impl Session {
         self.registry.as_deref()
     }
 
-    /// The drain that waits for the request with this turn, if any.
+    /// Returns the drain that waits for the request with this turn, if any.
     fn drain_for(&self, turn: u64) -> Option<&SessionDrain> {
         self.drain.as_deref().filter(|drain| !drain.is_late(turn))
     }
 
-    /// Makes a system that stops wait for the request with this turn, until the token is dropped.
+    /// Returns a token that makes a stopping system wait for the request with this turn, until the token is
+    /// dropped.
     #[inline]
     pub(crate) fn drain_token(&self, turn: u64) -> Option<TaskTrackerToken> {
         self.drain_for(turn).map(SessionDrain::token)
     }
 
-    /// Cancelled when a shutdown begins to wait for the request with this turn.
+    /// Returns a token that is cancelled when shutdown starts waiting for the request with this turn.
     pub(crate) fn closing(&self, turn: u64) -> &CancellationToken {
         self.drain_for(turn).map_or(self.channel.pool().closing(), SessionDrain::closing)
     }
 
-    /// Runs work that the handler of the request with this turn has detached.
+    /// Spawns detached work on behalf of the request with this turn.
     pub(crate) fn detach(&self, turn: u64, mut work: Task) -> JoinHandle<()> {
         if let Some(token) = self.drain_token(turn) {
             work = Box::pin(async move {
@@ -185,7 +192,7 @@ impl Session {
         self.channel.is_local()
     }
 
-    /// Whether the caller is an ordinary gRPC client.
+    /// Whether the caller is a plain gRPC client.
     #[cfg_attr(
         not(feature = "grpc"),
         expect(clippy::unused_self, reason = "there are none without the feature")
@@ -197,7 +204,7 @@ impl Session {
         false
     }
 
-    /// Whether the caller is an ordinary gRPC client of a server with `plain_grpc_like_tonic`.
+    /// Whether the caller is a plain gRPC client and the server uses `plain_grpc_like_tonic`.
     pub(crate) fn is_like_tonic(&self) -> bool {
         self.peer.reply_limit_like_tonic().is_some()
     }
@@ -206,7 +213,7 @@ impl Session {
         self.turn.load(SeqCst)
     }
 
-    /// Lets the request after the one with this turn start.
+    /// Releases `turn`, so that the next request can start.
     #[inline]
     pub(crate) fn pass(&self, turn: u64) {
         if self.turn.compare_exchange(turn, turn + 1, SeqCst, Relaxed).is_ok() && !self.starting.load(SeqCst)
@@ -215,7 +222,8 @@ impl Session {
         }
     }
 
-    /// Sets whether requests are being started. If a turn ends meanwhile, no wake-up is needed.
+    /// Sets whether the dispatcher is starting requests. While it is, releasing a turn does not need to wake
+    /// it.
     pub(crate) fn set_starting(&self, starting: bool) {
         self.starting.store(starting, SeqCst);
     }
@@ -231,19 +239,20 @@ impl Session {
         self.finisher.register(waker);
     }
 
-    /// How many handlers run in tasks of their own.
+    /// Returns the number of handlers that are running in worker tasks.
     pub(crate) fn running(&self) -> usize {
         self.running.load(Acquire)
     }
 
-    /// How many running handlers may soon add to the replies in the outbox. Streams are often idle, so they count only if one of
-    /// them has sent some of those replies.
+    /// Returns how many running handlers may soon add replies to the outbox. Streaming handlers are often
+    /// idle, so they count only if the outbox already holds a streamed reply.
     pub(crate) fn handlers_that_may_reply(&self) -> usize {
         let idle = if self.outbox.has_streamed_reply() { 0 } else { self.streaming.load(Relaxed) };
         self.running().saturating_sub(idle)
     }
 
-    /// Whether one more handler may run. Those that wait for calls of their own do not count, up to a limit.
+    /// Whether another handler may start. Handlers that are waiting for nested calls are exempt, up to
+    /// [`MAX_NESTED`] times the limit.
     pub(crate) fn has_room_for_handler(&self) -> bool {
         let (running, limit) = (self.running(), self.handler_limit);
         running < limit
@@ -251,7 +260,7 @@ impl Session {
                 && running < limit.saturating_mul(MAX_NESTED)
     }
 
-    /// A handler waits for a call of its own, which makes room for another one.
+    /// Records that a handler is waiting for a nested call, which makes room for another handler.
     pub(crate) fn handler_waits(&self) {
         self.waiting.fetch_add(1, AcqRel);
         if self.running() >= self.handler_limit {
@@ -259,19 +268,20 @@ impl Session {
         }
     }
 
-    /// A handler does not wait for calls any longer.
+    /// Records that a handler has stopped waiting for nested calls.
     pub(crate) fn handler_goes_on(&self) {
         let before = self.waiting.fetch_sub(1, AcqRel);
         debug_assert!(before > 0, "no handler was waiting");
     }
 
-    /// Waits until a request of this many bytes need not count as running. `None` if it is too large for that.
+    /// Waits for room to exempt a request of this size from the handler limit. Returns `None` if the request
+    /// is too large to ever be exempt.
     pub(crate) async fn reserve_uncounted_bytes(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         let bytes = u32::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_UNCOUNTED_BYTES)?;
         self.uncounted_bytes.acquire_many(bytes).await.ok()
     }
 
-    /// Tells the caller that a request waits for this limit, until the returned guard is dropped.
+    /// Reports to the caller that a request is waiting for `limit`, until the returned guard is dropped.
     pub(crate) fn report_long_wait(&self, limit: Delay) -> impl Drop {
         struct Guard<'a>(&'a Session);
 
@@ -296,7 +306,7 @@ impl Session {
         if self.has_long_wait_for_limit() { *self.last_reached_limit.lock() } else { None }
     }
 
-    /// Counts a handler that did not finish at once as running.
+    /// Counts a handler as running, because it did not finish on its first poll.
     pub(crate) fn handler_begins(&self, call_type: CallType) {
         if call_type == CallType::StreamingQuorumCall {
             self.streaming.fetch_add(1, Relaxed);
@@ -315,7 +325,7 @@ impl Session {
         self.wake();
     }
 
-    /// The stream has ended: handlers are told, and nobody is there to get replies.
+    /// Marks the stream as ended, and cancels its handlers. Their replies can no longer be delivered.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, SeqCst);
         self.cancellations.cancel_all();
@@ -326,17 +336,19 @@ impl Session {
         self.is_closed.load(SeqCst)
     }
 
-    /// Whether the outbox lets another request start.
+    /// Whether the outbox has enough room for another request to start.
     pub(crate) fn has_room_in_outbox(&self) -> bool {
         self.outbox.len() < self.outbox_limit
     }
 
-    /// Whether so many replies wait to be written that no answers or reports may be added: the caller does not read.
+    /// Whether the caller has stopped reading, so the outbox is too full to accept rejections or load
+    /// reports.
     pub(crate) fn is_congested(&self) -> bool {
         self.outbox.len() >= MAX_REPLY_BYTES
     }
 
-    /// Sends a reply to a caller elsewhere. `encode` writes `len` bytes. False if the caller has gone.
+    /// Sends a reply to a remote caller. `encode` must write `len` bytes. Returns `false` if the caller has
+    /// disconnected.
     #[inline]
     pub(crate) fn reply(
         &self,
@@ -357,6 +369,7 @@ impl Session {
         if let Some(grpc) = &self.peer.grpc {
             return grpc.fail(for_remote_caller(status).into_owned());
         }
+
         if self.is_local() {
             self.channel.deliver_status(id, method, status.code(), || status.clone(), Instant::now());
         } else {
@@ -365,7 +378,7 @@ impl Session {
         }
     }
 
-    /// Whether the caller is there, and understands reports.
+    /// Whether the caller is still connected and understands load reports.
     pub(crate) fn supports_reports(&self) -> bool {
         self.supports_load.load(Relaxed) && !self.is_closed()
     }
@@ -375,7 +388,7 @@ impl Session {
         self.outbox.push(|buf| report.write(id.to_wire(), buf));
     }
 
-    /// Tells the caller that a streaming call has ended well, if it wants to know.
+    /// Notifies the caller that a streaming call has ended successfully, if the caller supports this.
     pub(crate) fn reply_end(&self, id: MessageId, method: &str) {
         if self.is_local() || self.supports_end.load(Relaxed) {
             self.reply_status(id, method, &Status::ok(""));

@@ -1,4 +1,4 @@
-//! The tasks of a server: counted, and ended together.
+//! Spawns, counts and aborts a server's tasks.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,19 +33,19 @@ pub struct ServerStats {
     pub peer_memory: usize,
 }
 
-/// What is counted of a server.
+/// The kinds of tasks that a server counts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Counted {
     Connection,
     Stream,
     GrpcCall,
-    /// A task for handlers, which may be idle.
+    /// A task that runs handlers, and may be idle.
     Worker,
     Handler,
     Detached,
 }
 
-/// The tasks of a server, and the order to stop them.
+/// A server's tasks, and the signal that aborts them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tasks {
     tracker: TaskTracker,
@@ -58,7 +58,7 @@ struct Shared {
     counts: CachePadded<[AtomicUsize; Counted::Detached as usize + 1]>,
 }
 
-/// Counts a task until it is dropped.
+/// Decrements a task count when dropped.
 struct CountGuard(Arc<Shared>, Counted);
 
 impl Drop for CountGuard {
@@ -80,21 +80,22 @@ impl Tasks {
         self.shared.counts[what as usize].fetch_sub(1, SeqCst);
     }
 
-    /// Drops what still runs.
+    /// Aborts all running tasks.
     pub(crate) fn abort(&self) {
         self.shared.abort.raise();
     }
 
-    /// Resolves when no task is left.
+    /// Waits until all tasks have ended.
     pub(crate) fn wait(&self) -> TaskTrackerWaitFuture<'_> {
         self.tracker.close();
         self.tracker.wait()
     }
 
-    /// Runs a task until it ends or all tasks are dropped.
+    /// Spawns a task that runs until it finishes or is [aborted](Self::abort).
     pub(crate) fn spawn(&self, what: Counted, task: Task) -> JoinHandle<()> {
         self.count_up(what);
         let guard = CountGuard(self.shared.clone(), what);
+
         self.tracker.spawn(async move {
             let guard = guard;
             guard.0.abort.run_until_raised(pin!(task)).await;

@@ -75,11 +75,13 @@ impl Acceptor {
 /// Serves a connection until it ends.
 pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: ConnectionId) {
     let (server, Incoming { io, address, verified }) = (&acceptor.server, incoming);
+
     // Boxed, so that the future's memory is freed as soon as it completes.
     let accepting =
         handshake::accept(server, io, acceptor.max_streams(), acceptor.has_grpc_services()).boxed();
     // A silent client must not delay shutdown.
     let Some(accepted) = server.pool.closing().run_until_cancelled(accepting).await else { return };
+
     let error = match accepted {
         Ok(Accepted { connection, certificates }) => {
             let origin = Origin {
@@ -111,16 +113,19 @@ async fn run(
         own.evicted.cancelled().await;
         sleep(HANG_UP_DELAY).await;
     });
+
     let streams = TaskTracker::new();
     streams.close();
     let like_tonic = server.options.like_tonic();
     let mut idle_timeout = like_tonic.map_or(server.options.idle_timeout, |tonic| tonic.idle_timeout);
     let mut idle = pin!(idle(&streams, idle_timeout));
+
     let mut stopping = pin!(server.pool.closing().cancelled().fuse());
     let (mut goaway_sent, mut is_node) = (false, false);
     // Closes a gorums peer's connection at the drain timeout, even if shutdown waits longer for gRPC clients.
     let mut drained: Option<BoxFuture<'_, ()>> = None;
     let mut parts = Parts::<3>::new();
+
     loop {
         let accepted = poll_fn(|cx| {
             parts.poll(cx, |part, cx| match part {
@@ -152,17 +157,21 @@ async fn run(
             })
         });
         let Some(opened) = accepted.await? else { return Ok(()) };
+
         if !is_node && opened.0.uri().path() == wire::NODE_STREAM {
             (is_node, idle_timeout) = (true, server.options.idle_timeout);
             connection.treat_as_node(&server.pool.options().transport);
+
             let draining =
                 || server.pool.closing().cancelled().then(|()| sleep(server.options.drain_timeout));
             drained = like_tonic.map(|_| draining().boxed());
             parts.wake(STOPPING);
         }
+
         // A node stream batches its replies, but each gRPC call replies from its own task. Yielding lets those replies share a write.
         parts.set_eager(is_node);
         connection.set_eager(is_node);
+
         accept_stream(acceptor, opened, &origin, &streams);
         if !streams.is_empty() {
             idle.set(self::idle(&streams, idle_timeout));
@@ -184,6 +193,7 @@ fn accept_stream(
     streams: &TaskTracker,
 ) {
     let (server, (head, body)) = (&acceptor.server, request.into_parts());
+
     #[cfg(feature = "grpc")]
     if head.method == http::Method::POST
         && opening::is_grpc(&head)
@@ -193,11 +203,13 @@ fn accept_stream(
         server.grpc_tasks().spawn(Counted::GrpcCall, Box::pin(streams.track_future(call)));
         return;
     }
+
     if let Some(response) = opening::misdirected(&head, &origin.hop) {
         // Fails if the client has reset the stream, which does not affect the connection's other streams.
         let _ = respond.send_response(response, true);
         return;
     }
+
     // Boxed, so that the future's memory is freed as soon as it completes.
     let opening = open(server.clone(), head.headers, (body, respond, lean), origin.clone()).boxed();
     let (shared, in_use) = (server.clone(), streams.token());
@@ -222,13 +234,16 @@ async fn open(
         admitted = refusal::admit(&server, &headers, &origin, None) => admitted,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return None,
     };
+
     // Sending fails if the client has reset the stream.
     let refuse = |status: &_| drop(respond.send_response(opening::refused(status, &origin.hop), true));
     let client = admitted.inspect_err(refuse).ok()?;
+
     let Some(fence) = server.fences.enter(&headers) else {
         respond.send_reset(Reason::REFUSED_STREAM);
         return None;
     };
+
     let accept =
         |response| respond.send_response(response, false).map(|sink| Duplex::accepted(sink, body, lean));
     NodeStream::open(&server, client, fence, headers, &origin, accept).ok()

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use crate::util::log_limit::LogLimit;
 
-/// Long enough to keep a failing listener from using a core, and short enough that waiting clients do not time out.
+/// Long enough to keep a failing listener from spinning, and short enough that waiting clients do not time
+/// out.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A broken listener may report connection errors forever, so after a burst of this many, the loop pauses after every error. This
@@ -33,6 +34,7 @@ impl AcceptFailures {
         if self.burst_end.replace(now + PAUSE).is_some_and(|end| now > end) {
             self.reset();
         }
+
         if is_connection_error(error) && self.skipped < MAX_SKIPPED {
             self.skipped += 1;
             if let Some(suppressed) = self.log_limit.admit(now, LOG_PERIOD) {
@@ -40,6 +42,7 @@ impl AcceptFailures {
             }
             return None;
         }
+
         tracing::warn!(%error, "could not accept a connection");
         // The pause itself does not count as a quiet period.
         self.burst_end = Some(now + 2 * PAUSE);

@@ -1,4 +1,4 @@
-//! From an accepted byte stream to an HTTP/2 connection, in bounded time.
+//! Performs the TLS and HTTP/2 handshakes on an accepted byte stream, under a timeout.
 
 use std::time::Duration;
 
@@ -10,24 +10,24 @@ use crate::transport::{
     self, BoxedIo, PeerCertificates, Secured, ServerConnection, TransportError, Unsecured,
 };
 
-/// How long a client may take to read why it was refused.
+/// How long a rejected client has to read the reason.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// A connection, and who is at its other end.
+/// An established connection, and its client's certificates.
 pub(crate) struct Accepted {
-    /// Boxed, because it is large, and each future that it passes through would reserve space for it.
+    /// Boxed because it is large, and would otherwise bloat every future that it passes through.
     pub(crate) connection: Box<ServerConnection>,
     pub(crate) certificates: Option<PeerCertificates>,
 }
 
-/// Why there is no connection.
+/// A failed handshake.
 pub(crate) struct Refused {
     pub(crate) error: TransportError,
     /// The client disconnected without sending a byte, as port checks do.
     pub(crate) is_probe: bool,
 }
 
-/// Secures a byte stream and lets HTTP/2 begin on it, all of it within the handshake timeout.
+/// Performs the TLS and HTTP/2 handshakes, which share one handshake timeout.
 pub(crate) async fn accept(
     server: &Shared,
     io: BoxedIo,
@@ -39,6 +39,7 @@ pub(crate) async fn accept(
     let start = Instant::now();
     let late = |_| Refused { error: TransportError::HandshakeTimeout(limit), is_probe: false };
     let refused = |error| Refused { error, is_probe: activity.count() == 0 };
+
     let secured = timeout(limit, server.security.secure(io)).await.map_err(late)?;
     let Secured { io, certificates } = match secured {
         Ok(secured) => secured,
@@ -47,10 +48,12 @@ pub(crate) async fn accept(
             return Err(refused(error));
         }
     };
+
     let options = server.pool.options().transport;
     let usual = (options.keepalive_interval, options.keepalive_timeout);
     let grpc_keepalive =
         has_grpc_services.then(|| server.options.like_tonic().map_or(usual, |tonic| tonic.keepalive));
+
     let accepting = transport::accept(io, activity.clone(), max_streams, &options, grpc_keepalive);
     let connection = timeout(limit.saturating_sub(start.elapsed()), accepting).await.map_err(late)?;
     Ok(Accepted { connection: connection.map_err(refused)?, certificates })

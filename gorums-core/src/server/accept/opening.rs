@@ -1,4 +1,4 @@
-//! The HTTP responses with which a server accepts or refuses a node stream.
+//! The HTTP responses that accept or reject a node stream.
 
 use http::header::CONTENT_TYPE;
 use http::request::Parts as Head;
@@ -9,7 +9,7 @@ use crate::peer::identity::ServerIdentity;
 use crate::transport::{Hop, announces, grpc_response, offered_features, write_status};
 use crate::wire::{self, LoadReport};
 
-/// The head of the response to a stream that was opened with the `request` headers, and is accepted.
+/// Builds the response that accepts a stream, given the stream's `request` headers.
 pub(crate) fn accepted(
     request: &HeaderMap,
     hop: &Hop,
@@ -20,17 +20,22 @@ pub(crate) fn accepted(
     let headers = response.headers_mut();
     headers.insert(wire::ACCEPTED, HeaderValue::from(1));
     server.write(headers);
+
     if let Some(load) = load.to_header().filter(|_| announces(request, wire::FEATURE_BACKLOG)) {
         headers.insert(wire::LOAD_HEADER, load);
     }
-    // The stream is accepted, because such a client may still send its messages uncompressed.
+
+    // Accept the stream despite its unsupported compression, because the client may still send uncompressed
+    // messages.
     if wire::compression(request).is_some() {
         headers.insert(wire::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     }
+
     response
 }
 
-/// The whole response to a stream that is refused. Its features tell the client that none of its requests was handled.
+/// Builds the response that rejects a stream. Its features header tells the client that none of its requests
+/// were handled.
 pub(crate) fn refused(status: &Status, hop: &Hop) -> Response<()> {
     let mut response = response(hop);
     write_status(status, hop, response.headers_mut());
@@ -43,16 +48,17 @@ fn response(hop: &Hop) -> Response<()> {
     response
 }
 
-/// The answer to a request that is not for a node stream.
+/// Returns an error response if the request is not a valid node stream request.
 pub(crate) fn misdirected(head: &Head, hop: &Hop) -> Option<Response<()>> {
     let (mut response, path) = (grpc_response(), head.uri.path());
+
     if path == wire::NODE_STREAM && head.method != Method::POST {
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
     } else if !is_grpc(head) || path != wire::NODE_STREAM && !head.headers.contains_key(CONTENT_TYPE) {
-        // Other clients would take the status 200 of a gRPC error for success.
+        // gRPC errors use HTTP status 200, which a non-gRPC client would mistake for success.
         *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     } else if path != wire::NODE_STREAM {
-        // The answer must not reveal which services exist, because no connect hook was asked.
+        // No connect hook has run, so the response must not reveal which services exist.
         let status = tonic::Status::unimplemented(format!(
             "no gRPC service for {path} here; methods of gorums services are called over the stream {}",
             wire::NODE_STREAM
@@ -61,10 +67,11 @@ pub(crate) fn misdirected(head: &Head, hop: &Hop) -> Option<Response<()>> {
     } else {
         return None;
     }
+
     Some(response)
 }
 
-/// Simple clients leave out the content type.
+/// Whether this is a gRPC request. A POST without a content type counts, because minimal clients omit it.
 pub(crate) fn is_grpc(head: &Head) -> bool {
     let Some(kind) = head.headers.get(CONTENT_TYPE) else { return head.method == Method::POST };
     matches!(kind.as_bytes().strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))

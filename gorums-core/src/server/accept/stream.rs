@@ -1,4 +1,4 @@
-//! A node stream that the server has admitted, from its start to its end.
+//! Opens, runs and closes a node stream that the server has admitted.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -31,26 +31,27 @@ use crate::wire::{self, FrameError};
 
 pub(crate) struct NodeStream {
     driver: Driver<Network>,
-    /// Absent once nobody is there to be called, or it was left to the next stream.
+    /// `None` once the registration has been handed over to the client's next stream.
     registration: Option<Registration>,
     fence: Fence,
     passed: CancellationToken,
     expected: NodeName,
     address: Option<SocketAddr>,
-    /// The compression that the client has announced.
+    /// The compression algorithm that the client announced.
     compression: Option<http::HeaderValue>,
     claim: ClientClaim,
-    /// Keeps the main stream open during a shutdown, for the calls back of this stream's handlers.
+    /// Keeps the main stream open during shutdown, so that this stream's handlers can still make callbacks.
     hold: Option<KeepOpenGuard>,
     permit: Arc<Permit>,
-    /// Closes the connection, if that belongs to this client alone.
+    /// Closes the connection. `None` if other clients may share it.
     closer: Option<CancellationToken>,
 }
 
 impl NodeStream {
-    /// Gives a stream its place among those of the server, and accepts it with `respond`.
+    /// Registers a stream with the server, and accepts it by calling `respond`.
     ///
-    /// The stream is boxed, because each future that it is passed through would have room for a copy.
+    /// The stream is boxed, because every future that it passes through would otherwise reserve space for a
+    /// copy.
     pub(crate) fn open<E>(
         server: &Serving,
         Admitted { claim, certificates, permit, main }: Admitted,
@@ -63,17 +64,20 @@ impl NodeStream {
             (registration, Some(passed))
         } else {
             let address = origin.address.map_or_else(|| "unknown".into(), |address| address.to_string());
-            // Only the main stream carries calls back.
+            // Only the main stream carries callbacks.
             let claim = if main.is_some() { ClientClaim::Plain } else { claim };
             (server.registry.enter(claim, fence.has_name(), &address), None)
         };
+
         let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().keep_open());
         let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
-        // Before the response, after which the client may open further streams.
+        // Publish the caller before responding, because the client may open more streams as soon as it sees
+        // the response.
         fence.set_caller(caller.clone());
         if let Some(first) = origin.first_caller() {
             let _ = first.set(caller.clone());
         }
+
         let (load, _) = server.services.overloads.report(Instant::now());
         let duplex = respond(opening::accepted(&headers, &origin.hop, server.registry.identity(), &load))?;
 
@@ -98,6 +102,7 @@ impl NodeStream {
             server.tasks.clone(),
             registry,
         );
+
         let dispatcher = Dispatcher::new(server.services.clone(), session.clone())
             .after(after)
             .reported(load)
@@ -105,11 +110,13 @@ impl NodeStream {
         let (passed, headers) = (dispatcher.dispatched(), session.peer.metadata.as_ref());
         #[cfg(feature = "testing")]
         channel.tag.set_from(headers.get(wire::STREAM));
+
         let mut router = MessageRouter::new(channel, outbox, Some(Box::new(dispatcher)));
         #[cfg(feature = "testing")]
         let duplex = duplex.traced(headers.get(wire::STREAM), crate::id::Initiator::Server);
         let mut network = Network::new(duplex, &router, &permit);
         network.apply_peer_headers(&mut router, headers);
+
         Ok(Box::new(Self {
             driver: Driver::new(network, router),
             registration: Some(registration),
@@ -136,16 +143,19 @@ impl NodeStream {
             tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
             log_if_unreadable(server, self.address, error);
         }
+
         self.permit.stop_counting_connection();
         if let Some(closer) = self.closer.filter(|_| self.permit.is_revoked()) {
             closer.cancel();
         }
+
         let registration = self.registration.or_else(|| self.fence.withdraw());
         registration.iter().for_each(Registration::leave);
         if let (Some(registration), End::Lost(error @ TransportError::Revoked(_))) = (&registration, &end) {
-            // Later calls back learn the reason, too.
+            // Make later callbacks fail with the same reason.
             registration.channel().close_because(Some(error.to_source()));
         }
+
         let dispatcher = self.driver.end(&end);
         drop((self.driver, registration, self.hold));
         if let Some(dispatcher) = dispatcher {
@@ -153,7 +163,8 @@ impl NodeStream {
         }
     }
 
-    /// Runs the stream to its end, which comes at once if the client is shut out, replaces it, or means another server.
+    /// Runs the stream until it ends. It ends immediately if the client is evicted, replaces the stream, or
+    /// turns out to expect a different server.
     async fn serve(&mut self, server: &Shared) -> Result<Infallible, End> {
         let permit = self.permit.clone();
         let mut revoked = pin!(permit.revoked());
@@ -164,6 +175,7 @@ impl NodeStream {
                 return Err(End::Lost(TransportError::Superseded));
             },
         }
+
         let Self { driver, fence, registration, passed, expected, claim, .. } = self;
         let mut cut = pin!(async {
             End::Lost(tokio::select! {
@@ -173,11 +185,14 @@ impl NodeStream {
                 wrong = server.registry.contradicts(*expected, *claim) => wrong.into(),
             })
         });
+
         let retired = driver.peer_retired_token();
         if let Some(end) = driver.run(retired.run_until_cancelled(&mut cut)).await? {
             return Err(end);
         }
-        // The client's next stream takes over its channel, so that calls back go on. During a shutdown there is none.
+
+        // Hand the channel over to the client's next stream, so that callbacks continue. During shutdown,
+        // there will be no next stream.
         if !server.pool.closing().is_cancelled() {
             driver.retire();
             driver.let_next_stream_start();
@@ -185,11 +200,13 @@ impl NodeStream {
                 fence.offer(Handover { registration, passed: passed.clone() });
             }
         }
+
         Err(driver.run(cut).await?)
     }
 
-    /// Waits until an older stream of the client has ended. False if a newer one was opened first. If the client
-    /// disconnects meanwhile, it can no longer be called, but its requests are still handled.
+    /// Waits until the client's older stream has ended. Returns `false` if a newer stream is opened first. If
+    /// the client disconnects in the meantime, it can no longer be called back, but its requests are still
+    /// handled.
     async fn may_start(&mut self, server: &Shared) -> bool {
         let mut wait = pin!(self.fence.wait(server.options.handshake_timeout));
         tokio::select! {

@@ -1,4 +1,4 @@
-//! The settings of a server for ordinary gRPC clients.
+//! Server settings for plain gRPC clients.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Makes a server from the settings of its builder, and starts it.
+//! Builds a server from its settings, and starts it.
 
 use std::io;
 use std::sync::Arc;
@@ -123,11 +123,13 @@ impl ServerBuilder {
         self.with_incoming(incoming).serve().await
     }
 
-    /// Returns what the tasks share, and the methods, which are offered later.
+    /// Builds the state that the server's tasks share. Returns the methods separately, because they are
+    /// offered later.
     pub(crate) fn into_bound(mut self) -> (Acceptor, Methods) {
         let mut methods = std::mem::take(&mut self.methods);
         methods.drops_abandoned_grpc_handlers =
             self.options.like_tonic().is_some_and(|tonic| tonic.drops_abandoned_handlers);
+
         let options = PoolOptions {
             drain_timeout: self.options.drain_timeout,
             transport: self.transport,
@@ -135,10 +137,12 @@ impl ServerBuilder {
             ..PoolOptions::default()
         };
         let (pool, services) = (Pool::new(Initiator::Server, options), Services::default());
+
         #[cfg(feature = "reflection")]
         self.grpc.add_reflection();
         #[cfg(feature = "health")]
         self.grpc.add_health(&services, pool.closing());
+
         let name =
             NodeName { node: self.node_id.or(self.membership.own), cluster: *self.cluster_id.borrow() };
         let shared = Shared {
@@ -152,6 +156,7 @@ impl ServerBuilder {
             refusals: Refusals::default(),
             changing_committee: Mutex::default(),
         };
+
         let server = Serving {
             shared: Arc::new(shared),
             services,
@@ -160,6 +165,7 @@ impl ServerBuilder {
             #[cfg(feature = "_metrics")]
             metrics: self.metrics,
         };
+
         let acceptor = Acceptor {
             server: Arc::new(server),
             #[cfg(feature = "grpc")]

@@ -1,4 +1,4 @@
-//! The body of a request, for a service to read.
+//! Adapts an HTTP/2 stream into a request body that a service can read.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,24 +11,24 @@ use tonic::Status;
 
 use crate::util::sync::Mutex;
 
-/// The body of a request. As the service reads it, the client may send more.
+/// A request body. Reading it releases flow control capacity, so that the client can send more.
 ///
-/// A service may pass it to a task that outlives the call. So the body also ends with the call, which keeps a
-/// [`BodyGuard`].
+/// A service may move the body to a task that outlives the call, so the call holds a [`BodyGuard`] that ends
+/// the body along with it.
 pub(super) struct RequestBody(Arc<Mutex<Inbound>>);
 
-/// Ends the body of a request when it is dropped.
+/// Ends a request body when dropped.
 pub(super) struct BodyGuard(Arc<Mutex<Inbound>>);
 
 struct Inbound {
     source: Source,
-    /// Wakes the task that waits for more.
+    /// Wakes the task that is waiting for more data.
     reader: Option<Waker>,
 }
 
 enum Source {
     Open(RecvStream),
-    /// The call has ended before the body was read.
+    /// The call ended before the body was fully read.
     Cut,
     Ended,
 }
@@ -48,6 +48,7 @@ impl Drop for BodyGuard {
             Source::Cut | Source::Ended => None,
         };
         let reader = inbound.reader.take();
+
         drop(inbound);
         drop(cut);
         if let Some(reader) = reader {
@@ -66,6 +67,7 @@ impl Inbound {
             }
             Source::Ended => return Poll::Ready(None),
         };
+
         let frame = match ready!(stream.poll_data(cx)) {
             Some(Ok(data)) => {
                 // Fails only if more is released than was received.
@@ -78,12 +80,14 @@ impl Inbound {
                 Err(error) => Some(Err(lost(&error))),
             },
         };
+
         self.source = Source::Ended;
         Poll::Ready(frame)
     }
 }
 
-/// Not `CANCELLED`, which tonic shows to handlers as the regular end of the client's messages.
+/// Converts a stream error to a status. This avoids `CANCELLED`, which tonic presents to handlers as a normal
+/// end of the client's messages.
 fn lost(error: &h2::Error) -> Status {
     if error.is_reset() {
         Status::aborted(format!("the client has cancelled the call: {error}"))

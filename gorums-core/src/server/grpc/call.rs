@@ -1,4 +1,4 @@
-//! One ordinary gRPC call on a connection of the server's own.
+//! Runs a plain gRPC call on a connection that the server accepted itself.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -24,11 +24,11 @@ use crate::server::peers::origin::Origin;
 use crate::server::refusal;
 use crate::server::serving::Serving;
 
-/// Runs a call until the response has been handed over or the client has gone.
+/// Runs a call until its response has been handed to the transport or the client goes away.
 ///
 /// # Cancel safety
 ///
-/// Dropping it resets the stream, and ends the body of the request.
+/// Dropping the future resets the stream and ends the request body.
 pub(in crate::server) async fn run(
     server: Arc<Serving>,
     route: Route,
@@ -40,16 +40,18 @@ pub(in crate::server) async fn run(
     let (mut reply, arrived) = (Reply::Awaited(respond), Instant::now());
     let deadline = deadline(&head.headers, arrived).ok().flatten();
     let has_begun = AtomicBool::new(false);
+
     let ended = {
-        // Pinned here, so that `until` has no copy of this large future.
+        // Pinned here, so that `until` does not hold a second copy of this large future.
         let serving = pin!(serve(&server, &route, (head, body), origin, arrived, (&mut reply, &has_begun)));
         let mut serving = AssertUnwindSafe(serving).catch_unwind();
         match until(deadline, &mut serving).await {
-            // tonic watches the deadline only until the response begins.
+            // tonic enforces the deadline only until the response begins.
             None if has_begun.load(Relaxed) && server.options.like_tonic().is_some() => Some(serving.await),
             ended => ended,
         }
     };
+
     match ended {
         Some(Ok(Ok(()) | Err(Gone))) => {}
         Some(Err(panic)) => {
@@ -71,6 +73,7 @@ async fn serve(
     if matches!(route, Route::Plain(_)) {
         plain::remove_claim(&mut head.headers);
     }
+
     let admitted = {
         let admitting = pin!(refusal::admit(server, &head.headers, &origin, Some(head.uri.path())));
         reply.ready_unless_gone(admitting).await?
@@ -83,9 +86,11 @@ async fn serve(
             return Ok(());
         }
     };
+
     let permit = client.permit.clone();
     let (body, _guard) = RequestBody::new(body);
     let body = tonic::body::Body::new(body);
+
     let responding = pin!(async {
         match route {
             Route::Hosted(service) => {
@@ -100,16 +105,19 @@ async fn serve(
             }
         }
     });
+
     let answering = async {
         let response = reply.unless_gone(responding).await?;
         has_begun.store(true, Relaxed);
         reply.send(response, server.options.like_tonic().is_some()).await
     };
+
     let reason = tokio::select! {
         biased;
         reason = permit.revoked() => reason,
         answered = answering => return answered,
     };
+
     reply.fail(&shut_out(&reason));
     origin.hang_up();
     Ok(())

@@ -6,7 +6,7 @@ use tonic::Status;
 
 use crate::wire;
 
-/// The time at which the client stops waiting.
+/// Returns the call's deadline, based on its `grpc-timeout` header.
 pub(super) fn deadline(headers: &HeaderMap, arrived: Instant) -> Result<Option<Instant>, Status> {
     let Some(text) = headers.get(&wire::header::TIMEOUT) else { return Ok(None) };
     let timeout = wire::parse_timeout(text.as_bytes()).ok_or_else(|| {
@@ -17,6 +17,7 @@ pub(super) fn deadline(headers: &HeaderMap, arrived: Instant) -> Result<Option<I
     Ok(arrived.checked_add(timeout))
 }
 
+/// Waits for `future`, or returns `None` if the deadline passes first.
 pub(super) async fn until<T>(deadline: Option<Instant>, what: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => timeout_at(deadline, what).await.ok(),
@@ -28,7 +29,8 @@ pub(super) fn deadline_passed() -> Status {
     Status::deadline_exceeded("the deadline has passed at the server")
 }
 
-/// The status of a call whose permit was revoked. The handler may have run, so the code must not be that of a refusal.
+/// Returns the status for a call whose permit was revoked. The handler may have run, so the code must not
+/// imply that the call was rejected.
 pub(super) fn shut_out(reason: &Status) -> Status {
     Status::cancelled(reason.message())
 }

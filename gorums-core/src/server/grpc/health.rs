@@ -1,4 +1,4 @@
-//! The standard health service of gRPC, for probes such as those of Kubernetes.
+//! The standard gRPC health service, used by Kubernetes probes and similar checks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ use crate::server::handler::services::Services;
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Health {
-    /// What was set, by the names of services.
+    /// The statuses that were set explicitly, by service name. `true` means serving.
     told: Arc<watch::Sender<HashMap<String, bool>>>,
 }
 
@@ -63,7 +63,7 @@ impl Health {
         self.told.send_if_modified(|told| told.insert(service.to_owned(), serves) != Some(serves));
     }
 
-    /// The health service of a server that has these gorums `services`, and the gRPC services `others`.
+    /// Builds the health service for a server with these gorums `services` and hosted `grpc_services`.
     pub(super) fn into_service(
         self,
         services: &Services,
@@ -80,7 +80,7 @@ impl Health {
     }
 }
 
-/// What the health service has to know about the server.
+/// Implements the gRPC health service for one server.
 #[derive(Clone)]
 pub(super) struct Told {
     health: Health,
@@ -107,7 +107,7 @@ impl Told {
     }
 }
 
-/// A client that watches a service.
+/// The state of a `Watch` call.
 struct Watcher {
     told: Told,
     service: String,
@@ -116,7 +116,8 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// The next status that differs from the last; nothing after the server was told to stop.
+    /// Waits for the status to change, and returns the new one. Returns `None` once the server is stopping
+    /// and the final status has been returned.
     async fn next(&mut self) -> Option<ServingStatus> {
         loop {
             let stopping = self.told.stopping.is_cancelled();
@@ -127,7 +128,8 @@ impl Watcher {
             if stopping {
                 return None;
             }
-            // Never an error, as `told` holds the sender.
+
+            // `changed` cannot fail, because `source` holds the sender.
             self.told.stopping.run_until_cancelled(self.changes.changed()).await;
         }
     }
@@ -155,6 +157,7 @@ impl HealthRpc for Told {
         let service = request.into_inner().service;
         let changes = self.health.told.subscribe();
         let watcher = Watcher { told: self.clone(), service, changes, last: None };
+
         let statuses = stream::unfold(watcher, async |mut watcher| {
             let status = watcher.next().await?;
             Some((Ok(response(status)), watcher))

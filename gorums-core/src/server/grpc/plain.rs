@@ -1,7 +1,8 @@
-//! Plain gRPC: ordinary gRPC calls of the methods of gorums services.
+//! Serves plain gRPC calls to the methods of gorums services.
 //!
-//! Each call gets a [`Session`] of its own, as if it were the only request on a node stream. So it runs the same handler, inside
-//! the same interceptors and limits. The handler writes to the outbox of that session, which [`response`] translates to gRPC.
+//! Each call gets its own [`Session`], as if it were the only request on a node stream, so it runs the same
+//! handler under the same interceptors and limits. The handler writes to the session's outbox, which
+//! [`response`] translates to gRPC.
 
 mod compression;
 mod context;
@@ -50,20 +51,21 @@ use crate::server::session::source::RequestSource;
 use crate::server::session::{Peer, Session};
 use crate::wire;
 
-/// Most names of methods are shorter, and are then looked up without an allocation.
+/// Method names up to this length, which covers most, are looked up without allocating.
 const INLINE_NAME_BYTES: usize = 64;
 
-/// The state that the plain calls of a server share.
+/// State shared by a server's plain gRPC calls.
 #[derive(Default)]
 pub(crate) struct PlainGrpc {
     places: Places,
-    /// A session finds the options of its server through a channel. Nothing is ever sent on this one.
+    /// A placeholder channel through which sessions find the server's options. Nothing is ever sent on it.
     channel: OnceLock<Arc<Channel>>,
 }
 
-/// A plain call whose client was admitted.
+/// A plain gRPC call whose client has been admitted.
 pub(super) struct PlainCall<'a> {
-    /// Its extensions are those that the layers of a host have added. It is borrowed, so that no future has a copy of it.
+    /// The request head, including any extensions added by a host server's layers. It is borrowed, so that
+    /// futures do not hold copies of it.
     pub(super) head: &'a mut Parts,
     pub(super) body: Body,
     pub(super) origin: &'a Origin,
@@ -72,11 +74,12 @@ pub(super) struct PlainCall<'a> {
 }
 
 impl PlainGrpc {
-    /// Runs a call until its response begins. Until then, the caller has to watch the deadline and the client's permit.
+    /// Runs a call until its response begins. Until then, the caller must enforce the deadline and watch for
+    /// revocation of the client's permit.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future, or the body of the response, cancels the request.
+    /// Dropping the future or the response body cancels the request.
     pub(super) async fn answer(
         &self,
         server: &Serving,
@@ -85,6 +88,7 @@ impl PlainGrpc {
         let PlainCall { head, body, origin, client: Admitted { certificates, permit, .. }, arrived } = call;
         let options = &server.pool.options().transport;
         let like_tonic = server.options.like_tonic();
+
         let methods = offered_methods(server).await?;
         let handler = find(&methods, head.uri.path())?;
         check_headers(&head.headers, options.max_metadata_size)?;
@@ -103,9 +107,11 @@ impl PlainGrpc {
             context.set_request_compressed(is_compressed);
             message
         };
+
         let charge = permit.try_charge_handler(|| payload.len() + REQUEST_OVERHEAD)?;
         let limit = like_tonic.map_or(options.max_concurrent_requests, |tonic| tonic.max_concurrent_requests);
         let place = self.places.take(origin.connection, limit).await;
+
         if server.pool.abort_signal.token().is_cancelled() {
             return Err(shuts_down());
         }
@@ -119,12 +125,14 @@ impl PlainGrpc {
             turn: 0,
             method: handler.name(),
             call_type: handler.call_type(),
-            // The response to a stream begins with its handler, and tonic watches the deadline only until then.
+            // tonic enforces the deadline only until the response begins, which for a stream is as soon as
+            // its handler starts.
             deadline: deadline
                 .filter(|_| like_tonic.is_none() || handler.call_type() != CallType::StreamingQuorumCall),
             metadata: Metadata::OfConnection,
             size: 0,
         };
+
         let peer = Peer {
             address: origin.address,
             metadata,
@@ -136,6 +144,7 @@ impl PlainGrpc {
             #[cfg(feature = "_mount")]
             extensions: mem::take(&mut head.extensions),
         };
+
         let channel =
             self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
         let (outbox, registry) = (context.outbox.clone(), Some(server.registry.clone()));
@@ -146,9 +155,11 @@ impl PlainGrpc {
             server.grpc_tasks().clone(),
             registry,
         );
+
         let request = RequestSlot::default().start(&session, info);
         let resources = Resources { _place: place, _charge: charge };
         handler::start(server, handler, (&request, &context), payload, resources, arrived);
+
         tokio::select! {
             biased;
             response = response::begin(request, context) => Ok(response),
@@ -157,7 +168,8 @@ impl PlainGrpc {
     }
 }
 
-/// Removes the claim to be a node, before a plain call is admitted. Only a certificate makes its client a node.
+/// Removes the claimed node id before a plain gRPC call is admitted. Only a certificate can identify a gRPC
+/// client as a node.
 pub(super) fn remove_claim(headers: &mut HeaderMap) {
     headers.remove(&wire::header::NODE_ID);
 }
@@ -186,7 +198,8 @@ fn find<'a>(methods: &'a Methods, path: &str) -> Result<&'a Handler, Status> {
 fn method_name(path: &str) -> Option<SmallVec<[u8; INLINE_NAME_BYTES]>> {
     let mut name = SmallVec::from_slice(path.strip_prefix('/')?.as_bytes());
     let slash = name.iter().position(|byte| *byte == b'/')?;
-    // A method must have only one path, because hooks and proxies grant access by paths.
+
+    // Each method must have exactly one path, because hooks and proxies authorize calls by path.
     if name[slash..].contains(&b'.') {
         return None;
     }
@@ -203,6 +216,7 @@ fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), St
             "the content type {kind:?} is not supported; send protobuf"
         )));
     }
+
     match wire::metadata_size(headers) {
         size if size > max_metadata_size => Err(Status::resource_exhausted(format!(
             "metadata of {size} bytes is larger than the limit of {max_metadata_size}: raise `max_metadata_size`"

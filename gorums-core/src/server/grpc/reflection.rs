@@ -1,4 +1,4 @@
-//! The standard reflection service of gRPC, by which tools such as grpcurl learn what a server offers.
+//! The standard gRPC reflection service, which lets tools such as grpcurl discover a server's services.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ impl GrpcServices {
         Ok(())
     }
 
-    /// Adds the reflection services, if they are offered.
+    /// Adds the reflection services, if reflection is enabled.
     pub(in crate::server) fn add_reflection(&mut self) {
         let Some(mut sets) = self.descriptors.take() else { return };
         sets.push(node_stream().encode_to_vec());
@@ -33,9 +33,11 @@ impl GrpcServices {
         if self.health.is_some() {
             sets.push(tonic_health::pb::FILE_DESCRIPTOR_SET.to_vec());
         }
+
         let files = sets.iter().flat_map(|set| FileDescriptorSet::decode(&**set)).flat_map(|set| set.file);
         self.described = Some(files.flat_map(|file| service_names(&file)).collect());
-        // `add_descriptors` has checked each set.
+
+        // Building cannot fail, because `add_descriptors` has validated each set.
         let (Ok(v1), Ok(v1alpha)) = (builder(&sets).build_v1(), builder(&sets).build_v1alpha()) else {
             return;
         };
@@ -43,13 +45,14 @@ impl GrpcServices {
         self.add(v1alpha);
     }
 
-    /// Logs the gorums services with protobuf messages that reflection does not show.
+    /// Warns about protobuf-based gorums services that reflection has no descriptors for.
     pub(in crate::server) fn warn_of_undescribed(&self, methods: &Methods) {
         let Some(described) = &self.described else { return };
         let public = methods.table.iter().filter(|handler| handler.is_protobuf && !handler.is_internal());
         let mut services: BTreeSet<_> =
             public.filter_map(|handler| Some(handler.name().rsplit_once('.')?.0)).collect();
         services.retain(|service| !described.iter().any(|name| name == service));
+
         if !services.is_empty() {
             tracing::warn!(
                 ?services,
@@ -76,7 +79,7 @@ fn bad(error: &Error) -> ServerError {
     ServerError::BadDescriptors { reason }
 }
 
-/// The node stream, as it is on the wire: `Status` is that of `google.rpc`, without details.
+/// Describes the node stream's wire format. `Status` matches `google.rpc.Status`, without the details.
 fn node_stream() -> FileDescriptorSet {
     let status = message("Status", &[("code", 1, Type::Int32), ("message", 2, Type::String)]);
     let metadata = message("MetadataEntry", &[("key", 1, Type::String), ("value", 2, Type::String)]);
@@ -84,12 +87,14 @@ fn node_stream() -> FileDescriptorSet {
         "Message",
         &[("message_seq_no", 1, Type::Uint64), ("method", 2, Type::String), ("payload", 5, Type::Bytes)],
     );
+
     let mut entry = field("entry", 4, Type::Message);
     entry.type_name = Some(".stream.MetadataEntry".into());
     entry.set_label(Label::Repeated);
     let mut error = field("status", 3, Type::Message);
     error.type_name = Some(".stream.Status".into());
     envelope.field.extend([error, entry]);
+
     let stream = MethodDescriptorProto {
         name: Some("NodeStream".into()),
         input_type: Some(".stream.Message".into()),
@@ -98,11 +103,13 @@ fn node_stream() -> FileDescriptorSet {
         server_streaming: Some(true),
         ..MethodDescriptorProto::default()
     };
+
     let service = ServiceDescriptorProto {
         name: Some("Gorums".into()),
         method: vec![stream],
         ..ServiceDescriptorProto::default()
     };
+
     let file = FileDescriptorProto {
         name: Some("gorums/node_stream.proto".into()),
         package: Some("stream".into()),

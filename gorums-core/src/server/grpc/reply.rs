@@ -1,4 +1,4 @@
-//! Sends the response of a call to its client.
+//! Sends a gRPC call's response to its client.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -14,18 +14,19 @@ use tonic::body::Body;
 use super::writer::{Gone, Writer};
 use crate::transport::grpc_response;
 
-/// How long a client has to take the rest of a message after its deadline. One that never reads must not keep that memory.
+/// How long a client has to read the rest of a message after its deadline. A client that never reads must not
+/// hold on to that memory.
 const TIME_TO_FINISH_MESSAGE: Duration = Duration::from_secs(2);
 
-/// Where the response goes.
+/// The sending side of a call.
 pub(super) enum Reply {
-    /// Nothing was sent yet.
+    /// The response headers have not been sent yet.
     Awaited(SendResponse<Bytes>),
     Begun(Writer),
 }
 
 impl Reply {
-    /// Waits for a future, until the client has gone.
+    /// Waits for `future`, unless the client goes away first.
     pub(super) async fn unless_gone<T>(&mut self, what: impl Future<Output = T>) -> Result<T, Gone> {
         tokio::select! {
             biased;
@@ -34,7 +35,8 @@ impl Reply {
         }
     }
 
-    /// Like [`unless_gone`](Self::unless_gone), but a future that is ready wins. That saves taking the lock of the connection.
+    /// Like [`unless_gone`](Self::unless_gone), but polls `future` first, which avoids taking the
+    /// connection's lock if it is ready.
     pub(super) async fn ready_unless_gone<T>(&mut self, what: impl Future<Output = T>) -> Result<T, Gone> {
         tokio::select! {
             biased;
@@ -50,7 +52,8 @@ impl Reply {
         }
     }
 
-    /// Sends a whole response. If it `is_paced`, its body is read only as fast as the data leaves.
+    /// Sends a complete response. If `is_paced` is set, the body is read only as fast as the data is written
+    /// to the connection.
     pub(super) async fn send(&mut self, response: Response<Body>, is_paced: bool) -> Result<(), Gone> {
         let (head, body) = response.into_parts();
         let mut body = std::pin::pin!(body);
@@ -63,6 +66,7 @@ impl Reply {
         if is_all {
             return Ok(());
         }
+
         while let Some(frame) =
             self.ready_unless_gone(poll_fn(|cx| http_body::Body::poll_frame(body.as_mut(), cx))).await?
         {
@@ -77,6 +81,7 @@ impl Reply {
                 }
             }
         }
+
         self.writer()?.finish(None)
     }
 
@@ -84,20 +89,23 @@ impl Reply {
         if let Self::Begun(writer) = self { Ok(writer) } else { Err(Gone) }
     }
 
-    /// Like [`fail`](Self::fail), but a message that is half sent is completed first, so that the status can follow it.
+    /// Like [`fail`](Self::fail), but first completes any partially sent message, so that the status can
+    /// follow it.
     pub(super) async fn fail_after_message(&mut self, status: &Status) {
         if let Self::Begun(writer) = self {
-            // If the client is gone or too slow, the message stays half sent.
+            // If the client is gone or too slow, the message remains incomplete.
             let _ = timeout(TIME_TO_FINISH_MESSAGE, writer.finish_message()).await;
         }
         self.fail(status);
     }
 
-    /// Ends the call with a status: after what was sent, or instead of it. Resets the stream if a message is half sent.
+    /// Ends the call with a status, following any data already sent. Resets the stream instead if a message
+    /// is partially sent.
     pub(super) fn fail(&mut self, status: &Status) {
         match self {
             Self::Awaited(respond) => {
-                // Sending fails if the client has gone. If the metadata of the status does not fit, the call ends without it.
+                // Ignore errors: sending fails if the client is gone, and status metadata that does not fit
+                // is omitted.
                 let mut response = grpc_response();
                 let _ = status.add_header(response.headers_mut());
                 let _ = respond.send_response(response, true);

@@ -1,4 +1,5 @@
-//! Writes the messages of a response to its HTTP/2 stream: as the client has room for them, and never with trailers behind half a message.
+//! Writes a response's messages to its HTTP/2 stream as flow control allows, and never sends trailers in the
+//! middle of a message.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -11,14 +12,16 @@ use tonic::{Code, Status};
 
 use crate::wire::PREFIX;
 
-/// How much of the client's window is reserved at once, so that a large message leaves room for other streams.
+/// How much of the client's window is reserved at a time, so that a large message leaves room for other
+/// streams.
 const CHUNK: usize = 64 << 10;
 
-/// After so many bytes, a chunk is [watched](WatchedChunk), and the previous watched chunk has to be written first. So `h2` holds about
-/// twice this much of a response. Its own limit is the same for all streams of a connection, and node streams need megabytes.
+/// The number of bytes between [watched](WatchedChunk) chunks. Each watched chunk waits until the previous
+/// one has been written, so `h2` buffers about twice this much of a response. `h2`'s own buffer limit cannot
+/// be used, because it applies to every stream on a connection, and node streams need megabytes.
 const WATCH_INTERVAL: usize = 2 * CHUNK;
 
-/// The client has given the call up, or its connection has ended.
+/// The client has cancelled the call, or its connection has closed.
 #[derive(Debug)]
 pub(super) struct Gone;
 
@@ -28,13 +31,14 @@ impl From<h2::Error> for Gone {
     }
 }
 
-/// The body of a response whose headers were sent.
+/// Writes the body of a response whose headers have been sent.
 pub(super) struct Writer {
     stream: SendStream<Bytes>,
-    /// The data that waits for room.
+    /// Data that is waiting for flow control capacity.
     unsent: Bytes,
     position: Position,
-    /// Whether chunks are watched. Otherwise, `h2` takes megabytes, so a reply can be complete at a deadline although it is still on its way.
+    /// Whether chunks are watched. If not, `h2` buffers megabytes, so a reply that is still in transit at its
+    /// deadline can complete.
     is_paced: bool,
     bytes_since_watch: usize,
     /// Resolves when `h2` has written the last watched chunk.
@@ -57,7 +61,7 @@ impl Writer {
         self.stream.poll_reset(cx).map(drop)
     }
 
-    /// Sends data as the client has room for it.
+    /// Sends data as the client's flow control window allows.
     ///
     /// # Cancel safety
     ///
@@ -73,6 +77,7 @@ impl Writer {
                     () = poll_fn(|cx| self.poll_gone(cx)) => return Err(Gone),
                 }
             }
+
             let wanted = self.unsent.len().min(CHUNK);
             self.stream.reserve_capacity(wanted);
             let mut capacity = self.stream.capacity();
@@ -80,6 +85,7 @@ impl Writer {
                 poll_fn(|cx| self.stream.poll_capacity(cx)).await.ok_or(Gone)??;
                 capacity = self.stream.capacity();
             }
+
             let mut chunk = self.unsent.split_to(capacity.min(wanted));
             self.position.advance(&chunk);
             if is_watched {
@@ -93,7 +99,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends the rest of a half-sent message, as far as it is at hand. Its cancel safety is that of [`write`](Self::write).
+    /// Sends as much of a partially sent message as is available. Has the same cancel safety as
+    /// [`write`](Self::write).
     pub(super) async fn finish_message(&mut self) -> Result<(), Gone> {
         if !self.position.is_within_message() {
             return Ok(());
@@ -102,7 +109,7 @@ impl Writer {
         self.write(self.unsent.slice(..len)).await
     }
 
-    /// Ends the response as its body has ended.
+    /// Ends the response normally, with the body's trailers if it has any.
     pub(super) fn finish(&mut self, trailers: Option<HeaderMap>) -> Result<(), Gone> {
         match trailers {
             Some(trailers) => self.stream.send_trailers(trailers)?,
@@ -111,7 +118,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the response with a status. Within a message, it resets the stream instead: clients take trailers there for a broken response.
+    /// Ends the response with a status. In the middle of a message, resets the stream instead, because
+    /// clients would treat trailers there as a malformed response.
     pub(super) fn fail(&mut self, status: &Status) {
         if self.position.is_within_message() {
             let is_cancelled = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
@@ -121,14 +129,16 @@ impl Writer {
                 Reason::INTERNAL_ERROR
             });
         }
-        // Sending fails if the client has gone. If the metadata of the status does not fit, the call ends without it.
+
+        // Ignore errors: sending fails if the client is gone, and status metadata that does not fit is
+        // omitted.
         let mut trailers = HeaderMap::new();
         let _ = status.add_header(&mut trailers);
         let _ = self.stream.send_trailers(trailers);
     }
 }
 
-/// Data that tells when `h2` drops it, which it does when it has written it.
+/// A chunk that signals when `h2` drops it, which happens once it has been written.
 struct WatchedChunk {
     chunk: Bytes,
     _written: oneshot::Sender<()>,
@@ -140,12 +150,13 @@ impl AsRef<[u8]> for WatchedChunk {
     }
 }
 
-/// How much of the current gRPC message was sent. Pure.
+/// Tracks how much of the current gRPC message has been sent. Performs no I/O.
 #[derive(Clone, Default)]
 struct Position {
-    /// The bytes of its prefix that were sent; 0 between two messages.
+    /// The number of prefix bytes sent, or 0 between messages.
     prefix_bytes: usize,
-    /// The bytes behind the prefix that are still to be sent. Within the prefix, the first bytes of that number.
+    /// The number of payload bytes left to send. While the prefix is incomplete, this holds the leading bytes
+    /// of the length.
     missing_bytes: usize,
 }
 
@@ -160,7 +171,8 @@ impl Position {
         }
     }
 
-    /// Advances over the data up to the end of one message. Returns the number of bytes.
+    /// Advances over `data`, stopping at the end of the current message. Returns the number of bytes
+    /// consumed.
     fn advance_within_message(&mut self, data: &[u8]) -> usize {
         let prefix = &data[..data.len().min(PREFIX - self.prefix_bytes)];
         for byte in prefix {
@@ -170,6 +182,7 @@ impl Position {
             }
             self.prefix_bytes += 1;
         }
+
         let content = self.missing_bytes.min(data.len() - prefix.len());
         self.missing_bytes -= content;
         if (self.prefix_bytes, self.missing_bytes) == (PREFIX, 0) {

@@ -1,4 +1,4 @@
-//! Changes whom a running server talks to: a new committee, a ban, a disconnect.
+//! Changes a running server's peers: replaces the committee, and bans or disconnects peers.
 
 use std::time::Duration;
 
@@ -30,9 +30,11 @@ impl ServerHandle {
         let Shared { registry, security, pool, changing_committee, .. } = &*self.shared;
         let _changing = changing_committee.lock();
         self.shared.check_committee(committee)?;
+
         let members = registry.configuration().map(|old| old.of_committee(committee)).transpose()?;
         let previous = registry.replace_members(None, committee.node_ids().collect()).unwrap_or_default();
         committee.enforce(previous.keys(), &pool.options().access, security.pins());
+
         if let Some(members) = members {
             committee.pin(members.pool().options().security.pins());
             for node in members.iter().filter(|node| !node.is_connected()) {
@@ -83,7 +85,8 @@ impl ServerHandle {
         }
     }
 
-    /// Returns the key of a peer's account. Warns about an id that this server has assigned to a client, which has no account.
+    /// Returns the key of a peer's account. Logs a warning if `peer` is a server-assigned client id, because
+    /// those ids have no account.
     fn account_key(&self, peer: PeerId) -> PeerId {
         if let PeerId::Node(id) = peer
             && self.shared.registry.has_assigned(id)
@@ -95,15 +98,17 @@ impl ServerHandle {
 }
 
 impl Shared {
-    /// Fails if this server cannot work with a committee.
+    /// Checks that `committee` is valid for this server.
     pub(crate) fn check_committee(&self, committee: &Committee) -> Result<(), ConfigError> {
         let bad = |reason: &str| Err(ConfigError::bad_committee(reason));
         if self.registry.own_id().is_none() {
             return bad("this server has no members; make it a `System`, or give it a `membership`");
         }
+
         if let Some(id) = committee.node_ids().find(|id| member(id.get()).is_none()) {
             return bad(&format!("it has the id {id}, but the ids of members are from 1 to 1048575"));
         }
+
         committee.check_pins(self.security.pins())?;
         #[cfg(feature = "_tls")]
         if let Some((own, key)) = self.registry.own_id().zip(self.security.pinned_key()) {

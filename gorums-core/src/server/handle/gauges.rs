@@ -1,4 +1,4 @@
-//! What a server has open, as gauges, and whom it has refused, as counters.
+//! Publishes server metrics: gauges for resources in use, and counters for bans and rejections.
 #![expect(clippy::cast_precision_loss, reason = "gauges are floats")]
 
 use std::convert::Infallible;
@@ -10,12 +10,13 @@ use crate::observe::metrics::facade::counter;
 use crate::observe::metrics::gauges::Gauges;
 use crate::server::handle::ServerHandle;
 
-/// The gauges of the server with this name. Dropping them, however the server ends, sets them to 0.
+/// Creates the gauges for the server with this name. They are reset to 0 when dropped, regardless of how the
+/// server stops.
 pub(crate) fn of_server(name: &str) -> Arc<Gauges> {
     Gauges::of(vec![("server", name.into())])
 }
 
-/// Publishes at the interval, for as long as it is polled.
+/// Publishes the server's metrics periodically, until the future is dropped.
 pub(crate) async fn publish(gauges: &Gauges, server: ServerHandle, every: Duration) -> Infallible {
     let mut ticks = Ticks::new(every);
     let publisher = Publisher { gauges, server };
@@ -26,7 +27,7 @@ pub(crate) async fn publish(gauges: &Gauges, server: ServerHandle, every: Durati
     }
 }
 
-/// Dropping this publishes the last counts.
+/// Publishes a server's metrics, and flushes the counters when dropped.
 struct Publisher<'a> {
     gauges: &'a Gauges,
     server: ServerHandle,

@@ -1,7 +1,7 @@
-//! Drops handlers whose callers no longer wait for them, if the server asks for that.
+//! Drops handlers whose callers have stopped waiting, if the server enables `drop_abandoned_handlers`.
 //!
-//! Only the innermost part that has started is dropped: the handler, or an interceptor that has not passed the call on. The
-//! interceptors around it get an error, and finish.
+//! Only the innermost running layer is dropped: either the handler, or an interceptor that has not yet called
+//! `next.run`. The enclosing interceptors receive an error and run to completion.
 
 use std::future::poll_fn;
 use std::mem;
@@ -20,24 +20,24 @@ use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 use crate::server::handler::memory::Running;
 use crate::server::handler::replier::Replier;
 
-/// Which abandoned requests of a method are dropped.
+/// Decides which of a method's abandoned requests are dropped.
 #[derive(Clone, Copy)]
 pub(super) struct DropPolicy {
     is_only_for_grpc: bool,
-    /// A request that will be sent again has to take effect before the one-way messages that followed it (G1). So the end of its stream
-    /// does not drop it.
+    /// Whether requests survive the end of their stream. A request that will be resent must take effect
+    /// before the one-way messages that followed it (G1).
     outlives_stream: bool,
 }
 
 impl DropPolicy {
-    /// `None` if this handler is never dropped. Nobody waits for a one-way handler, and those of gorums itself, such as a change of
-    /// members, have to reach their end.
+    /// Returns the policy for `handler`, or `None` if it is never dropped. One-way handlers have no waiting
+    /// caller, and internal handlers, such as membership changes, must run to completion.
     pub(super) fn of(handler: &Handler, is_only_for_grpc: bool) -> Option<Self> {
         let is_droppable = !handler.is_one_way() && !handler.is_internal();
         is_droppable.then(|| Self { is_only_for_grpc, outlives_stream: handler.is_sent_again() })
     }
 
-    /// The same handler, which is dropped when its request is abandoned.
+    /// Wraps a handler so that it is dropped when its request is abandoned.
     pub(super) fn wrap_handler(self, handler: Handler) -> Handler {
         handler.wrap(|start| {
             Box::new(move |context, payload, replier, memory, cx| {
@@ -50,7 +50,7 @@ impl DropPolicy {
         })
     }
 
-    /// The same interceptor, which is dropped if its request is abandoned before it has called [`Next::run`].
+    /// Wraps an interceptor so that it is dropped if its request is abandoned before it calls [`Next::run`].
     pub(super) fn wrap_interceptor(self, inner: Arc<dyn AnyInterceptor>) -> Arc<dyn AnyInterceptor> {
         Arc::new(Droppable { inner, policy: self })
     }
@@ -60,23 +60,26 @@ impl DropPolicy {
     }
 }
 
-/// Continues a handler that has just been polled for the first time.
+/// Drives a handler that has just had its first poll, until it finishes or its request is abandoned.
 async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_stream: bool) {
     let mut abandoned = pin!(abandoned(&replier.request, outlives_stream));
     let mut has_just_run = true;
     let has_finished = poll_fn(|cx| {
-        // In this order, a handler that awaits its cancellation gets to see it.
+        // Check for abandonment first, so that a handler that awaits its cancellation is polled once more and
+        // can observe it.
         let is_abandoned = abandoned.as_mut().poll(cx).is_ready();
-        // A second poll at the start would let the handler go on in the task of its stream.
+        // Skip the first poll, because polling again would let the handler continue in its stream's task.
         if (!mem::take(&mut has_just_run) || is_abandoned) && running.poll(cx).is_ready() {
             return Poll::Ready(true);
         }
         if is_abandoned { Poll::Ready(false) } else { Poll::Pending }
     });
+
     if !has_finished.await {
         drop(running);
         replier.refuse(&dropped(&replier.request));
-        // The handler may have given its context to another task. Interceptors hold the turn until they have answered.
+        // Release the turn explicitly, because the handler may have moved its context to another task. If
+        // there are interceptors, they hold the turn until they have replied.
         if !replier.is_intercepted {
             replier.request.release();
         }
@@ -93,9 +96,11 @@ impl Interceptor for Droppable {
         if !self.policy.applies_to(call.context().request()) {
             return self.inner.intercept_boxed(call, next).await;
         }
+
         let (request, has_passed_on) = (call.context().request().clone(), Arc::<AtomicBool>::default());
         next.was_run = Some(has_passed_on.clone());
         let mut intercepting = self.inner.intercept_boxed(call, next);
+
         let mut abandoned = pin!(abandoned(&request, self.policy.outlives_stream));
         let mut is_abandoned = false;
         poll_fn(|cx| {
@@ -106,7 +111,9 @@ impl Interceptor for Droppable {
                 } else if is_abandoned {
                     return Poll::Ready(Err(dropped(&request)));
                 }
-                // One more poll follows, so that an interceptor that awaits its cancellation gets to see it.
+
+                // Poll once more afterwards, so that an interceptor that awaits its cancellation can observe
+                // it.
                 ready!(abandoned.as_mut().poll(cx));
                 is_abandoned = true;
             }
@@ -115,14 +122,15 @@ impl Interceptor for Droppable {
     }
 }
 
-/// The error in place of the reply to a request that was dropped.
+/// Returns the error that is sent when a request's handler is dropped.
 fn dropped(request: &Active) -> Status {
     let reason =
         format!("the handler of {} was dropped, because its caller no longer waits", request.method());
     if request.is_expired() { Status::deadline_exceeded(reason) } else { Status::cancelled(reason) }
 }
 
-/// Resolves at the deadline, or when the caller cancels. The end of the stream counts too, unless the request `outlives_stream`.
+/// Resolves when the deadline passes or the caller cancels. Also resolves when the stream ends, unless
+/// `outlives_stream` is set.
 pub(crate) async fn abandoned(request: &Arc<Active>, outlives_stream: bool) {
     request.cancellation().run_until_cancelled(request.expired()).await;
     if outlives_stream && request.session.is_closed() {

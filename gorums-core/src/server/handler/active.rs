@@ -1,4 +1,4 @@
-//! A request that is being handled: what its handler, the way back to its caller, and the calls of the handler share.
+//! The state of a request in progress, shared by its handler, its replier and its nested calls.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
@@ -27,46 +27,51 @@ pub(crate) struct Active {
     pub(crate) session: Arc<Session>,
     pub(crate) info: RequestInfo,
     asked_for_cancellation: AtomicBool,
-    /// The handler was told to end because this end of the link closes, or needs its place.
+    /// Set if the handler was told to stop because this end of the link is closing or needs to reclaim its
+    /// slot.
     cut_short: AtomicBool,
-    /// The handler of a stream has returned, so that later replies are lost. Only streaming calls set and reset this.
+    /// Set once a streaming handler has returned, after which further replies are lost. Only streaming calls
+    /// set and reset this flag.
     pub(super) has_ended_stream: AtomicBool,
-    /// Calls that the handler has made, and that have not ended.
+    /// The number of nested calls that the handler has in flight.
     calls: AtomicUsize,
-    /// The code of the error with which it was answered, or 0.
+    /// The code of the error reply, or 0 if there was none.
     code: AtomicI32,
     pub(super) scratch: Mutex<Scratch>,
 }
 
-/// The state of the layers around a handler, such as interceptors. Its memory passes to the next request in the same [`RequestSlot`].
+/// Scratch space for the layers around a handler, such as interceptors. The next request in the same
+/// [`RequestSlot`] reuses it.
 #[derive(Default)]
 pub(super) struct Scratch {
     /// The handler's reply, until its interceptors take it.
     pub(super) outcome: Option<Result<Bytes, Status>>,
-    /// Whether all interceptors have passed a one-way message on.
+    /// Whether a one-way message got past all interceptors.
     pub(super) has_passed: bool,
-    /// The memory of handlers that have run inside a layer, with that of the outermost last.
+    /// Reusable allocations for handlers that run inside a layer, with the outermost last.
     pub(super) spare_handlers: Vec<HandlerMemory>,
     spare_metadata: Option<Box<ReadMetadata>>,
 }
 
-/// The metadata that a handler has asked for, which it borrows for as long as it has its context.
+/// Lazily decoded metadata, which a handler can borrow for the lifetime of its context.
 #[derive(Default)]
 pub(super) struct ReadMetadata {
     pub(super) of_request: MetadataMap,
-    /// The session's renewed metadata, as it was when the handler first asked.
+    /// The session's renewed metadata, captured when the handler first accessed it.
     pub(super) of_connection: OnceLock<Option<Arc<MetadataMap>>>,
 }
 
-/// Larger metadata is not kept for the next request. This is room for a token and a trace.
+/// The largest metadata map that is reused for the next request. This is enough for a token and a trace
+/// context.
 const MAX_SPARE_METADATA_SIZE: usize = 2 << 10;
 
-/// The period in which the warnings about lost metadata are limited. It is long, because a caller tends to send the same keys for ever.
+/// The rate-limiting period for warnings about dropped metadata. It is long, because a caller tends to keep
+/// sending the same keys.
 const METADATA_WARNING_PERIOD: Duration = Duration::from_secs(10 * 60);
-/// How much of the keys such a warning shows, in bytes.
+/// The maximum length of the key list in a warning about dropped metadata, in bytes.
 const MAX_LOGGED_KEYS: usize = 256;
 
-/// What is known of a request.
+/// The attributes of a request, excluding its payload.
 pub(crate) struct RequestInfo {
     pub(crate) id: MessageId,
     pub(crate) turn: u64,
@@ -74,24 +79,24 @@ pub(crate) struct RequestInfo {
     pub(crate) call_type: CallType,
     pub(crate) deadline: Option<Instant>,
     pub(crate) metadata: Metadata,
-    /// Its length on a node stream, in bytes; 0 for a plain gRPC call.
+    /// The encoded size on a node stream, in bytes, or 0 for a plain gRPC call.
     pub(crate) size: usize,
 }
 
-/// The metadata of a request, which few handlers look at.
+/// A request's metadata. It is decoded lazily, because few handlers read it.
 pub(crate) enum Metadata {
     None,
-    /// In a message that was received.
+    /// Still encoded inside the received message.
     Encoded(Bytes),
-    /// Of a caller in this process.
+    /// Supplied by an in-process caller.
     Local(Arc<MetadataMap>),
-    /// The headers of a plain gRPC call, which its session has.
+    /// The headers of a plain gRPC call, which are stored in its session.
     #[cfg(feature = "grpc")]
     OfConnection,
 }
 
 impl Active {
-    /// Overwrites `map` with the metadata of the request.
+    /// Overwrites `map` with the request's metadata.
     fn copy_metadata_to(&self, map: &mut MetadataMap) {
         *map = match &self.info.metadata {
             Metadata::None => return map.clear(),
@@ -106,11 +111,13 @@ impl Active {
             #[cfg(feature = "grpc")]
             Metadata::OfConnection => self.session.peer.metadata.clone(),
         };
+
         // This key is reserved for the deadline.
         map.remove(wire::TIMEOUT);
     }
 
-    /// Logs the keys of entries that a Go caller may send, but a [`MetadataMap`] cannot hold. Their values may be secrets.
+    /// Logs the keys of entries that a Go caller can send but a [`MetadataMap`] cannot hold. Values are not
+    /// logged, because they may be secrets.
     #[cold]
     fn warn_of_lost_metadata(&self, keys: &[&[u8]]) {
         let channel = &self.session.channel;
@@ -129,7 +136,7 @@ impl Active {
         }
     }
 
-    /// Decodes the metadata, if possible into the map of an earlier request.
+    /// Decodes the metadata, reusing an earlier request's map if possible.
     #[expect(clippy::unnecessary_box_returns, reason = "the box is used again, too")]
     pub(super) fn read_metadata(&self) -> Box<ReadMetadata> {
         let mut metadata = self.scratch.lock().spare_metadata.take().unwrap_or_default();
@@ -137,7 +144,7 @@ impl Active {
         metadata
     }
 
-    /// Keeps a map that is no longer used for the next request.
+    /// Saves a metadata map for the next request to reuse.
     #[inline(never)]
     pub(super) fn recycle_metadata(&self, mut metadata: Box<ReadMetadata>) {
         metadata.of_connection.take();
@@ -146,7 +153,7 @@ impl Active {
         }
     }
 
-    /// Lets the next request of the same sender start.
+    /// Lets the next request from the same sender start.
     #[inline]
     pub(crate) fn release(&self) {
         self.session.pass(self.info.turn);
@@ -157,12 +164,12 @@ impl Active {
         self.info.call_type == CallType::StreamingQuorumCall
     }
 
-    /// The length of the longest reply that is within the limit for messages.
+    /// Returns the maximum reply length that fits within the message size limit.
     pub(super) fn max_reply_len(&self) -> usize {
         self.session.max_message_size.saturating_sub(wire::overhead(self.info.method))
     }
 
-    /// Whether the caller is known to have given up the request.
+    /// Whether the caller has cancelled the request.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.session.cancellations.is_cancelled(self.info.id, self.info.turn)
     }
@@ -171,7 +178,7 @@ impl Active {
         self.info.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    /// Resolves at the deadline, even if a busy handler uses up Tokio's budget for its task in every poll.
+    /// Resolves at the deadline, even if a busy handler exhausts its task's Tokio budget on every poll.
     pub(crate) async fn expired(&self) {
         match self.info.deadline {
             Some(deadline) => unconstrained(sleep_until(deadline)).await,
@@ -179,8 +186,9 @@ impl Active {
         }
     }
 
-    /// Resolves when this end of the link closes, if the request is for a stream of replies: such a handler may have no end
-    /// of its own, and would hold up the shutdown. Others have time to finish, and so have streams that are treated as in tonic.
+    /// For a streaming request, resolves when this end of the link starts closing, because its handler may
+    /// otherwise run forever and block shutdown. Never resolves for other requests or under
+    /// `plain_grpc_like_tonic`, where handlers are given time to finish.
     pub(crate) async fn cut_short(&self) {
         if !self.is_streaming() || self.session.is_like_tonic() {
             return pending().await;
@@ -196,7 +204,8 @@ impl Active {
         self.session.reply_status(self.info.id, self.info.method, status);
     }
 
-    /// Whether the replies are incomplete, however the handler ends. Its caller learns that when the link ends.
+    /// Whether the reply stream is incomplete, regardless of what the handler returns. The caller finds out
+    /// when the link closes.
     pub(crate) fn is_cut_short(&self) -> bool {
         self.cut_short.load(Relaxed)
     }
@@ -205,7 +214,7 @@ impl Active {
         self.code.store(code as i32, Relaxed);
     }
 
-    /// How the handler has ended.
+    /// Returns the handler's status code.
     pub(crate) fn code(&self) -> Code {
         Code::from_i32(self.code.load(Relaxed))
     }
@@ -275,12 +284,13 @@ impl Drop for Active {
     }
 }
 
-/// Memory for the requests of a stream: most are handled one after the other, in the same place.
+/// A reusable allocation for a stream's requests. Most requests are handled one at a time, so they can share
+/// it.
 #[derive(Default)]
 pub(crate) struct RequestSlot(Option<Arc<Active>>);
 
 impl RequestSlot {
-    /// To be followed by [`end`](Self::end).
+    /// Starts a request, reusing the previous allocation if possible. Must be followed by [`end`](Self::end).
     #[inline(always)]
     pub(crate) fn start(&mut self, session: &Arc<Session>, info: RequestInfo) -> Arc<Active> {
         if let Some(mut last) = self.0.take()
@@ -291,6 +301,7 @@ impl RequestSlot {
             *active.cut_short.get_mut() = false;
             return last;
         }
+
         Arc::new(Active {
             session: session.clone(),
             info,
@@ -303,7 +314,7 @@ impl RequestSlot {
         })
     }
 
-    /// The request has ended, or goes on elsewhere.
+    /// Reclaims a request's allocation, unless the request is still in use elsewhere.
     #[inline(always)]
     pub(crate) fn end(&mut self, mut request: Arc<Active>) {
         if let Some(active) = Arc::get_mut(&mut request) {

@@ -1,4 +1,4 @@
-//! Lets interceptors, which serve all methods, decode and encode the messages of one.
+//! Type-erased methods, which let an interceptor decode and encode the messages of any method.
 
 use std::any::{Any, type_name};
 
@@ -8,13 +8,13 @@ use tonic::Status;
 use crate::codec::{Format, NOTHING};
 use crate::method::{CallType, Method};
 
-/// A [`Method`], whatever its message types are.
+/// A [`Method`] with its message types erased.
 pub(crate) trait AnyMethod: Sync {
     fn name(&self) -> &'static str;
 
     fn request(&'static self) -> MessageType;
 
-    /// The type of the reply that interceptors see.
+    /// Returns the reply type, as interceptors see it.
     fn reply(&'static self) -> MessageType;
 }
 
@@ -33,11 +33,12 @@ impl<Req, Resp> AnyMethod for Method<Req, Resp> {
     }
 }
 
-/// The type of a message. It is checked, as a payload may also decode into a wrong type without an error.
+/// A message's type. It is checked at runtime, because a payload could decode as the wrong type without any
+/// error.
 #[derive(Clone, Copy)]
 pub(crate) struct MessageType {
     name: &'static str,
-    /// The codec of this type.
+    /// The [`Format`] for this type.
     codec: &'static (dyn Any + Send + Sync),
 }
 
@@ -50,7 +51,7 @@ impl MessageType {
         self.codec.is::<Format<T>>()
     }
 
-    /// The codec, if messages are of this type.
+    /// Returns the codec, or an error if the message type is not `T`.
     pub(super) fn codec<T: 'static>(self, what: &str, method: &str) -> Result<&'static Format<T>, Status> {
         self.codec.downcast_ref().ok_or_else(|| {
             let (name, other) = (self.name, type_name::<T>());

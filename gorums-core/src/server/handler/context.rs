@@ -1,4 +1,4 @@
-//! What a handler knows about its request.
+//! The request context that is passed to handlers.
 
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -68,7 +68,7 @@ use crate::util::task::Task;
 pub struct ServerContext {
     request: Arc<Active>,
     metadata: OnceLock<Box<ReadMetadata>>,
-    /// Somebody else releases the turn.
+    /// If set, dropping the context does not release the turn, because the interceptor chain will.
     turn_is_held: bool,
 }
 
@@ -107,12 +107,12 @@ impl ServerContext {
         self.request.release();
     }
 
-    /// The turn of this request, to release it after its handler has returned.
+    /// Returns this request's turn, so that it can be released after the handler returns.
     pub(crate) fn turn(&self) -> Turn {
         Turn { session: self.session().clone(), number: self.request.info.turn }
     }
 
-    /// Keeps the turn, even after the handler has returned, until the caller releases it.
+    /// Keeps the turn after the handler returns, until it is explicitly released.
     pub(crate) fn hold_turn(&mut self) {
         self.turn_is_held = true;
     }
@@ -138,7 +138,7 @@ impl ServerContext {
         self.session().peer.certificates.as_ref()
     }
 
-    /// The sender as a node that you can call; `None` if it offers no services.
+    /// Returns the sender as a node that you can call, or `None` if it offers no services.
     pub fn caller(&self) -> Option<&Node> {
         let knows = |node: &&Node| self.session().registry().is_none_or(|registry| registry.knows(node.id()));
         self.session().peer.node.as_ref().filter(knows)
@@ -199,7 +199,7 @@ impl ServerContext {
         &self.session().peer.extensions
     }
 
-    /// The full name of the method, such as `storage.Storage.ReadQC`.
+    /// Returns the method's full name, such as `storage.Storage.ReadQC`.
     pub fn method(&self) -> &'static str {
         self.request.info.method
     }
@@ -229,7 +229,7 @@ impl ServerContext {
     /// # async fn run(ctx: &gorums::ServerContext) -> Result<(), Box<dyn std::error::Error>> {
     /// let reply = tokio::select! {
     ///     found = search() => Ok(found),
-    ///     () = ctx.cancelled() => Err(gorums::Status::cancelled("the caller no longer waits")),
+    ///     () = ctx.cancelled() => Err(gorums::Status::cancelled("the caller is no longer waiting")),
     /// };
     /// # Ok(()) }
     /// ```
@@ -239,8 +239,9 @@ impl ServerContext {
     /// You can drop the future and call this again.
     pub async fn cancelled(&self) {
         let token = self.request.cancellation();
-        // Unlike `select!`, this also looks at its futures when the task has used up its budget.
         let (expired, cut_short) = (pin!(self.request.expired()), pin!(self.request.cut_short()));
+
+        // Unlike `select!`, this polls its futures even when the task has exhausted its budget.
         token.run_until_cancelled(select(expired, cut_short)).await;
         cooperate().await;
     }
@@ -265,11 +266,13 @@ impl ServerContext {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        // The task itself has no output, because Tokio compiles its scheduler anew for each type of task.
+        // Send the result over a channel instead of returning it, because Tokio's task code is monomorphized
+        // for each task type.
         let (sender, receiver) = oneshot::channel();
         let work = timeout(limit, work).map(|ended| drop(sender.send(ended.ok())));
         let task = self.session().detach(self.request.info.turn, self.in_current_trace(Box::pin(work)));
-        // Programs may rely on the future being unwind safe.
+
+        // Applications may rely on the returned future being unwind safe.
         let mut receiver = AssertUnwindSafe(receiver);
         async move {
             match task.await {

@@ -1,4 +1,5 @@
-//! The part of a handler in [flow control](crate::link::flow): it waits for credit, or for the requests of an upload.
+//! The handler's side of [flow control](crate::link::flow): waiting for reply credit, or for an upload's
+//! requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::link::flow::handlers::{Flow, UPLOAD_WINDOW, cancelled};
 use crate::server::handler::active::Active;
 use crate::wire::signal::{Signal, cost};
 
-/// How long a handler waits for credit during a shutdown.
+/// How long a handler may wait for credit during shutdown.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
 
 /// An upload's requests, in the order they were sent.
@@ -77,7 +78,7 @@ impl_debug! { Requests<Req>, |requests| method = requests.upload.handle.request.
 /// The encoded requests of an upload.
 struct Upload {
     handle: FlowHandle,
-    /// Their source in a plain gRPC call.
+    /// The request body, if this is a plain gRPC call.
     #[cfg(feature = "grpc")]
     body: Option<sync_wrapper::SyncWrapper<crate::server::session::PlainUpload>>,
 }
@@ -86,6 +87,7 @@ impl Upload {
     fn open(request: &Arc<Active>) -> Self {
         let handle = FlowHandle::open(request, true);
         handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
+
         Self {
             handle,
             #[cfg(feature = "grpc")]
@@ -96,9 +98,11 @@ impl Upload {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         self.handle.request.release();
         consume_budget().await;
+
         if let Some(end) = self.handle.flow.state.lock().final_read_result.clone() {
             return end.map(|()| None);
         }
+
         let next = self.receive().await;
         if !matches!(next, Ok(Some(_))) {
             self.handle.flow.state.lock().final_read_result =
@@ -111,12 +115,14 @@ impl Upload {
         let FlowHandle { request, flow } = &self.handle;
         #[cfg(feature = "grpc")]
         if let Some(body) = &mut self.body {
-            // The wrapper is opened only during a poll. A reference to the stream in it would keep this future from being `Sync`.
+            // Access the wrapped stream only while polling. Holding a reference to it would make this future
+            // `!Sync`.
             let reading =
                 std::future::poll_fn(|cx| body.get_mut().as_mut().poll_next(cx).map(Option::transpose));
-            // Boxed, so that the handlers of other uploads are no larger.
+            // Boxed, so that this path does not enlarge the futures of other upload handlers.
             return Box::pin(self.handle.unless_broken(reading)).await;
         }
+
         loop {
             let uploads = request.session.outbox.flows().upload_count();
             let (next, credit, end) = {
@@ -127,9 +133,11 @@ impl Upload {
                     .inspect(|next| state.upload_window.record_read(cost(next.len())));
                 (next, state.upload_window.take_due_credit(uploads), state.input_end.clone())
             };
+
             if let (Some(credit), None) = (credit, &end) {
                 self.handle.signal(&Signal::DataCredit(credit));
             }
+
             match (next, end) {
                 (Some(next), None | Some(Ok(()))) => return Ok(Some(next)),
                 (_, Some(end)) => return end.map(|()| None),
@@ -138,7 +146,7 @@ impl Upload {
         }
     }
 
-    /// Ends the upload at a request that cannot be decoded.
+    /// Fails the upload because a request cannot be decoded.
     #[cold]
     fn fail_to_decode(&self, error: &MessageError) -> Status {
         let method = self.handle.request.info.method;
@@ -157,21 +165,21 @@ impl Drop for Upload {
     }
 }
 
-/// The flow of one handler. Dropping it removes the flow from its stream.
+/// One handler's flow control state. Dropping it removes the flow from its stream.
 pub(crate) struct FlowHandle {
     request: Arc<Active>,
     flow: Arc<Flow>,
 }
 
 impl FlowHandle {
-    /// The flow for a stream of replies, if the caller grants credit.
+    /// Opens the flow for a reply stream, or returns `None` if the caller does not use flow control.
     pub(crate) fn of_replies(request: &Arc<Active>) -> Option<Self> {
         request.session.outbox.supports_credit().then(|| Self::open(request, false))
     }
 
     fn open(request: &Arc<Active>, is_upload: bool) -> Self {
         let flow = request.session.outbox.flows().open(request.info.id.sequence(), is_upload);
-        // An interceptor may have held the request back.
+        // The request may have been cancelled while an interceptor was delaying it.
         if request.is_cancelled() {
             flow.cancel();
         }
@@ -193,12 +201,15 @@ impl FlowHandle {
                 state.input_end.clone().transpose()?;
                 state.reply_credit.take_blocked_signal()
             };
+
             if is_news {
                 self.signal(&Signal::Blocked);
             }
-            // The caller may wait for another call before it reads on.
+
+            // Release the turn, because the caller may be waiting for another call before it reads more
+            // replies.
             self.request.release();
-            // Boxed, because this is rare and would make each handler larger.
+            // Boxed, because this path is rare and would otherwise enlarge every handler's future.
             Box::pin(self.changed_unless_closing()).await?;
         }
     }
@@ -252,9 +263,11 @@ impl Drop for FlowHandle {
     }
 }
 
-/// Runs the handler of a streaming call or an upload. Its `Ok` becomes an error if it may have [stopped early](interruption).
+/// Runs a streaming or upload handler. Turns `Ok` into an error if the handler may have [stopped
+/// early](interruption).
 ///
-/// Breaks its flow when it ends, however it does: it may have passed the flow to another task.
+/// Cancels the flow when the handler ends for any reason, because the handler may have moved the flow to
+/// another task.
 pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
     request: &Arc<Active>,
     handler: F,
@@ -269,6 +282,7 @@ pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
 
     let guard = request.session.outbox.flows().get(request.info.id.sequence()).map(Guard);
     let request = request.clone();
+
     futures_util::FutureExt::map(handler, move |result| {
         let last_read = guard.and_then(|guard| guard.0.state.lock().final_read_result.clone());
         let reply = result?;
@@ -276,8 +290,8 @@ pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
     })
 }
 
-/// An error if the deadline of a request has passed, or if it was cancelled. Handlers are told to return then, so their `Ok`
-/// does not mean that they have sent or read everything.
+/// Returns an error if the request has expired or was cancelled. Handlers are told to return in those cases,
+/// so `Ok` does not mean that they sent or read everything.
 fn interruption(request: &Active) -> Result<(), Status> {
     if request.is_expired() {
         Err(deadline_passed())

@@ -1,6 +1,6 @@
-//! Interceptors: code around the handlers of a server.
+//! Interceptors: middleware that wraps a server's handlers.
 //!
-//! Modelled on the interceptors of gRPC and Connect: a chain, in which each interceptor gets the call and the
+//! The design follows gRPC and Connect: interceptors form a chain, and each one receives the call and the
 //! rest of the chain.
 
 pub(super) mod chain;
@@ -114,12 +114,12 @@ pub struct ServerCall {
 }
 
 impl ServerCall {
-    /// The full name of the method, such as `storage.Storage.ReadQC`.
+    /// Returns the method's full name, such as `storage.Storage.ReadQC`.
     pub fn method(&self) -> &'static str {
         self.method.name()
     }
 
-    /// The method's call type.
+    /// Returns the method's call type.
     pub fn call_type(&self) -> CallType {
         self.context.request().info.call_type
     }
@@ -149,7 +149,7 @@ impl ServerCall {
         self.method.request().is::<T>()
     }
 
-    /// The encoded request.
+    /// Returns the encoded request.
     pub fn payload(&self) -> &Bytes {
         &self.payload
     }
@@ -221,7 +221,7 @@ impl Reply {
         self.method.reply().is::<T>()
     }
 
-    /// The encoded reply.
+    /// Returns the encoded reply.
     pub fn payload(&self) -> &Bytes {
         &self.payload
     }

@@ -1,4 +1,5 @@
-//! Limits the handlers of one method: how many run at once across all clients, and the memory of their decompressed requests.
+//! Per-method limits: the number of concurrent handlers across all clients, and the memory used by
+//! decompressed requests.
 
 use std::future::pending;
 use std::panic::catch_unwind;
@@ -24,7 +25,8 @@ use crate::server::handler::start::{Limit, run_inner};
 use crate::server::handler::{Handler, Start};
 use crate::server::session::delay::Delay;
 
-/// A larger request fills a good part of its receive buffer, so a copy would free little.
+/// Larger requests are not copied, because they fill much of their receive buffer, so a copy would free
+/// little memory.
 const MAX_COPIED_SIZE: usize = 64 << 10;
 
 struct Limited {
@@ -32,11 +34,13 @@ struct Limited {
     limit: Arc<Limit>,
 }
 
-/// The same handler, of which at most `limit` run at once. Further requests wait in the order of their arrival.
+/// Wraps a handler so that at most `limit` instances run concurrently. Excess requests queue in arrival
+/// order.
 pub(crate) fn limited(mut handler: Handler, limit: usize) -> Handler {
     let permits = Semaphore::new(limit.clamp(1, Semaphore::MAX_PERMITS));
     let limit = Arc::new(Limit { permits, delay: Delay::Limit { method: handler.name(), limit } });
     handler.limit = Some(limit.clone());
+
     handler.wrap(|start| {
         let limited = Arc::new(Limited { start, limit });
         Box::new(move |context, payload, replier, memory, cx| {
@@ -45,7 +49,8 @@ pub(crate) fn limited(mut handler: Handler, limit: usize) -> Handler {
     })
 }
 
-/// Copies a request that is about to wait out of the receive buffer, all of which it would otherwise keep in memory.
+/// Copies a request out of the receive buffer before it is queued. Otherwise, it would keep the entire buffer
+/// alive.
 #[cold]
 pub(crate) fn copy_if_small(payload: &mut Payload, metadata: &mut Metadata, size: usize) {
     if size <= MAX_COPIED_SIZE {
@@ -60,16 +65,18 @@ pub(crate) fn copy_if_small(payload: &mut Payload, metadata: &mut Metadata, size
 
 impl Limited {
     async fn run(self: Arc<Self>, context: ServerContext, payload: Payload, replier: Replier) {
-        // Unconstrained, so that the request takes its place in the line at the first poll.
+        // A request must survive the end of its stream, because one-way messages are still handled after that.
+
+        // `unconstrained` ensures that the request joins the queue on its first poll.
         let permit = tokio::select! {
             biased;
             permit = unconstrained(self.limit.permits.acquire()) => permit.ok(),
-            // The end of the stream is no reason to drop a request: one-way messages are still handled after it.
             () = abandoned(context.request(), true) => None,
             () = context.request().cut_short() => None,
             () = leave_room(context.request()) => None,
             () = show_wait(&context, self.limit.delay) => None,
         };
+
         let request = context.request().clone();
         if permit.is_none() || request.session.is_revoked() || request.is_expired() {
             return self.give_up(&replier);
@@ -85,15 +92,16 @@ impl Limited {
     }
 }
 
-/// Keeps a waiting request from counting towards `max_concurrent_requests`, until this future is dropped. That leaves room for the
-/// calls that the running handlers wait for. The limit also bounds memory, so only a few MiB of requests are exempt at once.
+/// Exempts a queued request from `max_concurrent_requests` until this future is dropped, which leaves room
+/// for the calls that running handlers are waiting for. That limit also bounds memory, so only a few MiB of
+/// requests can be exempt at a time.
 async fn leave_room(request: &Arc<Active>) {
     let reserved = request.session.reserve_uncounted_bytes(request.info.size + REQUEST_OVERHEAD).await;
     let _uncounted = reserved.is_some().then(|| NestedCallGuard::new(request.clone()));
     pending::<()>().await;
 }
 
-/// Reports a long wait for a place to the caller, until this future is dropped. It never resolves.
+/// Reports a long wait for a handler slot to the caller, until this future is dropped. Never resolves.
 async fn show_wait(context: &ServerContext, delay: Delay) {
     if let Some(deadline) = context.deadline() {
         sleep((deadline - Instant::now()) / 2).await;
@@ -102,27 +110,30 @@ async fn show_wait(context: &ServerContext, delay: Delay) {
     pending::<()>().await;
 }
 
-/// Makes the requests of a method count with their decompressed size, if its codec compresses. They are charged when they
-/// are decoded, because they wait for their turn in compressed form.
+/// Charges a method's requests for their decompressed size, if its codec uses compression. The charge is made
+/// at decoding time, because queued requests are still compressed.
 pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&[u8]) -> usize>) -> Start {
     let Some(decompressed_len) = decompressed_len else { return start };
     Box::new(move |context, payload, replier, memory, cx| {
         let charge = match (&context.request().session.peer.permit, &payload) {
             (Some(permit), Payload::Encoded(bytes)) => {
                 let bytes: &[u8] = bytes;
-                // The dispatcher charges the compressed bytes. If the codec panics, the request counts as too large.
+                // The dispatcher already charges for the compressed bytes. If the codec panics, treat the
+                // request as too large.
                 permit.try_charge_handler(|| {
                     catch_unwind(|| decompressed_len(bytes)).unwrap_or(usize::MAX).saturating_sub(bytes.len())
                 })
             }
             _ => Ok(None),
         };
+
         let refuse = |status: &Status| {
             let request = &replier.request;
             request.session.peer.refused.iter().for_each(|refused| refused.record(request.info.id));
             replier.refuse_always(status);
         };
         let charge = charge.inspect_err(refuse).ok()?;
+
         let running = start(context, payload, replier, memory, cx)?;
         Some(if charge.is_some() { Running::new(running.map(|()| drop(charge))) } else { running })
     })

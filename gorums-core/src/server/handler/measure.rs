@@ -1,4 +1,4 @@
-//! Metrics of handlers.
+//! Metrics for handlers.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,7 +12,7 @@ use crate::server::handler::Handler;
 use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 use crate::server::handler::memory::Running;
 
-/// The codes of gRPC, from 0 on.
+/// The number of gRPC status codes.
 const CODES: usize = Code::Unauthenticated as usize + 1;
 
 /// An interceptor that measures handlers: `gorums_server_requests_total` counts requests by method and status code, and
@@ -55,6 +55,7 @@ impl MeasureHandlers {
         if let Some(known) = self.methods.get(method) {
             return known.clone();
         }
+
         let make = || HandlerMetrics {
             server: self.name.clone(),
             method,
@@ -64,7 +65,8 @@ impl MeasureHandlers {
         self.methods.entry(method).or_insert_with(|| Arc::new(make())).clone()
     }
 
-    /// Measures a handler that has no other interceptor. A chain would allocate, and copy the reply, only to be measured.
+    /// Measures a handler directly when there are no other interceptors. This avoids the allocation and the
+    /// reply copy that an interceptor chain requires.
     pub(crate) fn around(&self, handler: Handler) -> Handler {
         let metrics = self.method(handler.name());
         handler.wrap(|start| {
@@ -74,6 +76,7 @@ impl MeasureHandlers {
                     metrics.ended(request.code(), started);
                     return None;
                 };
+
                 let metrics = metrics.clone();
                 Some(Running::new(async move {
                     running.await;
@@ -95,6 +98,7 @@ impl HandlerMetrics {
         if let Some(started) = started {
             duration.record(started.elapsed());
         }
+
         let requests = self.requests[code as usize].get_or_init(|| {
             counter!(
                 "gorums_server_requests_total",
@@ -109,13 +113,15 @@ impl Interceptor for MeasureHandlers {
     async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
         let (metrics, started) = (self.method(call.method()), sampled_start());
         let max_len = call.context().request().max_reply_len();
+
         let result = next.run(call).await;
         let code = match &result {
-            // It is refused after the chain.
+            // An oversized reply is rejected later, after the interceptors have returned.
             Ok(reply) if reply.payload().len() > max_len => Code::Internal,
             Ok(_) => Code::Ok,
             Err(status) => status.code(),
         };
+
         metrics.ended(code, started);
         result
     }

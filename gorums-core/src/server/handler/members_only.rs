@@ -1,4 +1,4 @@
-//! Services for members of the system only.
+//! Restricts a service to the system's members.
 
 use tonic::Status;
 
@@ -52,12 +52,13 @@ impl<S: Service> Service for MembersOnly<S> {
     }
 }
 
-/// Refuses a caller that is not known to be a member.
+/// Rejects a caller that is not known to be a member.
 fn check_member(context: &ServerContext) -> Result<(), Status> {
     let session = &context.request().session;
     if session.is_local() {
         return Ok(());
     }
+
     let refused = |why| {
         let method = context.method();
         Err(Status::permission_denied(format!("{method} is for members of the system only, but {why}")))
@@ -66,14 +67,16 @@ fn check_member(context: &ServerContext) -> Result<(), Status> {
         let why = "this process is in none: make it a `System`, or give its server a `membership`";
         return refused(why.to_owned());
     };
-    // The ids of clients were checked when they connected, and those of dialled nodes when this process connected to
-    // them.
+
+    // These ids have already been verified: a client's when it connected, and a dialled node's when this
+    // process connected to it.
     let node = context.caller().map(Node::id);
     let certificates = context.peer_certificates();
     let named = certificates.map(PeerCertificates::node_ids).unwrap_or_default();
     if node.iter().chain(named).any(|id| registry.is_member(*id)) {
         return Ok(());
     }
+
     refused(match certificates {
         Some(shown) => format!("the caller's certificate names none (gorums://node/<id>), only: {shown}"),
         None => "the caller has not shown that it is one: a `System` does so by itself, and other callers need a certificate \

@@ -1,4 +1,5 @@
-//! The memory in which the handlers of a stream start. Most finish at once, so the next one of the same method uses it again.
+//! Reusable memory for a stream's handlers. Most handlers finish on their first poll, so the next handler of
+//! the same method can reuse the allocation.
 
 use std::any::Any;
 use std::pin::Pin;
@@ -7,10 +8,10 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use sync_wrapper::SyncWrapper;
 
-/// A handler that has not finished at once. It sends its reply itself.
+/// A handler that did not finish on its first poll. It sends its own reply.
 pub(crate) struct Running(SyncWrapper<Box<dyn PinnedHandler>>);
 
-/// The pinned box of a handler. It has a box around it, because only an unpinned one can be asked for its type.
+/// A pinned, boxed handler. It is boxed a second time, because only an unpinned value can be downcast.
 trait PinnedHandler: Future<Output = ()> + Any + Send + Unpin {}
 
 impl<F: Future<Output = ()> + Send + 'static> PinnedHandler for Pin<Box<F>> {}
@@ -34,12 +35,12 @@ impl Future for Running {
     }
 }
 
-/// The memory of the last handler, unless that has taken it along.
+/// The previous handler's allocation, unless that handler was still pending and kept it.
 #[derive(Default)]
 pub(crate) struct HandlerMemory(pub(crate) Option<Running>);
 
 impl HandlerMemory {
-    /// Polls a handler once. One that has not finished takes the memory along.
+    /// Polls a handler once. If it is still pending, returns it together with the allocation.
     #[inline]
     pub(crate) fn start<F: Future<Output = ()> + Send + 'static>(
         &mut self,
@@ -68,6 +69,7 @@ mod tests {
 
     use super::*;
 
+    /// A handler that sends the address of its own state, and then finishes unless `waits` is set.
     async fn tell_address(to: Sender<usize>, waits: bool) {
         let kept = 0_u8;
         to.send(std::ptr::from_ref(&kept).addr()).unwrap();
@@ -80,6 +82,7 @@ mod tests {
         let (mut memory, cx) = (HandlerMemory::default(), &mut Context::from_waker(Waker::noop()));
         let (to, told) = channel();
         let running = [false, true, false].map(|waits| memory.start(tell_address(to.clone(), waits), cx));
+
         assert_eq!(running.each_ref().map(Option::is_some), [false, true, false]);
         let addresses: Vec<_> = told.try_iter().collect();
         assert_eq!(addresses[0], addresses[1]);

@@ -1,4 +1,4 @@
-//! The methods of a server, by name, and the layers around their handlers.
+//! A server's method table, and the layers that wrap its handlers.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -58,14 +58,15 @@ pub trait Service: Sized {
 #[derive(Default)]
 pub struct Methods {
     pub(crate) table: Vec<Handler>,
+    /// Each method's index in `table`.
     pub(crate) places: foldhash::HashMap<&'static str, usize>,
     pub(crate) interceptors: Vec<Arc<dyn AnyInterceptor>>,
-    /// How many handlers of a method may run at once.
+    /// The maximum number of concurrent handlers, by method name.
     pub(crate) limits: HashMap<String, usize>,
     pub(crate) drops_abandoned_handlers: bool,
-    /// The same for the handlers of plain gRPC calls alone.
+    /// Like `drops_abandoned_handlers`, but only for plain gRPC calls.
     pub(crate) drops_abandoned_grpc_handlers: bool,
-    /// Called when a server offers the methods.
+    /// Callbacks that run when a server starts offering these methods.
     pub(crate) on_offer: Vec<OnOffer>,
 }
 
@@ -120,13 +121,13 @@ impl Methods {
         self.find(name).map(|place| self.handler(place))
     }
 
-    /// Whether a service has any methods here.
+    /// Whether any method belongs to the named service.
     #[cfg(feature = "health")]
     pub(crate) fn has_service(&self, name: &str) -> bool {
         self.places.keys().any(|method| method.rsplit_once('.').is_some_and(|(service, _)| service == name))
     }
 
-    /// The place of a method.
+    /// Returns a method's index in the table.
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
         self.places.get(name).copied()
     }
@@ -135,8 +136,8 @@ impl Methods {
         &self.table[place]
     }
 
-    /// Puts the interceptors around all methods, also around those that were added before them. Without
-    /// interceptors, the methods stay as they are.
+    /// Wraps every handler in its layers. From the inside out, these are the drop policy, the concurrency
+    /// limit, the interceptors and parallel dispatch. Layers that are not configured add no overhead.
     pub(crate) fn finish(mut self) -> Arc<Self> {
         let (drops, drops_for_grpc) = (self.drops_abandoned_handlers, self.drops_abandoned_grpc_handlers);
         let drop_policy =
@@ -145,6 +146,7 @@ impl Methods {
             Some(policy) => policy.wrap_handler(handler),
             None => handler,
         });
+
         wrap_all(&mut self.table, &mut |handler| match self.limits.remove(handler.name()) {
             Some(limit) => limited(handler, limit),
             None => handler,
@@ -153,6 +155,8 @@ impl Methods {
             let offered: Vec<_> = self.table.iter().map(Handler::name).collect();
             tracing::warn!(method, ?offered, "`max_concurrent_handlers` names a method that is not offered");
         }
+
+        // If metrics are the only interceptor, measure the handlers directly instead of building a chain.
         #[cfg(feature = "_metrics")]
         if let [only] = &*self.interceptors
             && let Some(measure) = (&**only as &dyn std::any::Any).downcast_ref::<crate::MeasureHandlers>()
@@ -160,6 +164,7 @@ impl Methods {
             wrap_all(&mut self.table, &mut |handler| detach_if_parallel(measure.around(handler)));
             return Arc::new(self);
         }
+
         let interceptors = std::mem::take(&mut self.interceptors);
         wrap_all(&mut self.table, &mut |handler| {
             let mut chain = interceptors.clone();
@@ -173,6 +178,7 @@ impl Methods {
                 [] => handler,
             })
         });
+
         Arc::new(self)
     }
 
@@ -248,7 +254,8 @@ impl Methods {
         self.insert(method, start(method, service, handle, answer));
     }
 
-    /// Adds a service. A request that `check` refuses is answered with its error, and the handler does not see it.
+    /// Adds a service whose requests must pass `check`. A request that fails is rejected with that error, and
+    /// its handler does not run.
     pub(crate) fn add_checked(
         &mut self,
         service: impl Service,
@@ -257,6 +264,7 @@ impl Methods {
         let Self { table, interceptors, on_offer, .. } = Self::from(service);
         self.interceptors.extend(interceptors);
         self.on_offer.extend(on_offer);
+
         for handler in table {
             self.put(handler.wrap(|start| {
                 Box::new(move |context, payload, replier, memory, cx| match check(&context) {
@@ -313,7 +321,7 @@ impl fmt::Debug for Methods {
     }
 }
 
-/// Puts a layer around each handler.
+/// Wraps every handler in a layer.
 fn wrap_all(table: &mut Vec<Handler>, wrap: &mut dyn FnMut(Handler) -> Handler) {
     for handler in std::mem::take(table) {
         table.push(wrap(handler));
@@ -328,7 +336,7 @@ fn reply_once<Resp>(replier: &Replier, codec: &'static Format<Resp>, result: Res
     }
 }
 
-/// Decodes the request, and starts its handler. `answer` gets what that returns.
+/// Builds a [`Start`] function that decodes the request, runs the handler, and passes its output to `answer`.
 fn start<S, Req, Resp, F, Fut>(
     method: &'static Method<Req, Resp>,
     service: &Arc<S>,
@@ -348,6 +356,7 @@ where
             let request = (method.request.open)(payload)?;
             Ok(handle(service.clone(), context, request, &replier))
         }));
+
         match handling {
             Ok(Ok(handler)) => {
                 let answer = move |replier: &Replier, output| answer(replier, &method.response, output);
@@ -361,7 +370,7 @@ where
 }
 
 pin_project! {
-    /// A running handler, and what sends its reply.
+    /// A running handler, and the function that sends its reply.
     #[project = HandlingProjection]
     enum Handling<Fut, Answer> {
         Running {
@@ -370,7 +379,7 @@ pin_project! {
             replier: Replier,
             answer: Answer,
         },
-        /// The handler has finished, and no longer holds its turn and the memory of its request.
+        /// The handler has finished, and has released its turn and its request's memory.
         Done,
     }
 }
@@ -383,6 +392,7 @@ impl<Fut: Future, Answer: Fn(&Replier, Fut::Output)> Future for Handling<Fut, An
         let HandlingProjection::Running { handler, replier, answer } = self.as_mut().project() else {
             return Poll::Ready(());
         };
+
         let poll = || handler.poll(cx).map(|output| answer(replier, output));
         let polled = catch_unwind(AssertUnwindSafe(poll));
         match polled {
@@ -390,6 +400,7 @@ impl<Fut: Future, Answer: Fn(&Replier, Fut::Output)> Future for Handling<Fut, An
             Ok(Poll::Ready(())) => {}
             Err(panic) => replier.panicked(&*panic),
         }
+
         self.set(Self::Done);
         Poll::Ready(())
     }

@@ -1,7 +1,8 @@
-//! Starts the handlers of `parallel` methods outside the task of their stream.
+//! Starts the handlers of `parallel` methods outside their stream's task.
 //!
-//! A stream polls each handler once in its own task, and passes it to another task if it has to wait. This layer makes that first poll
-//! do nothing. It is the outermost one, so interceptors and the decoding of the request run in the other task, too.
+//! A stream polls each handler once inline, and moves it to a worker task if it is pending. This layer makes
+//! that first poll a no-op. It is the outermost layer, so interceptors and request decoding also run in the
+//! worker task.
 
 use std::future::poll_fn;
 use std::mem;
@@ -16,11 +17,12 @@ use crate::server::handler::replier::Replier;
 use crate::server::handler::start::run_inner;
 use crate::server::handler::{Handler, Start};
 
-/// The same handler, which starts in a task of its own if its method is `parallel`.
+/// Wraps a handler so that it starts in a separate task, if its method is `parallel`.
 pub(super) fn detach_if_parallel(handler: Handler) -> Handler {
     if !handler.facts.parallel {
         return handler;
     }
+
     handler.wrap(|start| {
         let start = Arc::new(start);
         Box::new(move |context, payload, replier, memory, cx| {
@@ -30,7 +32,8 @@ pub(super) fn detach_if_parallel(handler: Handler) -> Handler {
 }
 
 async fn run(start: Arc<Start>, context: ServerContext, payload: Payload, replier: Replier) {
-    // Tokio's `yield_now` would hold the wake-up back until this thread runs out of work, while other threads may be idle.
+    // Yield manually, because Tokio's `yield_now` defers the wake-up until this thread runs out of work, even
+    // if other threads are idle.
     let mut is_first_poll = true;
     poll_fn(|cx| {
         if mem::take(&mut is_first_poll) {
@@ -40,6 +43,7 @@ async fn run(start: Arc<Start>, context: ServerContext, payload: Payload, replie
         Poll::Ready(())
     })
     .await;
+
     let request = context.request().clone();
     if is_unwanted(&request) {
         let reason = "the request was given up while it waited for a free thread of the node";
@@ -48,7 +52,8 @@ async fn run(start: Arc<Start>, context: ServerContext, payload: Payload, replie
     run_inner(&start, &request, (context, payload, replier)).await;
 }
 
-/// Whether the request would be dropped if it still waited for its turn. On a busy node, the wait for a thread can be as long.
+/// Whether the request would have been dropped had it still been waiting for its turn. On a busy node,
+/// waiting for a thread can take just as long.
 fn is_unwanted(request: &Active) -> bool {
     request.is_expired() || request.is_cancelled() || request.session.is_revoked()
 }

@@ -1,4 +1,4 @@
-//! Sends the replies to one request, or its error, back to the caller.
+//! Sends a request's replies or error back to the caller.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -20,15 +20,16 @@ use crate::server::handler::active::Active;
 use crate::server::handler::flow::FlowHandle;
 use crate::server::session::Session;
 
-/// With `plain_grpc_like_tonic`, the streaming handler of a gRPC call waits while its outbox holds so many bytes. Unlike the outbox of a node stream, which many
-/// calls share, this one belongs to a single call, and a connection may have thousands of them.
+/// With `plain_grpc_like_tonic`, a gRPC call's streaming handler waits while its outbox holds at least this
+/// many bytes. The limit is lower than for a node stream, because each gRPC call has its own outbox, and a
+/// connection may carry thousands of calls.
 const MAX_PLAIN_REPLY_BYTES: usize = 64 << 10;
 
 /// Sends replies to the caller of one request.
 #[derive(Clone)]
 pub(crate) struct Replier {
     pub(super) request: Arc<Active>,
-    /// Whether the interceptors get the reply first.
+    /// Whether the reply goes to the interceptors rather than directly to the caller.
     pub(super) is_intercepted: bool,
 }
 
@@ -37,12 +38,12 @@ impl Replier {
         Self { request, is_intercepted: false }
     }
 
-    /// A replier that gives the reply to the interceptors instead of the caller.
+    /// Creates a replier that passes the reply to the interceptors instead of the caller.
     pub(crate) fn for_interceptors(request: Arc<Active>) -> Self {
         Self { request, is_intercepted: true }
     }
 
-    /// Leaves an answer for the interceptors. The first one counts.
+    /// Stores the handler's result for the interceptors. Only the first result is kept.
     #[inline(never)]
     fn set_outcome(&self, outcome: Result<Bytes, Status>) {
         self.request.scratch.lock().outcome.get_or_insert(outcome);
@@ -64,7 +65,7 @@ impl Replier {
         self.request.info.call_type.is_one_way()
     }
 
-    /// Sends the only reply of a call.
+    /// Sends a call's only reply.
     #[inline]
     pub(crate) fn reply<Resp>(&self, codec: &'static Format<Resp>, response: Resp) {
         let response = Typed { message: response, codec };
@@ -87,24 +88,29 @@ impl Replier {
             let reply = response.writable().map(Writable::into_bytes);
             return self.set_outcome(reply.map_err(|error| self.unencodable(&error)));
         }
+
         match response.writable() {
             Ok(reply) => _ = self.send(reply.len(), |buf| reply.write(buf)),
             Err(error) => self.refuse_reply(&error),
         }
     }
 
-    /// Waits until one of many replies may be sent: for credit, and for room in the outbox. Fails if the caller waits for no more.
+    /// Waits for the credit and outbox space needed to send a streaming reply. Fails if the caller is no
+    /// longer listening.
     async fn wait_for_update_room(&self, flow: Option<&FlowHandle>) -> Result<(), Status> {
         if self.request.has_ended_stream.load(Relaxed) {
             self.warn_of_late_reply();
         }
-        // A handler that never has to wait still gives way to other tasks.
+
+        // Yield to other tasks, even if this handler never has to wait.
         consume_budget().await;
         if let Some(flow) = flow {
             flow.credit().await.inspect_err(|_| self.request.cancellation().cancel())?;
         }
+
         let limit = if self.session().is_like_tonic() { MAX_PLAIN_REPLY_BYTES } else { MAX_REPLY_BYTES };
         self.session().outbox.wait_until_len_below(limit).await;
+
         if self.session().is_closed() || self.request.is_cancelled() {
             return Err(self.cancel_updates());
         }
@@ -120,13 +126,14 @@ impl Replier {
         Ok(())
     }
 
-    /// Cancels the handler, and returns the error for it. A caller that got an error sends no cancellation, and the handler may wait for one.
+    /// Cancels the handler, and returns the error to give it. A caller that has received an error sends no
+    /// cancellation, so a handler waiting for one would otherwise hang.
     fn cancel_updates(&self) -> Status {
         self.request.cancellation().cancel();
         Status::cancelled("the caller waits for no more replies")
     }
 
-    /// Sends one of many replies. Returns its length, or `None` if the caller waits for no more.
+    /// Sends a streaming reply. Returns its length, or `None` if the caller is no longer listening.
     fn update<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> Option<usize> {
         let response = Typed { message: response, codec };
         if self.session().is_local() {
@@ -161,7 +168,7 @@ impl Replier {
         Status::internal(format!("could not encode the reply of {method}: {error}"))
     }
 
-    /// Sends a reply that interceptors have seen.
+    /// Sends an encoded reply that has passed through the interceptors.
     pub(crate) fn reply_encoded(&self, payload: Bytes) {
         if self.is_one_way() {
             return;
@@ -177,7 +184,7 @@ impl Replier {
         self.fits(len) && self.session().reply(self.id(), self.method(), len, encode)
     }
 
-    /// Whether a reply is short enough. If not, the caller gets an error instead.
+    /// Whether a reply fits within the size limit. If it does not, this sends an error to the caller instead.
     fn fits(&self, len: usize) -> bool {
         let fits = len <= self.request.max_reply_len();
         if !fits {
@@ -193,17 +200,19 @@ impl Replier {
             "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
              `max_message_size` on both ends"
         );
+
         if self.session().is_plain_grpc() {
-            // gRPC specifies this code, so a detail has to say that the handler has run.
+            // gRPC requires this code, so the status details must record that the handler has run.
             return self.refuse(&crate::error::of_nested_call(Code::ResourceExhausted, reason, true));
         }
-        // The code must not say that the handler did nothing.
+
+        // Avoid any code that would imply that the handler never ran.
         self.refuse(&Status::internal(reason));
     }
 
     #[cold]
     fn warn_of_late_reply(&self) {
-        // One warning for each call is enough.
+        // Warn only once per call.
         self.request.has_ended_stream.store(false, Relaxed);
         tracing::warn!(
             method = self.method(),
@@ -219,14 +228,15 @@ impl Replier {
         }
     }
 
-    /// Answers with an error, unless the caller expects no answer.
+    /// Replies with an error, unless the caller expects no reply.
     pub(crate) fn refuse(&self, status: &Status) {
         if status.code() == Code::Ok && !self.is_one_way() && !self.request.is_streaming() {
-            // The caller would take this status for an empty reply.
+            // The caller would mistake this status for an empty reply.
             let reason =
                 format!("{} failed with the code OK, which is no error: {}", self.method(), status.message());
             return self.refuse(&Status::internal(reason));
         }
+
         self.request.fails_with(status.code());
         if self.is_intercepted {
             self.set_outcome(Err(status.clone()));
@@ -235,7 +245,7 @@ impl Replier {
         }
     }
 
-    /// Answers with an error, even if the message is one-way. Go Gorums does the same for a message that it
+    /// Replies with an error, even if the message is one-way. Go Gorums does the same for a message that it
     /// cannot decode.
     pub(crate) fn refuse_always(&self, status: &Status) {
         self.refuse(status);
@@ -244,10 +254,10 @@ impl Replier {
         }
     }
 
-    /// Answers a request that could not be decoded.
+    /// Rejects a request that could not be decoded.
     pub(crate) fn refuse_undecodable(&self, error: &MessageError) {
         let reason = format!("could not decode the request of {}: {error}", self.method());
-        // gRPC specifies its code.
+        // The gRPC specification requires `INTERNAL` here.
         let code = if self.session().is_plain_grpc() { Code::Internal } else { Code::InvalidArgument };
         self.refuse_always(&Status::new(code, reason));
     }
@@ -260,7 +270,8 @@ impl Replier {
         self.refuse(&Status::internal(format!("the handler of {method} panicked")));
     }
 
-    /// Tells the test clusters on this runtime that a handler or an interceptor has panicked at this request.
+    /// Notifies the test clusters on this runtime that a handler or interceptor panicked while handling this
+    /// request.
     #[cfg(feature = "testing")]
     pub(crate) fn report_panic(&self, panic: &(dyn Any + Send)) {
         let request = self.session().channel.tag.request(self.id());
@@ -315,7 +326,7 @@ impl Replier {
 pub struct Updates<Resp: 'static> {
     codec: &'static Format<Resp>,
     replier: Replier,
-    /// Absent if the caller grants no credit.
+    /// `None` if the caller does not use flow control.
     flow: Option<FlowHandle>,
     #[cfg(feature = "grpc")]
     _open_stream: Option<tokio_util::sync::DropGuard>,

@@ -1,4 +1,4 @@
-//! The services that a process offers: given at once, or after its streams have been opened.
+//! The services that a process offers, which may be provided up front or after its streams have opened.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,22 +7,23 @@ use tokio_util::sync::CancellationToken;
 use crate::server::handler::Methods;
 use crate::server::overload::load::Overloads;
 
-/// Where the dispatchers of a process find its methods.
+/// A process's method table, shared by all of its dispatchers.
 ///
-/// A service may hold the configuration or the handle of its own server. So no handle may keep these once it is closed.
+/// A service may hold its own server's configuration or handle. To avoid a reference cycle, no handle may
+/// keep this value once it is closed.
 ///
-/// By default, they are to be [offered](Self::offer) later, and requests wait for them.
+/// The default value is empty, and requests wait until the services are [offered](Self::offer).
 #[derive(Clone, Default)]
 pub(crate) struct Services {
-    /// Empty before they are offered.
+    /// Empty until the services are offered.
     methods: Arc<OnceLock<Arc<Methods>>>,
-    /// Cancelled once the services are there.
+    /// Cancelled once the services have been offered.
     pub(crate) offered: CancellationToken,
     pub(crate) overloads: Arc<Overloads>,
 }
 
 impl Services {
-    /// Services that are there from the start.
+    /// Creates services that are offered immediately.
     pub(crate) fn new(methods: Methods) -> Self {
         let services = Self::default();
         services.offer(methods);

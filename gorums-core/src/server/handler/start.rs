@@ -1,4 +1,4 @@
-//! The handler of one method, whatever its types, and how it is started.
+//! A type-erased method handler, and the function that starts it.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -17,24 +17,24 @@ use crate::server::overload::load::MethodLoad;
 use crate::server::session::delay::Delay;
 use crate::wire;
 
-/// Starts a handler in this memory, and polls it once. Returns it if it has not finished.
+/// Starts a handler in the given memory, and polls it once. Returns the handler if it is still pending.
 pub(crate) type Start = Box<
     dyn Fn(ServerContext, Payload, Replier, &mut HandlerMemory, &mut Context<'_>) -> Option<Running>
         + Send
         + Sync,
 >;
 
-/// One method of a server.
+/// The handler for one method.
 pub(crate) struct Handler {
     pub(super) method: &'static dyn AnyMethod,
     pub(super) facts: MethodFacts,
     #[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only plain gRPC asks"))]
     pub(crate) is_protobuf: bool,
-    /// Only for methods with one request and one reply: the others take as long as their callers want, and are never refused.
+    /// Set only for unary methods. Other calls last as long as their callers want, and are never shed.
     pub(crate) load: Option<Arc<MethodLoad>>,
-    /// Its `max_concurrent_handlers`.
+    /// The method's `max_concurrent_handlers` limit.
     pub(crate) limit: Option<Arc<Limit>>,
-    /// To be called [while](crate::link::handling::run_with_current_request) the request is handled.
+    /// Must be called inside [`run_with_current_request`](crate::link::handling::run_with_current_request).
     pub(crate) start: Start,
 }
 
@@ -51,17 +51,17 @@ impl Handler {
         self.call_type().is_one_way()
     }
 
-    /// Whether the method belongs to gorums itself, such as a change of members.
+    /// Whether this is one of gorums' internal methods, such as a membership change.
     pub(crate) fn is_internal(&self) -> bool {
         self.name().as_bytes().starts_with(wire::CONTROL)
     }
 
-    /// Whether the caller sends a request again if it was lost with its stream.
+    /// Whether the caller resends a request that was lost when its stream broke.
     pub(crate) fn is_sent_again(&self) -> bool {
         self.facts.idempotent && self.call_type() != CallType::StreamingQuorumCall
     }
 
-    /// Whether it passes its turn on when it starts.
+    /// Whether the handler releases its turn as soon as it starts.
     pub(crate) fn is_concurrent(&self) -> bool {
         self.facts.concurrent
     }
@@ -70,19 +70,20 @@ impl Handler {
         self.limit.as_ref().filter(|limit| limit.permits.available_permits() == 0).map(|limit| limit.delay)
     }
 
-    /// The same method, started in another way.
+    /// Wraps this handler's start function in a layer.
     pub(crate) fn wrap(self, wrap: impl FnOnce(Start) -> Start) -> Self {
         Self { start: wrap(self.start), ..self }
     }
 }
 
-/// The places for the handlers of one method.
+/// The concurrency limit for one method's handlers.
 pub(crate) struct Limit {
     pub(super) permits: Semaphore,
     pub(super) delay: Delay,
 }
 
-/// Runs a handler from inside a layer, such as a limit. The layer takes up the memory of the stream, so this uses that of the request.
+/// Runs a handler from inside a layer, such as a limit. The layer already occupies the stream's handler
+/// memory, so the handler uses the request's spare memory.
 pub(super) fn run_inner(
     start: &Start,
     request: &Active,
@@ -90,6 +91,7 @@ pub(super) fn run_inner(
 ) -> impl Future<Output = ()> {
     let mut memory = request.scratch.lock().spare_handlers.pop().unwrap_or_default();
     let mut arguments = Some(arguments);
+
     poll_fn(move |cx| {
         if let Some((context, payload, replier)) = arguments.take() {
             if let Some(running) = start(context, payload, replier, &mut memory, cx) {
@@ -99,6 +101,7 @@ pub(super) fn run_inner(
         } else if let Some(running) = &mut memory.0 {
             ready!(running.poll(cx));
         }
+
         request.scratch.lock().spare_handlers.push(std::mem::take(&mut memory));
         Poll::Ready(())
     })

@@ -1,4 +1,4 @@
-//! Spans of handlers.
+//! Tracing spans for handlers.
 
 use std::sync::Arc;
 
@@ -48,6 +48,7 @@ impl Interceptor for TraceHandlers {
         let method = call.method();
         let (service, name) = method.rsplit_once('.').unwrap_or(("", method));
         let address = call.context().peer_addr();
+
         let span = tracing::debug_span!(
             target: "gorums::handler",
             "handler",
@@ -68,10 +69,13 @@ impl Interceptor for TraceHandlers {
         if span.is_disabled() {
             return next.run(call).await;
         }
+
         if let Some(propagator) = &self.propagator {
             propagator.extract(call.metadata(), &span);
         }
+
         let result = next.run(call).instrument(span.clone()).await;
+
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         span.record("rpc.grpc.status_code", code as i32);
         span.record("otel.status_code", if result.is_ok() { "OK" } else { "ERROR" });
@@ -79,13 +83,14 @@ impl Interceptor for TraceHandlers {
         if result.is_err() {
             span.record("error.type", code_name(code));
         }
+
         result
     }
 }
 
 impl_debug! { TraceHandlers, |handlers| propagates = handlers.propagator.is_some() }
 
-/// The name that gRPC's specification gives to a code.
+/// Returns a code's name, as given in the gRPC specification.
 fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",

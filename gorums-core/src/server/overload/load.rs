@@ -1,6 +1,6 @@
-//! Measures how long the requests of each method wait within their handlers, across all clients.
+//! Measures how long each method's requests wait inside their handlers, across all clients.
 //!
-//! Handlers that finish at once have waited for nothing, and are not measured.
+//! Handlers that finish on their first poll never waited, so they are not measured.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -17,11 +17,11 @@ use crate::util::ordered::OrderedMap;
 use crate::util::sync::Mutex;
 use crate::wire::LoadReport;
 
-/// The methods of a process that are overloaded, and the streams that have to report them.
+/// A process's overloaded methods, and the streams that must report them.
 #[derive(Default)]
 pub(crate) struct Overloads {
     state: Mutex<OverloadState>,
-    /// Whether any method is overloaded. Each pass of each stream reads this.
+    /// Whether any method is overloaded. Every stream checks this each time it is polled.
     is_any: AtomicBool,
 }
 
@@ -48,7 +48,8 @@ impl Overloads {
         self.is_any.load(Relaxed)
     }
 
-    /// Wakes the driver of this stream whenever an overload begins. Returns the key with which to unsubscribe.
+    /// Wakes this stream's driver whenever an overload begins. Returns a key for
+    /// [`unsubscribe`](Self::unsubscribe).
     pub(crate) fn subscribe(&self, stream: Weak<Outbox>) -> u64 {
         let streams = &mut self.state.lock().streams;
         let key = streams.keys().next_back().map_or(0, |last| last + 1);
@@ -60,9 +61,10 @@ impl Overloads {
         self.state.lock().streams.remove(&key);
     }
 
-    /// The waits of the overloaded methods, and the shortest timeout of their callers.
+    /// Returns the wait times of the overloaded methods, and the shortest timeout among their callers.
     pub(crate) fn report(&self, now: Instant) -> (LoadReport, Option<Duration>) {
         let (mut report, mut timeout) = (LoadReport::default(), None);
+
         let methods = &mut self.state.lock().methods;
         methods.retain(|load| {
             let State { running, meter } = &mut *load.state.lock();
@@ -75,17 +77,20 @@ impl Overloads {
             true
         });
         self.is_any.store(!methods.is_empty(), Relaxed);
+
         (report, timeout)
     }
 
     #[cold]
     fn add(&self, load: Arc<MethodLoad>) {
         tracing::debug!(method = load.method, "a method is overloaded");
+
         let mut state = self.state.lock();
         state.methods.push(load);
         self.is_any.store(true, Relaxed);
         let streams = state.streams.clone();
         drop(state);
+
         streams.values().filter_map(Weak::upgrade).for_each(|stream| stream.wake_driver());
     }
 }
@@ -112,17 +117,21 @@ impl Measurement {
         Self { load: load.clone(), overloads: overloads.clone(), arrived, ahead }
     }
 
-    /// Records how the handler has ended, if its request has a deadline.
+    /// Stops counting the handler as running, and records its outcome if the request has a deadline.
     pub(crate) fn end(self, code: Code, deadline: Option<Instant>, attempt: EndedAttempt) {
         let (ended, is_ok) = (Instant::now(), code == Code::Ok);
+
         let mut state = self.load.state.lock();
         let State { running, meter } = &mut *state;
         debug_assert!(*running > 0, "more handlers have ended than were started");
         *running -= 1;
+
         let Some(deadline) = deadline else { return };
         let was_overloaded = meter.is_overloaded();
-        // The reply to an attempt that was cancelled still counts if the call is trying again. Under overload, it is late
-        // all the same, so that the queue shrinks until calls need no second attempt.
+
+        // A successful reply to a cancelled attempt is still useful if the call is being retried. Under
+        // overload, it counts as late anyway, so that the queue shrinks until calls no longer need a second
+        // attempt.
         let is_wanted =
             ended < deadline && (!attempt.is_cancelled || is_ok && !was_overloaded && attempt.is_repeated);
         let outcome = match (is_wanted, is_ok) {
@@ -130,9 +139,11 @@ impl Measurement {
             (false, true) => Outcome::Late,
             (false, false) => Outcome::Missed,
         };
+
         let sample =
             Sample { arrived: self.arrived, ended, deadline, requests_ahead: Some(self.ahead), outcome };
         meter.record(&sample, *running);
+
         if meter.is_overloaded() && !was_overloaded {
             drop(state);
             self.overloads.add(self.load);

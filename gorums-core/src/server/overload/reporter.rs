@@ -1,4 +1,4 @@
-//! Tells the caller on one stream how long its requests wait, and why.
+//! Reports to a stream's caller how long its requests are waiting, and why.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,37 +15,41 @@ use crate::server::session::delay::Delay;
 use crate::util::alarm::earlier;
 use crate::wire::LoadReport;
 
-/// Reports in a timeout during an overload. At twice the capacity, the wait grows by this share of the timeout between two.
+/// The number of reports sent per timeout period during an overload. At twice the node's capacity, the wait
+/// grows by one such fraction of the timeout between consecutive reports.
 const REPORTS_PER_TIMEOUT: u32 = 16;
-/// Timers are no finer than this.
+/// The timer resolution.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
-/// A caller that sends nothing gets reports less and less often: this many in the time for which it has been idle.
+/// Reports to an idle caller become less frequent: the interval is the caller's idle time divided by this
+/// number.
 const REPORTS_PER_IDLE_TIME: u32 = 8;
-/// But no less often than it is pinged. A caller that refuses all its calls is idle too, until it hears that the overload is over (G12).
+/// The longest interval between reports, which matches the ping interval. A caller that is shedding all of
+/// its calls also looks idle, and stays idle until it learns that the overload is over (G12).
 const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Reporter {
     overloads: Arc<Overloads>,
     subscription: u64,
-    /// Measures the wait for turns, which is this stream's own.
+    /// Measures how long this stream's requests wait for their turn.
     turns: Meter,
     last_start: Option<Instant>,
-    /// Whether any waiting request has got its turn with time to spare. Until then, turns are not measured: the handlers may hang,
-    /// and a shorter queue would not help.
+    /// Whether any queued request has received its turn with time to spare. Until then, turns are not
+    /// measured, because the handlers may be hung, and a shorter queue would not help.
     has_queue_moved: bool,
-    /// What the caller knows.
+    /// The last report sent to the caller.
     sent: LoadReport,
     sent_delay: Option<Delay>,
     schedule: Option<Schedule>,
 }
 
-/// When the next report is due.
+/// The schedule for the next report.
 struct Schedule {
     timer: Pin<Box<Sleep>>,
-    /// How many handlers had started at the last report, and since when that number has been the same.
+    /// The number of handlers that had started at the last report.
     started: u64,
+    /// When `started` last changed.
     idle_since: Instant,
-    /// The timer is set for a caller that is idle.
+    /// Whether the interval was lengthened because the caller is idle.
     is_stretched: bool,
 }
 
@@ -63,7 +67,7 @@ impl Reporter {
         }
     }
 
-    /// Whether [`poll`](Self::poll) has work although no request waits.
+    /// Whether [`poll`](Self::poll) has work to do even if no request is waiting.
     pub(crate) fn is_active(&self) -> bool {
         self.overloads.is_any()
             || self.schedule.is_some()
@@ -71,16 +75,18 @@ impl Reporter {
             || self.sent_delay.is_some()
     }
 
-    /// Records that a request has got its turn, while so many others are still `waiting`.
+    /// Records that a request has received its turn. `waiting` is the number of requests still queued.
     pub(crate) fn record_turn(&mut self, request: &Request, now: Instant, waiting: usize) {
         let (arrived, last_start) = (request.received_at, self.last_start.replace(now));
         let Some(deadline) = request.deadline else { return };
+
         self.has_queue_moved =
             self.has_queue_moved || (now - arrived).div_duration_f64(deadline - arrived) < SLOW_ANSWER_SHARE;
         if !self.has_queue_moved {
             return;
         }
-        // Its handler is likely to take as long as the one before it.
+
+        // Assume that this handler will take as long as the previous one.
         let last_took = now - last_start.map_or(now, |start| start.max(arrived));
         let outcome = if now >= deadline {
             self.last_start = last_start;
@@ -90,6 +96,7 @@ impl Reporter {
         } else {
             Outcome::InTime
         };
+
         self.turns.record(&Sample { arrived, ended: now, deadline, requests_ahead: None, outcome }, waiting);
     }
 
@@ -106,7 +113,8 @@ impl Reporter {
         self.turns.record(&sample, waiting);
     }
 
-    /// Sends a report if one is due. So many requests are `waiting`, and so many handlers have `started`.
+    /// Sends a report if one is due. `waiting` is the number of queued requests, and `started` is the number
+    /// of handlers started so far.
     pub(crate) fn poll(
         &mut self,
         session: &Session,
@@ -118,6 +126,7 @@ impl Reporter {
         if !session.supports_reports() {
             return;
         }
+
         let handler_limit = if session.has_room_for_handler() { 0 } else { session.handler_limit as u64 };
         let is_due = match &mut self.schedule {
             Some(schedule) => {
@@ -129,6 +138,7 @@ impl Reporter {
         if !is_due && handler_limit == self.sent.handler_limit && delay == self.sent_delay {
             return;
         }
+
         let now = Instant::now();
         let (mut report, mut timeout) = self.overloads.report(now);
         report.handler_limit = handler_limit;
@@ -139,7 +149,9 @@ impl Reporter {
                 report.longest_wait.saturating_add(LoadReport::micros(estimate.queue_delay));
             timeout = earlier(timeout, Some(estimate.effective_timeout));
         }
-        // Reports to a caller that does not read must not pile up. The last one is kept until there is room.
+
+        // Do not let reports pile up for a caller that is not reading. Try again later, and send the latest
+        // one once there is room.
         if session.is_congested() {
             timeout.get_or_insert(Duration::ZERO);
         } else if report != self.sent {
@@ -150,10 +162,11 @@ impl Reporter {
             session.report(&report);
             (self.sent, self.sent_delay) = (report, delay);
         }
+
         self.schedule = timeout.map(|timeout| self.next(timeout, started, now, cx));
     }
 
-    /// The caller has got this report with the headers.
+    /// Records that `report` was already sent to the caller in the response headers.
     pub(crate) fn assume_sent(&mut self, report: LoadReport) {
         if report != self.sent {
             self.sent = report;
@@ -169,6 +182,7 @@ impl Reporter {
         let usual = (timeout / REPORTS_PER_TIMEOUT).max(MIN_INTERVAL);
         let idle = ((now - idle_since) / REPORTS_PER_IDLE_TIME).min(MAX_IDLE_INTERVAL);
         let mut timer = Box::pin(sleep(usual.max(idle)));
+
         if timer.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }

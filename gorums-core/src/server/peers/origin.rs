@@ -1,5 +1,5 @@
-//! What a server knows of a connection. A proxy may put the streams of many clients on one connection, and those of one
-//! client on many, so each stream is admitted by what it carries itself.
+//! What a server knows about a connection. A proxy may multiplex many clients over one connection, or spread
+//! one client's streams over several, so each stream is admitted based on its own headers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,16 +16,17 @@ use crate::transport::{Hop, PeerCertificates};
 pub(crate) struct Origin {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) certificates: Option<PeerCertificates>,
-    /// The client could have shown a certificate, so its claim is not believed without one.
+    /// Whether the client could have presented a certificate. If so, its claimed id is not trusted without
+    /// one.
     pub(crate) needs_proof: bool,
-    /// The server has made the handshake with pinned keys, so no proxy is in between.
+    /// Whether the server performed the handshake with pinned keys, which rules out a proxy.
     pub(crate) is_pinned: bool,
-    /// Absent if the host of a mounted server does not tell its connections apart.
+    /// `None` if the server is mounted and its host server does not identify connections.
     pub(crate) connection: Option<ConnectionId>,
-    /// Absent if the connection belongs to the host of a mounted server.
+    /// `None` if the server is mounted, because the host server then owns the connection.
     pub(crate) own: Option<Arc<OwnConnection>>,
     pub(crate) hop: Hop,
-    /// What the layers of a host have added to the request.
+    /// The extensions that the host server's layers added to the request.
     #[cfg(feature = "_mount")]
     pub(crate) extensions: http::Extensions,
 }
@@ -35,23 +36,25 @@ pub(crate) struct Origin {
 pub(crate) struct OwnConnection {
     /// Cancelled to close the connection.
     pub(crate) evicted: CancellationToken,
-    /// The caller of the first stream. For an older client, which does not name its main stream, the streams of order keys
-    /// belong to this caller.
+    /// The caller of the first stream. Older clients do not name their main stream, so their order key
+    /// streams are attributed to this caller.
     first_caller: SetOnce<Caller>,
 }
 
 impl Origin {
-    /// The caller of the connection's first stream; `None` if a proxy may have put other clients on the connection.
+    /// Returns the caller of the connection's first stream, or `None` if other clients may share the
+    /// connection through a proxy.
     pub(crate) fn first_caller(&self) -> Option<&SetOnce<Caller>> {
         self.own.as_ref().filter(|_| self.hop.is_rust_node()).map(|own| &own.first_caller)
     }
 
-    /// The token that closes the connection; `None` if a proxy may have put other clients on it.
+    /// Returns the token that closes the connection, or `None` if other clients may share the connection
+    /// through a proxy.
     pub(crate) fn closer(&self) -> Option<&CancellationToken> {
         self.own.as_ref().filter(|_| self.is_pinned || self.hop.is_rust_node()).map(|own| &own.evicted)
     }
 
-    /// Closes the connection of a client that was shut out, unless others may share it.
+    /// Closes an evicted client's connection, unless other clients may share it.
     pub(crate) fn hang_up(&self) {
         self.closer().into_iter().for_each(CancellationToken::cancel);
     }

@@ -1,4 +1,4 @@
-//! Logs refused connections and streams, but limits how many lines they can add to the log.
+//! Rate-limited logging of rejected connections and streams.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,17 +14,18 @@ use crate::util::one_line::OneLine;
 /// The period of the [`LogLimit`].
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// The log of what a server refuses.
+/// A server's log of rejections.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     limit: LogLimit,
     client_id_limit: LogLimit,
-    /// The refusals that the metrics have not published yet.
+    /// The number of rejections that have not been published as metrics yet.
     unpublished: AtomicU64,
 }
 
 impl Refusals {
-    /// Tells of a refusal, or counts it for the next line.
+    /// Logs a rejection. If the rate limit is exceeded, adds it to the next line's `suppressed` count
+    /// instead.
     pub(crate) fn log(&self, peer: Option<SocketAddr>, reason: &dyn fmt::Display) {
         self.unpublished.fetch_add(1, Relaxed);
         if let Some(suppressed) = self.limit.admit(Instant::now(), WINDOW) {
@@ -33,7 +34,8 @@ impl Refusals {
         }
     }
 
-    /// Warns that a client cannot be shut out by its id. A handler may attempt that for every request, hence the limit.
+    /// Warns that a client cannot be banned or disconnected by its id. This is rate-limited, because a
+    /// handler may trigger it on every request.
     pub(crate) fn warn_of_client_id(&self, id: NodeId) {
         if let Some(suppressed) = self.client_id_limit.admit(Instant::now(), WINDOW) {
             tracing::warn!(
@@ -44,7 +46,7 @@ impl Refusals {
         }
     }
 
-    /// The number of refusals since the last call.
+    /// Returns the number of rejections since the last call.
     #[cfg(feature = "_metrics")]
     pub(crate) fn take_count(&self) -> u64 {
         self.unpublished.swap(0, Relaxed)

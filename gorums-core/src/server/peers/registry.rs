@@ -1,6 +1,8 @@
-//! The members of a server, and who is connected to it and can be called back: those members, and clients that offer services.
+//! Tracks a server's members, and the connected nodes that it can call back: members, and clients that offer
+//! services.
 //!
-//! The builder, membership views and committees all write this one set of members. Only a committee also shuts out those that leave.
+//! The builder, membership views and committees all update the same member set. Only a committee change also
+//! evicts the removed members.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -19,37 +21,37 @@ use crate::util::ordered::{OrderedMap, OrderedSet};
 use crate::util::sync::{Mutex, watch};
 use crate::wire;
 
-/// Clients are numbered from here up, as by Go Gorums.
+/// The lowest id assigned to a client, as in Go Gorums.
 const FIRST_CLIENT: u32 = 1 << 20;
 
-/// Who a server is, and which peers it knows.
+/// A server's own id, and the ids of its system's members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Membership {
     pub(crate) own: Option<NodeId>,
     pub(crate) known: OrderedSet<NodeId>,
 }
 
-/// The id of a member, if this number can be one.
+/// Converts `number` to a member id, or returns `None` if it is out of range.
 pub(crate) fn member(number: u32) -> Option<NodeId> {
     NodeId::new(number).filter(|_| number < FIRST_CLIENT)
 }
 
-/// What a client says of itself when it opens a stream.
+/// The identity that a client claims when it opens a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientClaim {
-    /// It cannot be called back.
+    /// The client cannot be called back.
     Plain,
-    /// It offers services, and has no id of its own.
+    /// The client offers services, but has no id.
     Anonymous,
-    /// It offers services, and has this id.
+    /// The client offers services, and claims this id.
     Peer(NodeId),
 }
 
-/// Who has opened a stream.
+/// The client that opened a stream.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) claim: ClientClaim,
-    /// Absent if it cannot be called back.
+    /// `None` if the client cannot be called back.
     pub(crate) node: Option<Node>,
 }
 
@@ -66,7 +68,7 @@ impl ClientClaim {
 /// The two kinds of connected nodes that a server can call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Group {
-    /// The members, and this process.
+    /// The members, including this process.
     Peers,
     /// The clients that offer services.
     Clients,
@@ -76,27 +78,32 @@ pub(crate) struct Registry {
     pool: Arc<Pool>,
     own: Option<NodeId>,
     state: Mutex<State>,
-    /// For each [`Group`], signals that it has changed.
+    /// One change notification per [`Group`].
     changed: [watch::Sender<()>; 2],
-    /// The configuration with which this process dials the members, if it is a system. The system owns it.
+    /// The configuration through which this process dials the members, if it is part of a system. The system
+    /// owns the configuration.
     configuration: OnceLock<Weak<Mutex<Configuration>>>,
     identity: watch::Sender<ServerIdentity>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The members, and the [epoch](crate::membership::View::epoch) of their view; 0 if they were given to the server.
+    /// The current members.
     known: OrderedSet<NodeId>,
+    /// The [epoch](crate::membership::View::epoch) of the members' view, or 0 if they were configured directly.
     epoch: u64,
-    /// The streams of each client, and of each node that says it is a member: it may become one. The newest stream is the last
-    /// one; others may have another process at their end.
+    /// The streams of each client, and of each node that claims a member id, since it may become a member
+    /// later. The newest stream is last; older ones may belong to a different process.
     streams: OrderedMap<NodeId, Vec<Node>>,
-    /// The configuration of each [`Group`]. It is built only when somebody asks for it, so that connecting costs no scan.
+    /// A cached configuration per [`Group`]. It is built lazily, so that accepting a stream does not require
+    /// a scan.
     snapshots: [Option<Configuration>; 2],
+    /// The number of client ids assigned so far, which wraps around.
     numbered: u32,
 }
 
-/// A channel's place in the registry. Dropping it ends the channel, and leaves other channels of the same node alone (I3).
+/// A channel's entry in the registry. Dropping it closes the channel, without affecting the same node's other
+/// channels (I3).
 pub(crate) struct Registration {
     registry: Arc<Registry>,
     channel: Arc<Channel>,
@@ -111,7 +118,7 @@ impl Registry {
         Arc::new(Self { pool, own, state, changed, configuration, identity })
     }
 
-    /// Who this server says it is.
+    /// Returns the identity that this server presents to clients.
     pub(crate) fn identity(&self) -> ServerIdentity {
         *self.identity.borrow()
     }
@@ -120,13 +127,14 @@ impl Registry {
         self.identity.send_if_modified(|identity| identity.name.node.replace(id) != Some(id));
     }
 
-    /// Sets the cluster of this server, and of the members that it dials.
+    /// Sets the cluster id of this server, and the id that it expects from the members it dials.
     pub(crate) fn set_cluster_id(&self, id: ClusterId) {
         self.identity.send_if_modified(|identity| identity.name.cluster.replace(id) != Some(id));
         self.dialled().inspect(|dialled| dialled.set_cluster(id));
     }
 
-    /// Fails if a client means another server. A client outside the cluster may use ids that no member has as mere labels.
+    /// Fails if the client expects a different server. A client outside the cluster may use non-member ids as
+    /// arbitrary labels.
     pub(crate) fn check(&self, mut expected: NodeName, claim: ClientClaim) -> Result<(), WrongServer> {
         if self.own.is_some() && expected.cluster.is_none() && !matches!(claim, ClientClaim::Peer(_)) {
             expected.node.take_if(|id| !self.is_member(*id));
@@ -134,29 +142,30 @@ impl Registry {
         expected.check(self.identity())
     }
 
-    /// Resolves when this server gets an id that fails the [check](Self::check).
+    /// Resolves when this server's identity changes so that it fails the [check](Self::check).
     pub(crate) async fn contradicts(&self, expected: NodeName, claim: ClientClaim) -> WrongServer {
         let mut identity = self.identity.subscribe();
         loop {
             if let Err(wrong) = self.check(expected, claim) {
                 return wrong;
             }
-            // Cannot fail, as `self` keeps the sender.
+            // This cannot fail, because `self` holds the sender.
             let _ = identity.changed().await;
         }
     }
 
-    /// The id of this process, if it has one.
+    /// Returns this process's id, if it has one.
     pub(crate) fn own_id(&self) -> Option<NodeId> {
         self.own
     }
 
-    /// Whether an id is that of a member of the system.
+    /// Whether `id` belongs to a member of the system.
     pub(crate) fn is_member(&self, id: NodeId) -> bool {
         self.state.lock().known.contains_key(&id)
     }
 
-    /// Whether a node that can be called is a member, a client or this process. Others only say that they are members.
+    /// Whether `id` belongs to a member, a client or this process, rather than to a node that merely claims
+    /// to be a member.
     pub(crate) fn knows(&self, id: NodeId) -> bool {
         id.get() >= FIRST_CLIENT || self.group_of(&self.state.lock(), id).is_some()
     }
@@ -166,10 +175,11 @@ impl Registry {
         (FIRST_CLIENT..FIRST_CLIENT + self.state.lock().numbered).contains(&id.get())
     }
 
-    /// These are the members from now on, unless a newer view was followed before. Those that leave stay connected.
+    /// Adopts the members of a view, unless a newer view has already been adopted. Removed members stay
+    /// connected.
     pub(crate) fn follow(&self, epoch: u64, members: impl Iterator<Item = NodeId>) {
         if self.replace_members(Some(epoch), members.collect()).is_some() {
-            // The others are to have this process among their peers, too.
+            // Connect to the other members, so that they also list this process as a peer.
             let dialled = self.dialled().map(|dialled| dialled.nodes()).unwrap_or_default();
             for node in dialled {
                 node.channel().request_connection();
@@ -177,8 +187,8 @@ impl Registry {
         }
     }
 
-    /// Replaces the members, for both views and committees, and returns the previous ones. Only a view has an `epoch`.
-    /// Returns `None`, and changes nothing, if that is outdated or the server has no id.
+    /// Replaces the members with those of a view or committee, and returns the previous members. Only views
+    /// have an `epoch`. Returns `None` and changes nothing if the epoch is stale or the server has no id.
     pub(crate) fn replace_members(
         &self,
         epoch: Option<u64>,
@@ -188,13 +198,14 @@ impl Registry {
         if self.own.is_none() || epoch.is_some_and(|epoch| epoch <= state.epoch) {
             return None;
         }
+
         state.epoch = epoch.unwrap_or(state.epoch);
         let previous = std::mem::replace(&mut state.known, members);
         self.invalidate(&mut state, Group::Peers);
         Some(previous)
     }
 
-    /// Sets the configuration with which a system dials the members. New committees replace it.
+    /// Sets the configuration through which a system dials its members. Each new committee replaces it.
     pub(crate) fn manage(&self, configuration: &Arc<Mutex<Configuration>>) {
         self.configuration.get_or_init(|| Arc::downgrade(configuration));
         if let Some(cluster) = self.identity().cluster_id().or_else(|| self.configuration()?.cluster_id()) {
@@ -208,7 +219,7 @@ impl Registry {
 
     pub(crate) fn set_configuration(&self, new: Configuration) {
         if let Some(current) = self.configuration.get().and_then(Weak::upgrade) {
-            // Dropping it may close nodes, so that waits until the lock is released.
+            // Drop the old configuration after releasing the lock, because dropping it may close nodes.
             let _old = std::mem::replace(&mut *current.lock(), new);
         }
     }
@@ -217,7 +228,8 @@ impl Registry {
         self.configuration()?.members().directory().cloned()
     }
 
-    /// Ends the back-off for a member that can be dialled again, for example because it has connected to this server.
+    /// Skips the reconnect backoff for a member that should be reachable again, for example because it has
+    /// just connected to this server.
     pub(crate) fn redial(&self, id: NodeId) {
         let dialled = self.dialled().map(|dialled| dialled.nodes_with_id(id)).unwrap_or_default();
         for node in dialled {
@@ -225,12 +237,13 @@ impl Registry {
         }
     }
 
-    /// The connected nodes of a group, ordered by id.
+    /// Returns a group's connected nodes, ordered by id.
     pub(crate) fn connected(&self, group: Group) -> Configuration {
         let mut state = self.state.lock();
         if let Some(snapshot) = &state.snapshots[group as usize] {
             return snapshot.clone();
         }
+
         let first = NodeId::new(if group == Group::Peers { 1 } else { FIRST_CLIENT }).unwrap_or(NodeId::MAX);
         let mut nodes = Vec::new();
         for (id, streams) in state.streams.iter_from(first) {
@@ -240,16 +253,19 @@ impl Registry {
                 _ => {}
             }
         }
+
         state.snapshots[group as usize].insert(Configuration::from_nodes(self.pool.clone(), nodes)).clone()
     }
 
-    /// Yields the connected nodes of a group at once, and after each change. Ends when the server and its handles are gone.
+    /// Yields a group's connected nodes, initially and after each change. The stream ends once the server and
+    /// its handles are dropped.
     pub(crate) fn changes(
         self: &Arc<Self>,
         group: Group,
     ) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
         let mut changed = self.changed[group as usize].subscribe();
         changed.mark_changed();
+
         let watched = (changed, Arc::downgrade(self), self.pool.clone());
         Box::pin(stream::unfold(watched, move |(mut changed, registry, pool)| async move {
             changed.changed().await.ok()?;
@@ -264,7 +280,7 @@ impl Registry {
         self.add_stream(&mut self.state.lock(), Node::borrowing_channel(channel));
     }
 
-    /// The server is shut down: nobody can be called any more.
+    /// Removes all nodes when the server shuts down.
     pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.streams = OrderedMap::default();
@@ -272,20 +288,23 @@ impl Registry {
         self.invalidate(&mut state, Group::Clients);
     }
 
-    /// Gives a new stream its place, and a channel to `address`. If the client has a name, its
-    /// [fence](crate::server::peers::fence) ends its older stream. Otherwise, the older stream of the same member ends here.
+    /// Registers a new stream, and creates its channel to `address`. If the client has a name, its
+    /// [fence](crate::server::peers::fence) ends its older stream. Otherwise, this function closes the same
+    /// member's older streams.
     pub(crate) fn enter(self: &Arc<Self>, claim: ClientClaim, has_name: bool, address: &str) -> Registration {
         let peer = match claim {
             ClientClaim::Peer(id) => member(id.get()).filter(|id| self.own.is_some_and(|own| own != *id)),
             ClientClaim::Plain | ClientClaim::Anonymous => None,
         };
         let member = peer.filter(|id| self.is_member(*id)).inspect(|id| self.redial(*id));
+
         let mut state = self.state.lock();
         if let Some(older) = member.filter(|_| !has_name).and_then(|id| state.streams.get(&id)) {
             for node in older {
                 node.channel().close();
             }
         }
+
         let channel =
             Channel::new(self.pool.clone(), peer.unwrap_or_else(|| state.next_client()), address.into());
         let node = (peer.is_some() || claim == ClientClaim::Anonymous)
@@ -293,6 +312,7 @@ impl Registry {
         if let Some(node) = &node {
             self.add_stream(&mut state, node.clone());
         }
+
         Registration { registry: self.clone(), channel, node }
     }
 
@@ -308,6 +328,7 @@ impl Registry {
         let Some(streams) = state.streams.get_mut(&node.id()).filter(|streams| streams.contains(node)) else {
             return;
         };
+
         streams.retain(|other| other != node);
         if streams.is_empty() {
             state.streams.remove(&node.id());
@@ -317,7 +338,7 @@ impl Registry {
         }
     }
 
-    /// `None` for a node that only says that it is a member.
+    /// Returns a node's group, or `None` if the node merely claims to be a member.
     fn group_of(&self, state: &State, id: NodeId) -> Option<Group> {
         if id.get() >= FIRST_CLIENT {
             return Some(Group::Clients);
@@ -332,7 +353,8 @@ impl Registry {
 }
 
 impl State {
-    /// The ids start again after the highest one, so that none is that of a member.
+    /// Assigns the next client id. Ids wrap around to [`FIRST_CLIENT`], so they never collide with member
+    /// ids.
     fn next_client(&mut self) -> NodeId {
         let id = NodeId::new(FIRST_CLIENT + self.numbered).unwrap_or(NodeId::MAX);
         self.numbered = (self.numbered + 1) % (u32::MAX - FIRST_CLIENT);
@@ -341,7 +363,7 @@ impl State {
 }
 
 impl Registration {
-    /// Takes the node out of the registry.
+    /// Removes the node from the registry.
     pub(crate) fn leave(&self) {
         self.node.iter().for_each(|node| self.registry.remove_stream(node));
     }
@@ -350,7 +372,7 @@ impl Registration {
         &self.channel
     }
 
-    /// The node at the other end, if it can be called back.
+    /// Returns the node at the other end, if it can be called back.
     pub(crate) fn node(&self) -> Option<&Node> {
         self.node.as_ref()
     }
@@ -392,6 +414,7 @@ mod tests {
             headers.insert(wire::NODE_ID, value.parse().unwrap());
             ClientClaim::of(&headers)
         };
+
         assert_eq!(ClientClaim::of(&HeaderMap::new()), ClientClaim::Plain);
         for (value, expected) in [
             ("0", ClientClaim::Anonymous),
@@ -407,14 +430,17 @@ mod tests {
     fn only_known_peers_are_believed() {
         let registry = registry();
         assert_eq!(ids(&registry, Group::Peers), [1]);
+
         let three = registry.enter(peer(3), false, ADDRESS);
         let two = registry.enter(peer(2), false, ADDRESS);
         assert_eq!(ids(&registry, Group::Peers), [1, 2, 3]);
+
         let unknown = registry.enter(peer(4), false, ADDRESS);
         let ourselves = registry.enter(peer(1), false, ADDRESS);
         assert!(!registry.knows(NodeId::new(4).unwrap()) && ourselves.node().is_none());
         assert_eq!(ids(&registry, Group::Peers), [1, 2, 3]);
         assert!(ids(&registry, Group::Clients).is_empty());
+
         drop((two, three, unknown, ourselves));
         assert_eq!(ids(&registry, Group::Peers), [1]);
     }
@@ -423,6 +449,7 @@ mod tests {
     fn peers_come_and_go_with_the_members() {
         let registry = registry();
         let _streams = [2, 3, 4].map(|id| registry.enter(peer(id), false, ADDRESS));
+
         for (epoch, members, expected) in [
             (2, vec![1, 2, 4], vec![1, 2, 4]),
             (1, vec![1, 3], vec![1, 2, 4]),
@@ -433,21 +460,25 @@ mod tests {
         }
     }
 
-    /// I3. After `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` of Go Gorums.
+    /// I3. Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` in Go Gorums.
     #[test]
     fn the_end_of_an_old_stream_does_not_remove_its_successor() {
         let registry = registry();
         let old = registry.enter(peer(2), false, ADDRESS);
         let new = registry.enter(peer(2), false, ADDRESS);
         assert!(old.channel().is_closed() && !new.channel().is_closed());
+
         drop(old);
         assert_eq!(ids(&registry, Group::Peers), [1, 2]);
         let published = registry.connected(Group::Peers).nodes()[1].clone();
         assert!(Arc::ptr_eq(published.channel(), new.channel()));
+
         drop(new);
         assert_eq!(ids(&registry, Group::Peers), [1]);
+
         let [first, second] = [(); 2].map(|()| registry.enter(peer(2), true, ADDRESS));
         assert!(!first.channel().is_closed(), "two processes with the same id would end each other for ever");
+
         drop(second);
         assert_eq!(ids(&registry, Group::Peers), [1, 2], "the first one is still there");
     }
@@ -458,10 +489,13 @@ mod tests {
         let plain = registry.enter(ClientClaim::Plain, false, ADDRESS);
         let first = registry.enter(ClientClaim::Anonymous, false, ADDRESS);
         let second = registry.enter(ClientClaim::Anonymous, false, ADDRESS);
+
         assert!(plain.node().is_none());
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 1, FIRST_CLIENT + 2]);
+
         drop(first);
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2]);
+
         let third = registry.enter(ClientClaim::Anonymous, false, ADDRESS);
         assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2, FIRST_CLIENT + 3]);
         drop((second, third));

@@ -1,4 +1,4 @@
-//! Refuses a client whose key or certificate does not prove that it is the node that it claims to be.
+//! Verifies a client's claimed node id against its key or certificate.
 
 use tonic::Status;
 
@@ -10,12 +10,12 @@ use crate::server::serving::Shared;
 use crate::transport::tls::PinnedKeys;
 use crate::transport::{PeerCertificates, Revocation};
 
-/// The evidence for who a client is.
+/// A client's identity, and the evidence for it.
 pub(super) struct Proof {
-    /// Its claim, as far as that is believed.
+    /// The part of the client's claim that the server accepts.
     pub(super) claim: ClientClaim,
     pub(super) certificates: Option<PeerCertificates>,
-    /// Signals when its key is pinned or unpinned.
+    /// Fires when the client's key is pinned or unpinned.
     pub(super) pin: Option<Revocation>,
 }
 
@@ -32,6 +32,7 @@ impl Proof {
 fn by_certificate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<Proof, Status> {
     let (certificates, is_member) = (origin.certificates.clone(), |id| server.registry.is_member(id));
     let lacks_proof = certificates.is_none() && origin.needs_proof && !server.options.trusts_claimed_ids;
+
     let claim = match claim {
         ClientClaim::Peer(id) if lacks_proof && is_member(id) => {
             return Err(Status::permission_denied(format!(
@@ -55,6 +56,7 @@ fn by_key(server: &Shared, keys: &PinnedKeys, claim: ClientClaim, origin: &Origi
             (node.flatten(), pin)
         }
     };
+
     if node.is_none() && !server.options.allows_anonymous_clients {
         let shown = key.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
         return Err(Status::permission_denied(format!(
@@ -62,13 +64,16 @@ fn by_key(server: &Shared, keys: &PinnedKeys, claim: ClientClaim, origin: &Origi
              `allow_anonymous_clients` on the server"
         )));
     }
+
     Ok(Proof { claim, certificates: origin.certificates.as_ref().map(|shown| shown.pinned(node)), pin })
 }
 
-/// Refuses a client that claims to be a node that its certificate does not name. Without mutual TLS, there is no
-/// certificate, and every claim is believed. With mutual TLS, a claim to be a member needs a certificate that names
-/// this member. If a certificate names nodes, the client can only claim to be one of them. Returns what to believe: a
-/// certificate that names no node does not help a client that may become a member later.
+/// Checks a client's claimed id against its certificate, and returns the claim that the server accepts.
+///
+/// Without mutual TLS, there is no certificate, so every claim is accepted. With mutual TLS, a client that
+/// claims to be a member needs a certificate that names that member. If the certificate names any nodes, the
+/// client may claim only one of those. If it names none, a claim to a non-member id is ignored, because that
+/// id may become a member later.
 fn check(
     claim: ClientClaim,
     certificates: Option<&PeerCertificates>,
@@ -78,9 +83,11 @@ fn check(
     if certificates.node_ids().contains(&id) {
         return Ok(claim);
     }
+
     if !is_member(id) && !certificates.is_of_node() {
         return Ok(ClientClaim::Plain);
     }
+
     let advice = if certificates.has_spiffe_id() {
         "; if that is the node's SPIFFE ID, map it with `ServerTls::identify`, or with `GrpcPeer::verified_as` in a mount"
     } else {
@@ -104,13 +111,15 @@ mod tests {
             PeerCertificates::new(vec![], vec!["host".into()], uris)
         };
         let members = |id: NodeId| id.get() <= 3;
+
         for (claim, uri, ok) in [
             (ClientClaim::Peer(node(2)), "gorums://node/2", true),
             (ClientClaim::Peer(node(2)), "gorums://node/3", false),
             (ClientClaim::Peer(node(2)), "gorums://node/02", false),
             (ClientClaim::Peer(node(2)), "spiffe://node/2", false),
             (ClientClaim::Peer(node(2)), "", false),
-            // Who is no member is not believed anyway, but must not lie.
+            // Claiming a non-member id grants nothing, but the claim must still not contradict the
+            // certificate.
             (ClientClaim::Peer(node(9)), "", true),
             (ClientClaim::Peer(node(9)), "gorums://node/9", true),
             (ClientClaim::Peer(node(9)), "gorums://node/2", false),
@@ -120,6 +129,7 @@ mod tests {
             assert_eq!(check(claim, Some(&shown(uri)), members).is_ok(), ok, "{claim:?} {uri}");
             assert!(check(claim, None, members).is_ok(), "without certificates, as before");
         }
+
         let unnamed = check(ClientClaim::Peer(node(9)), Some(&shown("")), members);
         assert_eq!(unnamed.ok(), Some(ClientClaim::Plain), "it may be a member later");
         let found = shown("").identified(Some(node(2)));

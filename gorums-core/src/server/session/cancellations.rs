@@ -1,4 +1,4 @@
-//! Finds the running handlers of a stream by the ids of their requests, so that their callers can cancel them.
+//! Tracks a stream's running handlers by request id, so that callers can cancel them.
 
 use std::collections::hash_map::Entry;
 
@@ -11,7 +11,7 @@ use crate::util::sync::Mutex;
 
 #[derive(Default)]
 pub(crate) struct Cancellations {
-    /// A call that retries uses the same id again, and the handler of the failed attempt may not have ended yet.
+    /// A retry reuses its call's id, and may arrive while the handler of the failed attempt is still running.
     attempts: Mutex<HashMap<MessageId, SmallVec<[Attempt; 1]>>>,
     /// The parent of all tokens.
     stream_ended: CancellationToken,
@@ -19,15 +19,15 @@ pub(crate) struct Cancellations {
 
 struct Attempt {
     turn: u64,
-    /// Made when it is first needed.
+    /// Created on first use.
     token: Option<CancellationToken>,
 }
 
-/// What is known of an attempt when its handler ends.
+/// The state of an attempt when its handler ends.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct EndedAttempt {
     pub(crate) is_cancelled: bool,
-    /// A handler of another attempt of the same call is running.
+    /// Whether another attempt of the same call is still running.
     pub(crate) is_repeated: bool,
 }
 
@@ -50,7 +50,7 @@ impl Cancellations {
         attempts.len() == 1
     }
 
-    /// The token that tells the handler of a request that its caller has gone.
+    /// Returns a token that is cancelled when the caller cancels the request or disconnects.
     pub(crate) fn token(&self, id: MessageId, turn: u64) -> CancellationToken {
         find_or_insert(self.attempts.lock().entry(id).or_default(), turn).token(&self.stream_ended)
     }
@@ -58,6 +58,7 @@ impl Cancellations {
     pub(crate) fn remove(&self, id: MessageId, turn: u64) -> EndedAttempt {
         let mut all = self.attempts.lock();
         let Entry::Occupied(mut entry) = all.entry(id) else { return EndedAttempt::default() };
+
         let attempts = entry.get_mut();
         let ended =
             attempts.iter().position(|attempt| attempt.turn == turn).map(|at| attempts.swap_remove(at));
@@ -66,10 +67,11 @@ impl Cancellations {
             entry.remove();
         }
         drop(all);
+
         EndedAttempt { is_cancelled: ended.is_some_and(|attempt| attempt.is_cancelled()), is_repeated }
     }
 
-    /// Whether the caller is known to have given up a request that runs.
+    /// Whether the caller has cancelled this running request.
     pub(crate) fn is_cancelled(&self, id: MessageId, turn: u64) -> bool {
         let all = self.attempts.lock();
         let Some(attempts) = all.get(&id) else { return false };
@@ -80,10 +82,13 @@ impl Cancellations {
     pub(crate) fn cancel(&self, id: MessageId) {
         let mut all = self.attempts.lock();
         let Some([first, others @ ..]) = all.get_mut(&id).map(SmallVec::as_mut_slice) else { return };
-        // Most calls have one attempt, and then this allocates no list.
+
+        // Handle the first attempt separately, so that the common case of a single attempt does not allocate
+        // a list.
         let first = first.token(&self.stream_ended);
         let others: Vec<_> = others.iter_mut().map(|attempt| attempt.token(&self.stream_ended)).collect();
         drop(all);
+
         first.cancel();
         others.iter().for_each(CancellationToken::cancel);
     }
@@ -93,7 +98,7 @@ impl Cancellations {
         self.attempts.lock().shrink_to_fit();
     }
 
-    /// Cancels all requests, also those that ask for their token later.
+    /// Cancels all requests, including those whose tokens are created later.
     pub(crate) fn cancel_all(&self) {
         self.stream_ended.cancel();
     }
@@ -112,14 +117,16 @@ mod tests {
     use super::*;
     use crate::id::Initiator;
 
-    /// G8: a call that asks again after an error does so while the handler that has answered is still registered.
+    /// G8: a retry can arrive while the handler that sent the error is still registered.
     #[test]
     fn an_attempt_that_ends_leaves_the_next_one_what_cancels_it() {
         let (cancellations, id) = (Cancellations::default(), MessageId::new(Initiator::Client, 1));
         assert!(cancellations.insert(id, 0));
         assert!(!cancellations.insert(id, 1));
+
         assert!(cancellations.remove(id, 0).is_repeated);
         cancellations.cancel(id);
+
         assert!(cancellations.is_cancelled(id, 1));
         assert!(cancellations.token(id, 1).is_cancelled());
         assert!(cancellations.remove(id, 1).is_cancelled);

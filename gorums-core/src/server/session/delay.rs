@@ -1,4 +1,4 @@
-//! Why requests wait at this node, in words that tell their callers what to change.
+//! The reasons why requests are delayed at this node. Each message tells the caller how to fix the delay.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Delay {

@@ -1,7 +1,9 @@
-//! Lets a system that stops wait for the handlers on the channels of its configuration: those of the own node, and of calls back.
+//! Lets a stopping system wait for the handlers on its configuration's channels, which serve local calls and
+//! callbacks.
 //!
-//! These channels have to stay open for the calls that the handlers make, so new requests keep arriving. Such *late* requests are
-//! not waited for, or a steady load would make each stop last for the whole drain timeout.
+//! These channels must stay open for the calls that the handlers make, so new requests keep arriving. The
+//! drain ignores these *late* requests; otherwise, under steady load, every shutdown would take the full
+//! drain timeout.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
@@ -14,29 +16,29 @@ use crate::link::outbox::Outbox;
 use crate::link::pool::Pool;
 use crate::util::sync::Mutex;
 
-/// The wait of one system for these handlers.
+/// Tracks the handlers that a system must wait for when it stops.
 pub(crate) struct Drain {
-    /// Has a token for each handler and each piece of detached work that is waited for, and for each [`DrainHold`].
+    /// Holds a token for each awaited handler, detached task and [`DrainHold`].
     awaited: TaskTracker,
     /// `None` once the drain has begun.
     sessions: Mutex<Option<Vec<Weak<SessionDrain>>>>,
 }
 
-/// The part of one session in a [`Drain`].
+/// One session's state within a [`Drain`].
 pub(crate) struct SessionDrain {
     awaited: TaskTracker,
     outbox: Arc<Outbox>,
     has_begun: AtomicBool,
     /// Cancelled when the drain begins, or the configuration closes.
     closing: CancellationToken,
-    /// The turn of the first late request; `u64::MAX` until all earlier ones have started.
+    /// The turn of the first late request, or `u64::MAX` until all earlier requests have started.
     first_late_turn: AtomicU64,
 }
 
-/// Makes a drain wait for the requests of a session whose handlers have not started yet.
+/// Makes a drain wait for a session's queued requests, whose handlers have not started yet.
 pub(crate) struct DrainHold {
     session: Arc<SessionDrain>,
-    /// The turn after those of the requests that were waiting when the session's dispatcher noticed the drain.
+    /// One past the turn of the last request that was queued when the dispatcher noticed the drain.
     end_turn: Option<u64>,
     _token: TaskTrackerToken,
 }
@@ -46,7 +48,8 @@ impl Drain {
         Arc::new(Self { awaited: TaskTracker::new(), sessions: Mutex::new(Some(Vec::new())) })
     }
 
-    /// Adds a new session. `None` if the drain has begun, so that all its requests are late.
+    /// Adds a new session. Returns `None` if the drain has already begun, in which case all of the session's
+    /// requests are late.
     pub(super) fn join(&self, pool: &Pool, outbox: &Arc<Outbox>) -> Option<Arc<SessionDrain>> {
         let session = Arc::new(SessionDrain {
             awaited: self.awaited.clone(),
@@ -55,9 +58,10 @@ impl Drain {
             closing: pool.closing().child_token(),
             first_late_turn: AtomicU64::new(u64::MAX),
         });
+
         let mut sessions = self.sessions.lock();
         let sessions = sessions.as_mut()?;
-        // Only a full list is scanned for ended sessions, so that a reconnect rarely pays for that.
+        // Prune ended sessions only when the list is full, so that reconnects rarely pay for the scan.
         if sessions.len() == sessions.capacity() {
             sessions.retain(|session| session.strong_count() > 0);
         }
@@ -65,12 +69,12 @@ impl Drain {
         Some(session)
     }
 
-    /// Tells streaming handlers to end. Resolves when the requests that have arrived so far are handled, and the work that they have
-    /// detached is done.
+    /// Tells streaming handlers to stop, and waits until all requests received so far, and any work they
+    /// detached, have finished.
     ///
     /// # Cancel safety
     ///
-    /// The handlers go on if the future is dropped.
+    /// The handlers keep running if the future is dropped.
     pub(crate) async fn run(&self) {
         let sessions = self.sessions.lock().take().unwrap_or_default();
         for session in sessions.iter().filter_map(Weak::upgrade) {
@@ -78,6 +82,7 @@ impl Drain {
             session.closing.cancel();
             session.outbox.wake_driver();
         }
+
         self.awaited.close();
         self.awaited.wait().await;
     }
@@ -107,8 +112,8 @@ impl DrainHold {
         self.session.has_begun.load(SeqCst)
     }
 
-    /// Whether only late requests still wait for their turns, given how many wait. If so, they count as late from
-    /// `next_turn` on, and this hold can be dropped.
+    /// Returns `true` if all of the `waiting` requests are late, so that this hold can be dropped. In that
+    /// case, every turn from `next_turn` onwards is marked as late.
     #[cold]
     pub(crate) fn try_release(&mut self, waiting: usize, next_turn: u64) -> bool {
         let end_turn = *self.end_turn.get_or_insert(next_turn + waiting as u64);

@@ -15,17 +15,17 @@ use crate::transport::PeerCertificates;
 /// The gRPC side of a session that serves one plain gRPC call.
 #[cfg(feature = "grpc")]
 pub(crate) trait PlainGrpcCall: std::any::Any + Send + Sync {
-    /// The longest reply, if the server treats the call as tonic does.
+    /// Returns the maximum reply size, if the server uses `plain_grpc_like_tonic`.
     fn reply_limit_like_tonic(&self) -> Option<usize>;
 
-    /// Records that the interceptors and limits have let a streaming handler start. If there is a guard, the stream lasts until that
-    /// is dropped.
+    /// Records that a streaming handler has passed the interceptors and limits, and is starting. If this
+    /// returns a guard, the stream stays open until the guard is dropped.
     fn start_stream(&self) -> Option<tokio_util::sync::DropGuard>;
 
-    /// Ends the call with an error, after the replies that are in the outbox.
+    /// Ends the call with an error, which is sent after the replies already in the outbox.
     fn fail(&self, status: Status);
 
-    /// The encoded requests of an upload. They can be taken once.
+    /// Takes an upload's encoded requests. Later calls return `None`.
     fn take_upload(self: Arc<Self>) -> Option<PlainUpload>;
 }
 
@@ -38,13 +38,13 @@ pub(crate) struct Peer {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) metadata: MetadataMap,
     pub(crate) certificates: Option<PeerCertificates>,
-    /// It can be called.
+    /// The peer as a node, if it can be called back.
     pub(crate) node: Option<Node>,
-    /// Absent for this process itself.
+    /// `None` for the local node.
     pub(crate) permit: Option<Arc<Permit>>,
-    /// Absent if the peer has no order across its streams.
+    /// `None` if the peer's requests are not ordered across reconnects.
     pub(crate) refused: Option<RefusedRequests>,
-    /// Present if the session is that of a plain gRPC call.
+    /// Set if the session serves a plain gRPC call.
     #[cfg(feature = "grpc")]
     pub(crate) grpc: Option<Arc<dyn PlainGrpcCall>>,
     #[cfg(feature = "_mount")]

@@ -1,7 +1,8 @@
-//! The ways in which requests reach a handler, and what a session knows of its sender on each.
+//! The paths by which requests reach a handler, and what a session knows about the sender on each path.
 //!
-//! A session takes its limits from the pool of its channel. That is the server's pool, except for the own node of a configuration
-//! and for dialled nodes. The guide's page on symmetric systems has the resulting table.
+//! A session takes its limits from its channel's pool. This is the server's pool, except for a
+//! configuration's local node and for dialled nodes. The guide's page on symmetric systems shows which limits
+//! apply where.
 
 use std::sync::Arc;
 
@@ -12,19 +13,21 @@ use crate::server::session::drain::Drain;
 use crate::server::session::peer::Peer;
 use crate::transport::PeerCertificates;
 
-/// How the requests of a session arrive.
+/// The path by which a session's requests arrive.
 #[allow(clippy::large_enum_variant, reason = "it is only an argument; its size depends on the features")]
 pub(crate) enum RequestSource<'a> {
-    /// Over a node stream, or as a plain gRPC call, that the server has admitted. Only these have passed its hooks.
+    /// A node stream or plain gRPC call that the server has admitted. Only this path runs the connect hooks.
     Accepted(Peer),
-    /// Over a connection that this process has dialled. The sender has opened no stream, so it has sent no metadata for one.
+    /// A connection that this process has dialled. The sender did not open the stream, so there is no
+    /// connection metadata.
     Dialled { certificates: Option<PeerCertificates>, permit: Option<Arc<Permit>>, drain: Option<&'a Drain> },
-    /// From this process, which has no certificates, no bans and no limits as a peer.
+    /// The local node, which has no certificates and is exempt from bans and peer limits.
     OwnNode { drain: Option<&'a Drain> },
 }
 
 impl<'a> RequestSource<'a> {
-    /// Returns the sender. Also returns the drain that waits for its requests, if the channel is of a system's configuration.
+    /// Returns the sender and, if the channel belongs to a system's configuration, the drain that waits for
+    /// its requests.
     pub(super) fn into_parts(self, channel: &Arc<Channel>) -> (Peer, Option<&'a Drain>) {
         let callable = || Peer { node: Some(Node::borrowing_channel(channel.clone())), ..Peer::default() };
         match self {

@@ -1,4 +1,4 @@
-//! The compression of gRPC messages: gzip with the feature `gzip`, and otherwise none.
+//! gRPC message compression. Only gzip is supported, and only with the `gzip` feature.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
@@ -8,7 +8,7 @@ use crate::transport::lists;
 use crate::wire::header;
 
 pub(super) const GZIP: &str = "gzip";
-/// The algorithms that this server can read.
+/// The algorithms that this server can decompress.
 pub(super) const ACCEPTED: &str = if cfg!(feature = "gzip") { "gzip,identity" } else { "identity" };
 
 /// Whether replies to a request with these headers may be compressed.
@@ -16,7 +16,7 @@ pub(super) fn can_compress(headers: &HeaderMap) -> bool {
     cfg!(feature = "gzip") && lists(headers, &header::ACCEPT_ENCODING, GZIP)
 }
 
-/// Compresses a reply; `None` if it has to be sent as it is.
+/// Compresses a reply, or returns `None` if it must be sent uncompressed.
 #[cfg(feature = "gzip")]
 pub(super) fn compress(message: &[u8]) -> Option<Vec<u8>> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -29,7 +29,7 @@ pub(super) fn compress(_: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// Decompresses a request to at most `limit` bytes, with the algorithm that its call has announced.
+/// Decompresses a request to at most `limit` bytes, using the algorithm that the client announced.
 #[cfg_attr(not(feature = "gzip"), expect(unused_variables, reason = "there is no algorithm"))]
 pub(super) fn decompress(
     algorithm: Option<&HeaderValue>,

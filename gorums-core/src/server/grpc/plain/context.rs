@@ -1,4 +1,4 @@
-//! The state that the handler of a plain call shares with its response.
+//! State shared between a plain gRPC call's handler and its response.
 
 use std::any::Any;
 use std::mem;
@@ -25,13 +25,16 @@ use crate::transport::prepare_headers;
 use crate::util::sync::Mutex;
 use crate::wire::{self, ACCEPT_ENCODING, ENCODING};
 
-/// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.
+/// The maximum size of a response's metadata or status. gRPC clients accept 8 KiB by default, including the
+/// standard headers.
 pub(super) const MAX_HEADERS: usize = 7 << 10;
 
-/// The first size of an outbox. Without it, the buffer would grow several times even for a reply of a few bytes.
+/// The initial outbox capacity. Without it, the buffer would be reallocated several times, even for a tiny
+/// reply.
 const SHORT_REPLY_BYTES: usize = 128;
 
-/// The methods of messages that keep events in order with the replies in the outbox. They never reach the wire.
+/// Method names for marker messages, which keep events ordered relative to the replies in the outbox. They
+/// are never sent to the client.
 pub(super) mod mark {
     /// The headers can be sent.
     pub(crate) const BEGIN: &str = "begin";
@@ -63,26 +66,26 @@ pub struct GrpcContext {
     pub(super) outbox: Arc<Outbox>,
     pub(super) permit: Arc<Permit>,
     pub(super) can_compress: bool,
-    /// The client names a compression for its requests.
+    /// Whether the client specified a compression algorithm for its requests.
     pub(super) names_encoding: bool,
     pub(super) compresses_by_default: bool,
     is_request_compressed: AtomicBool,
-    /// A streaming handler has started, and its response has not been told yet.
+    /// Set when a streaming handler has started, until the response has been notified.
     has_new_stream: AtomicBool,
     reply_limit_like_tonic: Option<usize>,
-    /// Cancelled when the handler's `Updates` is dropped. Set only if the stream lasts until then.
+    /// Cancelled when the handler's `Updates` is dropped. Set only if the stream stays open until then.
     pub(super) updates_dropped: OnceLock<CancellationToken>,
-    /// How the call ends.
+    /// The call's final result.
     pub(super) ending: OnceLock<Result<(), Status>>,
     slots: Mutex<Slots>,
 }
 
 #[derive(Default)]
 struct Slots {
-    /// `None` once they are sent.
+    /// `None` once the headers have been sent.
     headers: Option<HeaderMap>,
     trailers: Option<HeaderMap>,
-    /// The requests of an upload, until its handler starts.
+    /// An upload's request reader, until its handler takes it.
     upload: Option<Box<RequestReader>>,
     outbox_charge: Option<Charge>,
 }
@@ -121,6 +124,7 @@ impl GrpcContext {
         let can_compress = compression::can_compress(request);
         let encoding = wire::compression(request);
         let (headers, trailers) = (Some(HeaderMap::new()), Some(HeaderMap::new()));
+
         Self {
             outbox: Arc::new(Outbox::expecting(SHORT_REPLY_BYTES)),
             permit,
@@ -136,7 +140,7 @@ impl GrpcContext {
         }
     }
 
-    /// The largest metadata or status in the response. tonic leaves that limit to the client.
+    /// Returns the maximum size of the response's metadata or status. tonic leaves this limit to the client.
     pub(super) fn max_headers(&self) -> usize {
         self.reply_limit_like_tonic.map_or(MAX_HEADERS, |_| usize::MAX)
     }
@@ -149,7 +153,7 @@ impl GrpcContext {
         self.slots.lock().upload = Some(Box::new(reader));
     }
 
-    /// Tells the handler that nobody waits for it any more, and discards its replies.
+    /// Tells the handler that its caller has stopped waiting, and discards its replies.
     pub(super) fn cancel(&self, request: &Active) {
         request.cancellation().cancel();
         self.outbox.end();
@@ -157,14 +161,15 @@ impl GrpcContext {
         self.permit.stop_counting_connection();
     }
 
-    /// Lets the headers of a stream go out, once its handler has started. Clients wait for them, and a first reply may never come.
+    /// Allows a stream's headers to be sent once its handler has started. Clients wait for the headers, and
+    /// the first reply may never arrive.
     pub(super) fn announce_stream(&self) {
         if self.has_new_stream.swap(false, Relaxed) {
             self.push_mark(mark::BEGIN);
         }
     }
 
-    /// Ends the response after the replies that are in the outbox. The first ending counts.
+    /// Ends the response after the replies already in the outbox. Only the first result is kept.
     pub(super) fn end(&self, ending: Result<(), Status>) {
         self.ending.get_or_init(|| ending);
         self.outbox.wake_driver();
@@ -184,13 +189,14 @@ impl GrpcContext {
 
     /// Counts the replies in the outbox towards `max_peer_memory`.
     pub(super) fn charge_outbox(&self) {
-        // A charge may disconnect peers, so it is made and dropped outside of the lock.
+        // Changing a charge may disconnect peers, so charges are created and dropped outside the lock.
         let swap = |charge| mem::replace(&mut self.slots.lock().outbox_charge, charge);
         while self.permit.is_metered() {
             let len = self.outbox.len();
             drop(swap(None));
             drop(swap(self.permit.charge_memory(MemoryHolder::ByStream, len)));
-            // If the response has emptied the outbox meanwhile, this charge may have replaced a newer one.
+            // Retry if the response drained the outbox in the meantime, because this charge may have
+            // overwritten a newer one.
             if self.outbox.len() >= len {
                 return;
             }
@@ -225,12 +231,12 @@ impl PlainGrpcCall for GrpcContext {
 
 impl_debug! { GrpcContext }
 
-/// The id of a plain call within its own session.
+/// Returns the id of a plain gRPC call within its own session.
 pub(super) fn call_id() -> MessageId {
     MessageId::new(Initiator::Client, 1)
 }
 
-/// Removes the keys with which a user's metadata would change the meaning of a response.
+/// Removes reserved keys from user metadata, because they would change the meaning of the response.
 pub(super) fn remove_reserved(metadata: &mut HeaderMap) {
     for key in [
         "content-type",
@@ -254,13 +260,16 @@ fn add(
     let refused =
         |reason: &str| Status::internal(format!("could not add to the {part} of the response: {reason}"));
     let unsent = unsent.ok_or_else(|| refused("they have been sent; add them earlier"))?;
+
     let mut all = unsent.clone();
     all.extend(metadata.into_headers());
     remove_reserved(&mut all);
     prepare_headers(&mut all).map_err(|error| refused(&error.to_string()))?;
+
     if wire::metadata_size(&all) > limit {
         return Err(refused(&format!("they would exceed {limit} bytes; put long values into the reply")));
     }
+
     *unsent = all;
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Tells the end of an upload from a reset that the host of a mounted server hides.
+//! Distinguishes the real end of an upload from a stream reset that the host server hides.
 //!
-//! hyper ends a body without an error if its stream is reset with `NO_ERROR`. But it also looks for a reset whenever the future of the
-//! response is pending, and drops that future if it finds one. So an end is real if that future outlives one more poll.
+//! hyper ends a body without an error if its stream is reset with `NO_ERROR`. However, it also checks for a
+//! reset whenever the response future is pending, and drops that future if it finds one. The end is therefore
+//! real if the response future survives one more poll.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -9,24 +10,26 @@ use std::future::pending;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-/// The side of the check that reads the body.
+/// The body reader's half of the check.
 pub(super) struct EndCheck {
     question: Option<oneshot::Sender<()>>,
     answer: oneshot::Receiver<()>,
 }
 
 impl EndCheck {
-    /// Also returns the other side, which has to be polled by the future of the response.
+    /// Creates the check and its other half, which the response future must poll.
     pub(super) fn new() -> (Self, impl Future<Output = Infallible>) {
         let ((question, asked), (confirmation, answer)) = (oneshot::channel(), oneshot::channel());
+
         let confirming = async move {
             if asked.await.is_ok() {
                 yield_now().await;
-                // The handler may have stopped reading meanwhile.
+                // The handler may have stopped reading in the meantime.
                 let _ = confirmation.send(());
             }
             pending().await
         };
+
         (Self { question: Some(question), answer }, confirming)
     }
 

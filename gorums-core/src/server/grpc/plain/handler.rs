@@ -1,5 +1,5 @@
-//! Runs the handler of a plain call. As on a node stream, it is polled once in place, and goes on in a task if it has to wait.
-//! That task may outlive the call.
+//! Runs a plain gRPC call's handler. As on a node stream, the handler is polled once inline, and continues in
+//! a task if it is pending. That task may outlive the call.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -27,7 +27,7 @@ use crate::server::serving::Serving;
 use crate::server::session::cancellations::EndedAttempt;
 use crate::server::tasks::Counted;
 
-/// The share of its client's limits that a handler holds until it returns.
+/// The resources that count towards a client's limits until its handler returns.
 pub(super) struct Resources {
     pub(super) _place: Place,
     pub(super) _charge: Option<Charge>,
@@ -52,13 +52,15 @@ pub(super) fn start(
 ) {
     let running = run_with_current_request(request, || {
         let (context, replier) = (ServerContext::new(request.clone()), Replier::new(request.clone()));
-        // No wake-up is lost, because a new task begins with a poll.
+        // A no-op waker loses no wake-ups, because a pending handler is polled again when its task starts.
         let cx = &mut Context::from_waker(Waker::noop());
         (handler.start)(context, Payload::Encoded(payload), replier, &mut HandlerMemory::default(), cx)
     });
-    // A handler that has returned may have passed its stream to another task.
+
+    // Even a handler that has returned may have moved its reply stream to another task.
     let has_open_stream = context.updates_dropped.get().is_some_and(|dropped| !dropped.is_cancelled());
     let running = running.or_else(|| has_open_stream.then(|| Running::new(async {})));
+
     let load = handler.load.as_ref().filter(|_| running.is_some());
     let started = Started {
         request: request.clone(),
@@ -67,6 +69,7 @@ pub(super) fn start(
         measurement: load.map(|load| Measurement::begin(load, &server.services.overloads, arrived)),
         has_returned: running.is_none(),
     };
+
     if let Some(running) = running {
         server.grpc_tasks().spawn(Counted::Handler, Box::pin(started.finish(running)));
     }
@@ -82,7 +85,8 @@ impl Started {
         self.has_returned = true;
     }
 
-    /// Also watches the deadline and the permit. The response cannot, because it is not polled while its client does not read.
+    /// Drives a streaming handler, and watches its deadline and permit. The response body cannot watch them,
+    /// because it is not polled while the client is not reading.
     async fn finish_stream(&self, mut running: Running) {
         let Self { request, context, .. } = self;
         let running = poll_fn(|cx| {
@@ -91,12 +95,14 @@ impl Started {
             context.charge_outbox();
             polled
         });
+
         let mut handler = pin!(async {
             running.await;
             if let Some(dropped) = context.updates_dropped.get() {
                 request.cancellation().run_until_cancelled(dropped.cancelled()).await;
             }
         });
+
         let status = tokio::select! {
             biased;
             reason = context.permit.revoked() => shut_out(&reason),
@@ -105,6 +111,7 @@ impl Started {
                 None => deadline_passed(),
             },
         };
+
         context.end(Err(status));
         context.cancel(request);
         handler.await;
@@ -119,7 +126,8 @@ impl Drop for Started {
             let attempt = EndedAttempt { is_cancelled: self.request.is_cancelled(), is_repeated: false };
             measurement.end(self.request.code(), info.deadline, attempt);
         }
-        // If the handler has sent a status already, that one counts.
+
+        // A status that the handler has already sent takes precedence.
         let fail = |code, text| self.context.end(Err(of_nested_call(code, text, true)));
         if !self.has_returned || self.request.is_cut_short() {
             fail(Code::Unavailable, "the node shut down before the call was complete".to_owned());

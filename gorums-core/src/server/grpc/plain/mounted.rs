@@ -1,4 +1,4 @@
-//! Plain calls that the host of a mounted server hands over.
+//! Handles the plain gRPC calls that a host server forwards to a mounted server.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::server::refusal::admit;
 use crate::server::serving::Serving;
 
 impl PlainGrpc {
-    /// Admits a call and [answers](Self::answer) it. `server` is `None` if it has ended.
+    /// Admits a call and [answers](Self::answer) it. `server` is `None` if the server has stopped.
     pub(in crate::server) async fn answer_mounted(
         &self,
         server: Option<Arc<Serving>>,
@@ -25,15 +25,18 @@ impl PlainGrpc {
     ) -> Response<Body> {
         let arrived = Instant::now();
         let deadline = deadline(&head.headers, arrived).ok().flatten();
+
         let answering = pin!(async {
             let server =
                 server.filter(|server| !server.pool.closing().is_cancelled()).ok_or_else(shuts_down)?;
             remove_claim(&mut head.headers);
             let client = admit(&server, &head.headers, origin, Some(head.uri.path())).await?;
+
             head.extensions = std::mem::take(&mut origin.extensions);
             let origin = &*origin;
             let permit = client.permit.clone();
-            // Pinned here, so that `select!` has no copy of this large future.
+
+            // Pinned here, so that `select!` does not hold a second copy of this large future.
             let answering = pin!(self.answer(&server, PlainCall { head, body, origin, client, arrived }));
             tokio::select! {
                 biased;
@@ -41,6 +44,7 @@ impl PlainGrpc {
                 answered = answering => answered,
             }
         });
+
         until(deadline, answering).await.unwrap_or_else(|| Err(deadline_passed())).unwrap_or_else(refusal)
     }
 }

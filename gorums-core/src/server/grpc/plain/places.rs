@@ -1,6 +1,7 @@
-//! Applies `max_concurrent_requests` to the plain calls of each connection.
+//! Applies `max_concurrent_requests` to each connection's plain gRPC calls.
 //!
-//! The limit of streams is not enough, because a handler may run on after its client has cancelled the stream.
+//! The stream limit is not enough, because a handler may keep running after its client has cancelled the
+//! stream.
 
 use std::sync::Arc;
 
@@ -10,17 +11,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::peer::access::ConnectionId;
 use crate::util::sync::Mutex;
 
-/// A smaller table grows instead of losing entries, so that this many connections can take turns. It has about 25 KB.
+/// A smaller table grows instead of being pruned, so this many connections can alternate without losing their
+/// entries. At this size, the table uses about 25 KB.
 const MIN_LEN_TO_PRUNE: usize = 200;
 
-/// The free places of each connection. Those that a host does not tell apart count as one.
+/// The free handler slots of each connection. Connections that a host server does not identify share one
+/// entry.
 ///
-/// An entry outlives its calls, so that the next call need not make it again. When the table is full, the unused entries are
-/// removed, and it gets room for twice the rest.
+/// An entry outlives its calls, so that the next call does not have to recreate it. When the table is full,
+/// unused entries are removed, and the table is resized to twice the number that remain.
 #[derive(Default)]
 pub(super) struct Places(Mutex<HashMap<Option<ConnectionId>, Arc<Semaphore>>>);
 
-/// The right to run one handler, until this is dropped.
+/// A slot for running one handler, which is released on drop.
 pub(super) struct Place {
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -37,13 +40,15 @@ impl Places {
         if let Some(free) = table.get(&connection) {
             return free.clone();
         }
+
         if table.len() >= table.capacity().max(MIN_LEN_TO_PRUNE) {
-            // Each call that has a place, or waits for one, holds a reference to the semaphore.
+            // Every call that holds or is waiting for a slot has a reference to the semaphore.
             table.retain(|_, free| Arc::strong_count(free) > 1);
             let in_use = table.len();
             table.shrink_to(2 * in_use);
             table.reserve(in_use);
         }
+
         let all_free = Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
         table.insert(connection, all_free.clone());
         all_free
@@ -61,11 +66,13 @@ mod tests {
         let places = Places::default();
         let try_take = |connection| places.take(Some(ConnectionId::Own(connection)), 1).now_or_never();
         let running = try_take(0).unwrap();
+
         for connection in 1..10_000 {
             assert!(try_take(connection).is_some());
             assert!(try_take(0).is_none(), "its only place is taken");
         }
         assert!(places.0.lock().capacity() < 2 * MIN_LEN_TO_PRUNE);
+
         drop(running);
         assert!(try_take(0).is_some());
     }

@@ -1,4 +1,5 @@
-//! Reads the requests of a plain call from its body, within the limits of the server and of the client.
+//! Reads a plain gRPC call's requests from its body, enforcing the server's size limit and the client's peer
+//! limits.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -18,7 +19,8 @@ use crate::link::flow::handlers::cancelled;
 use crate::peer::access::{Charge, MemoryHolder, Permit};
 use crate::wire::{self, PREFIX};
 
-/// An announced length is believed up to this multiple of the bytes that have arrived.
+/// The buffer is preallocated to a message's announced length, but to no more than this multiple of the bytes
+/// received.
 const MAX_RESERVE_FACTOR: usize = 8;
 
 /// A request, and whether it arrived compressed.
@@ -26,15 +28,15 @@ type Received = (Bytes, bool);
 
 pub(super) struct RequestReader {
     body: SyncWrapper<Body>,
-    /// Data that is not yet cut into messages.
+    /// Data that has not been split into messages yet.
     buffer: BytesMut,
     buffer_charge: Option<Charge>,
     algorithm: Option<HeaderValue>,
     max_message_size: usize,
     permit: Arc<Permit>,
-    /// Received bytes that have not been counted against the client's rate yet.
+    /// Received bytes that have not been counted against the client's rate limit yet.
     unmetered_bytes: usize,
-    /// The time until which the client's rate allows no more reading.
+    /// Reading is paused until this time, to enforce the client's rate limit.
     paused_until: Option<Instant>,
     /// Set for an upload, until it has ended.
     pub(super) end_check: Option<EndCheck>,
@@ -55,24 +57,26 @@ impl RequestReader {
         }
     }
 
-    /// Reads a body that must have exactly one message.
+    /// Reads a body that must contain exactly one message.
     pub(super) async fn only_message(mut self) -> Result<Received, Status> {
         let miscounted =
             |count| Status::unimplemented(format!("the method takes one request, but got {count}"));
-        // The message stays in the buffer until the body ends, so that its memory is counted meanwhile.
+
+        // Keep the message in the buffer until the body ends, so that its memory stays charged to the client.
         while self.receive().await? {
             if self.first_len()?.is_some_and(|len| self.buffer.len() > len) {
                 return Err(miscounted("more"));
             }
             self.keep_rate().await;
         }
+
         match self.cut()? {
             Some(message) => Ok(message),
             None => self.check_end().and(Err(miscounted("none"))),
         }
     }
 
-    /// Reads the next message; `None` at the regular end of the body. Cancel safe.
+    /// Reads the next message, or returns `None` if the body has ended normally. Cancel safe.
     pub(super) async fn message(&mut self) -> Result<Option<Received>, Status> {
         loop {
             self.keep_rate().await;
@@ -95,7 +99,7 @@ impl RequestReader {
         if is_open { Ok(()) } else { Err(cancelled()) }
     }
 
-    /// Adds the next frame of the body to the buffer. False at the end of the body.
+    /// Appends the body's next frame to the buffer. Returns `false` at the end of the body.
     async fn receive(&mut self) -> Result<bool, Status> {
         let frame = poll_fn(|cx| Pin::new(self.body.get_mut()).poll_frame(cx)).await;
         let Some(frame) = frame.transpose().map_err(|_| cancelled())? else { return Ok(false) };
@@ -106,6 +110,7 @@ impl RequestReader {
                 let announced = (u32::from_be_bytes(*len) as usize).saturating_add(PREFIX);
                 self.buffer.reserve(announced.min(data.len().saturating_mul(MAX_RESERVE_FACTOR)));
             }
+
             self.buffer.extend_from_slice(data);
             self.charge_buffer();
             if self.permit.is_metered() {
@@ -115,7 +120,7 @@ impl RequestReader {
         Ok(true)
     }
 
-    /// Waits until the client's rate allows the bytes that were received.
+    /// Waits until the bytes received so far are within the client's rate limit.
     async fn keep_rate(&mut self) {
         loop {
             if let Some(until) = self.paused_until {
@@ -125,16 +130,19 @@ impl RequestReader {
             if self.unmetered_bytes == 0 {
                 return;
             }
+
             let (len, wait) = self.permit.reserve_slice(self.unmetered_bytes);
             self.unmetered_bytes -= len;
             self.paused_until = (!wait.is_zero()).then(|| Instant::now() + wait);
         }
     }
 
-    /// The length of the first message in the buffer, with its prefix; `None` until the prefix has arrived.
+    /// Returns the length of the first buffered message, including its prefix, or `None` if the prefix is
+    /// incomplete.
     fn first_len(&self) -> Result<Option<usize>, Status> {
         let Some(&[flag, ref len @ ..]) = self.buffer.first_chunk::<PREFIX>() else { return Ok(None) };
         let (len, limit) = (u32::from_be_bytes(*len) as usize, self.max_message_size);
+
         if flag > 1 {
             Err(Status::internal(format!("a request has the compressed flag {flag}, which must be 0 or 1")))
         } else if len > limit {
@@ -144,11 +152,12 @@ impl RequestReader {
         }
     }
 
-    /// Takes the first message out of the buffer, if all of it has arrived.
+    /// Removes the first message from the buffer, if it is complete.
     fn cut(&mut self) -> Result<Option<Received>, Status> {
         let Some(len) = self.first_len()?.filter(|len| *len <= self.buffer.len()) else { return Ok(None) };
         let mut message = self.buffer.split_to(len).freeze();
         self.charge_buffer();
+
         let is_compressed = message[0] == 1;
         message.advance(PREFIX);
         if is_compressed {

@@ -1,4 +1,5 @@
-//! Translates the outbox of a plain call to a gRPC response: replies become its messages, and the call's ending its trailers.
+//! Translates a plain gRPC call's outbox into a response: the replies become messages, and the final result
+//! becomes the trailers.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -21,10 +22,12 @@ use crate::server::handler::active::Active;
 use crate::transport::{grpc_response, write_status_within};
 use crate::wire::{self, ACCEPT_ENCODING, ENCODING, Message, Messages};
 
-/// Shorter replies are copied into one frame. For longer ones, a frame of their own costs less than the copy.
+/// Shorter replies are copied into a shared frame. For longer ones, a separate frame is cheaper than the
+/// copy.
 const COPY_BELOW_BYTES: usize = 16 << 10;
 
-/// Waits until a stream of replies has begun, or any other call has ended. Dropping the future cancels the request.
+/// Waits until a reply stream has begun or the call has ended, and returns the response. Dropping the future
+/// cancels the request.
 pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Response<Body> {
     let mut body = ResponseBody {
         compresses: context.compresses_by_default,
@@ -37,15 +40,18 @@ pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Re
         has_sent_trailers: false,
     };
     poll_fn(|cx| body.poll_until(cx, |body| body.request.is_streaming() && body.has_begun)).await;
+
     let has_failed = matches!(body.outcome, Some(Err(_)));
     let mut response =
         if has_failed || body.context.names_encoding { head_with_encodings() } else { grpc_response() };
     let headers = body.context.take_headers();
+
     if has_failed && !body.has_data() && headers.is_empty() {
-        // gRPC's clients retry a call only if its response consists of the trailers alone.
+        // gRPC clients retry a call only after a trailers-only response.
         response.headers_mut().extend(body.trailers());
         return response.map(|()| Body::empty());
     }
+
     if !headers.is_empty() {
         response.headers_mut().extend(headers);
     }
@@ -55,7 +61,7 @@ pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Re
     response.map(|()| Body::new(body))
 }
 
-/// The whole response to a call that fails outside of its handler.
+/// Builds the response for a call that fails outside its handler.
 pub(in crate::server) fn refusal(status: Status) -> Response<Body> {
     let mut response = head_with_encodings();
     write_status(status, MAX_HEADERS, response.headers_mut());
@@ -95,20 +101,22 @@ impl ResponseBody {
         !self.frames.is_empty() || !self.data.is_empty()
     }
 
-    /// Reads the outbox until `is_enough` holds, or the call has ended.
+    /// Reads the outbox until `is_enough` returns `true` or the call has ended.
     fn poll_until(&mut self, cx: &Context<'_>, is_enough: fn(&Self) -> bool) -> Poll<()> {
         while self.outcome.is_none() && !is_enough(self) {
-            // Read the ending first, so that the batch has all replies that came before it.
+            // Read the result first, so that the batch includes every reply that preceded it.
             let ending = self.context.ending.get().cloned();
             if let Some(batch) = self.context.outbox.take() {
                 self.context.charge_outbox();
                 self.read(batch.freeze());
             }
+
             if matches!(ending, Some(Ok(()))) && self.request.info.call_type.is_one_way() {
                 self.add_reply(Bytes::new());
             }
             self.outcome = ending;
-            // Check the ending again after parking, because an outbox that is discarded forgets its wake-up.
+
+            // Check the result again after parking, because a discarded outbox loses its wake-up.
             if self.outcome.is_none()
                 && !is_enough(self)
                 && self.context.outbox.park(cx.waker(), 0)
@@ -123,7 +131,8 @@ impl ResponseBody {
     fn read(&mut self, batch: Bytes) {
         let mut envelopes = Messages::new(usize::MAX);
         envelopes.add(batch);
-        // This process has encoded the envelopes, so they are whole and valid.
+
+        // This process encoded the envelopes, so they are complete and valid.
         while let Ok(Some(envelope)) = envelopes.next_message()
             && let Ok(message) = Message::parse(&envelope)
         {
@@ -132,7 +141,7 @@ impl ResponseBody {
                 mark::BEGIN => self.has_begun = true,
                 mark::COMPRESSED => self.compresses = true,
                 mark::UNCOMPRESSED => self.compresses = false,
-                // The credit of an upload is not needed: the window of its HTTP/2 stream does that work.
+                // Ignore upload credit, because HTTP/2 flow control already paces the client.
                 _ => {}
             }
         }
@@ -141,6 +150,7 @@ impl ResponseBody {
     fn add_reply(&mut self, reply: Bytes) {
         let compressed = if self.compresses { compression::compress(&reply) } else { None };
         let (flag, message) = compressed.map_or((0, reply), |compressed| (1, Bytes::from(compressed)));
+
         let is_copied = message.len() < COPY_BELOW_BYTES;
         self.data.reserve(wire::PREFIX + if is_copied { message.len() } else { 0 });
         self.data.put_u8(flag);
@@ -151,6 +161,7 @@ impl ResponseBody {
             let frames = [self.take_data(), self.charged(message)];
             self.frames.extend(frames);
         }
+
         self.has_begun = true;
     }
 
@@ -169,6 +180,7 @@ impl ResponseBody {
     fn trailers(&mut self) -> HeaderMap {
         self.has_sent_trailers = true;
         let mut trailers = self.context.take_trailers();
+
         if let Some(Err(mut status)) = self.outcome.clone() {
             // The handler's trailers count towards the size of the status.
             trailers.extend(mem::take(status.metadata_mut().as_mut()));
@@ -192,6 +204,7 @@ impl http_body::Body for ResponseBody {
         if self.has_sent_trailers {
             return Poll::Ready(None);
         }
+
         ready!(self.poll_until(cx, Self::has_data));
         let data = self.frames.pop_front().unwrap_or_else(|| self.take_data());
         Poll::Ready(Some(Ok(if data.is_empty() {

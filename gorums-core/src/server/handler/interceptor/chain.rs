@@ -1,4 +1,4 @@
-//! Runs the interceptors of a server around a handler.
+//! Runs a server's interceptors around a handler.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -17,11 +17,12 @@ use crate::server::handler::replier::{Replier, panic_text};
 use crate::server::handler::start::run_inner;
 use crate::server::handler::{Handler, Start};
 
-/// An interceptor, whatever its type.
+/// A type-erased interceptor.
 pub(crate) trait AnyInterceptor: Any + Send + Sync {
     fn intercept_boxed(&self, call: ServerCall, next: Next) -> BoxFuture<'_, Result<Reply, Status>>;
 
-    /// Puts the `inner` interceptors around a handler, and this one around them. It runs in the memory of the stream, without a box.
+    /// Wraps a handler in the `inner` interceptors, and then in this one. The outermost interceptor runs in
+    /// the stream's handler memory, so it needs no box.
     fn wrap(self: Arc<Self>, inner: &[Arc<dyn AnyInterceptor>], handler: Handler) -> Handler;
 }
 
@@ -37,10 +38,12 @@ impl<I: Interceptor> AnyInterceptor for I {
             Box::new(move |mut context, payload, replier, memory, cx| {
                 let payload =
                     payload.into_bytes().inspect_err(|error| replier.refuse_undecodable(error)).ok()?;
+
                 context.hold_turn();
                 if replier.request.info.call_type.is_one_way() {
                     replier.request.scratch.lock().has_passed = false;
                 }
+
                 let (outermost, next) = (self.clone(), Next { chain: chain.clone(), at: 0, was_run: None });
                 let running = async move {
                     let call = ServerCall { context, payload, method };
@@ -56,7 +59,7 @@ impl<I: Interceptor> AnyInterceptor for I {
     }
 }
 
-/// The handler of one method, and the interceptors between it and the outermost one.
+/// A method's handler, and all of its interceptors except the outermost.
 struct Chain {
     interceptors: Vec<Arc<dyn AnyInterceptor>>,
     start: Start,
@@ -67,7 +70,7 @@ struct Chain {
 pub struct Next {
     chain: Arc<Chain>,
     at: usize,
-    /// Set by [`run`](Self::run), for a server that drops abandoned interceptors until then.
+    /// Set by [`run`](Self::run). Until then, the interceptor may be dropped if its request is abandoned.
     pub(in crate::server::handler) was_run: Option<Arc<AtomicBool>>,
 }
 
@@ -79,7 +82,7 @@ impl Next {
     /// Returns any error from a later interceptor or the handler, `INVALID_ARGUMENT` if the request cannot be decoded,
     /// or `INTERNAL` if the handler panicked.
     pub fn run(mut self, call: ServerCall) -> impl Future<Output = Result<Reply, Status>> + Send {
-        // Not only at the first poll, which may be in another task.
+        // Set the flag now rather than on the first poll, which may happen in another task.
         if let Some(was_run) = self.was_run.take() {
             was_run.store(true, Relaxed);
         }
@@ -91,6 +94,7 @@ impl Next {
             let next = Self { chain: self.chain.clone(), at: self.at + 1, was_run: None };
             return interceptor.intercept_boxed(call, next).await;
         }
+
         let ServerCall { context, payload, method } = call;
         let request = context.request().clone();
         {
@@ -98,8 +102,10 @@ impl Next {
             let mut scratch = request.scratch.lock();
             (scratch.has_passed, scratch.outcome) = (true, None);
         }
+
         let replier = Replier::for_interceptors(request.clone());
         run_inner(&self.chain.start, &request, (context, Payload::Encoded(payload), replier)).await;
+
         // A one-way handler that succeeds sets no outcome.
         let payload = request.scratch.lock().outcome.take().unwrap_or(Ok(Bytes::new()))?;
         Ok(Reply { payload, method })
@@ -108,7 +114,7 @@ impl Next {
 
 impl_debug! { Next, |next| interceptors = next.chain.interceptors.len() - next.at }
 
-/// Sends the result of the outermost interceptor to the caller, and lets the next request start.
+/// Sends the outermost interceptor's result to the caller, and lets the next request start.
 fn answer(replier: &Replier, result: Result<Reply, Status>) {
     let request = &replier.request;
     let was_refused = || request.info.call_type.is_one_way() && !request.scratch.lock().has_passed;
@@ -118,6 +124,7 @@ fn answer(replier: &Replier, result: Result<Reply, Status>) {
         Err(status) if was_refused() => replier.refuse_always(&status),
         Err(status) => replier.refuse(&status),
     }
+
     // No guard is needed: panics are caught, and the chain is dropped only if no other request will start.
     request.release();
 }

@@ -1,6 +1,8 @@
-//! Remembers the last dial and the refused requests of clients whose streams have all ended. The time is passed in.
+//! Remembers the last dial number and the rejected requests of clients whose streams have all ended. The
+//! caller supplies the current time.
 //!
-//! An older stream may still be on its way, held up in a proxy. Its requests must not run after those of a newer one.
+//! An older stream may still be in transit, delayed by a proxy. Its requests must not run after a newer
+//! stream's requests.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -11,14 +13,17 @@ use tokio::time::Instant;
 
 use crate::id::MessageId;
 
-/// A client is remembered for at least this long: several times the timeouts of common proxies.
+/// The minimum time for which a client is remembered. This is several times longer than common proxy
+/// timeouts.
 const RETENTION: Duration = Duration::from_secs(10 * 60);
-/// It is forgotten earlier if this many others depart after it. This bounds the memory to about 2 MiB.
+/// A client may be forgotten sooner if this many others depart after it. This bounds memory use to about 2
+/// MiB.
 const MAX_CLIENTS: usize = 50_000;
-/// Clients number their dials from this one. No stream is older, so it need not be remembered.
+/// A client's first dial number. No stream can be older, so there is no need to remember it.
 const FIRST_DIAL: u64 = 1;
 
-/// Two generations of dials, by a keyed hash of the client's name. The older generation is dropped as a whole.
+/// Two generations of dial numbers, indexed by a keyed hash of the client's name. The older generation is
+/// dropped all at once.
 #[derive(Default)]
 pub(super) struct Departed {
     hasher: RandomState,
@@ -32,28 +37,30 @@ impl Departed {
         if dial <= FIRST_DIAL {
             return;
         }
+
         let age = now - *self.current_since.get_or_insert(now);
         if age >= RETENTION || self.current.len() >= MAX_CLIENTS {
             self.previous = mem::take(&mut self.current);
             self.current_since = Some(now);
         }
+
         self.current.insert(self.hasher.hash_one(client), dial);
     }
 
-    /// Whether the client has had a stream that is newer than `dial`.
+    /// Whether the client has already opened a stream that is newer than `dial`.
     pub(super) fn had_newer(&self, client: &str, dial: u64) -> bool {
         let key = self.hasher.hash_one(client);
         self.current.get(&key).or_else(|| self.previous.get(&key)).is_some_and(|&last| last > dial)
     }
 }
 
-/// For how many clients without a stream they are kept. This bounds the memory to 4 MiB.
+/// The maximum number of departed clients whose rejections are kept. This bounds memory use to 4 MiB.
 const MAX_DEPARTED_CLIENTS: usize = 256;
 
-/// One client's refused requests, oldest first. Each has the dial number of the stream that refused it.
+/// One client's rejected requests, oldest first, each with the dial number of the stream that rejected it.
 pub(super) type RefusedIds = VecDeque<(MessageId, u64)>;
 
-/// The refusals of the clients that are between two streams, or have left.
+/// The rejected requests of clients that are reconnecting or have left.
 #[derive(Default)]
 pub(super) struct DepartedRefusals(Vec<(String, RefusedIds)>);
 
@@ -80,12 +87,14 @@ mod tests {
     #[test]
     fn a_client_is_remembered_for_the_retention_and_not_for_ever() {
         let (mut departed, start, step) = (Departed::default(), Instant::now(), RETENTION / 10);
+
         for number in 0..50 {
             departed.remember(&number.to_string(), 2, start + number * step);
             assert!(
                 (number.saturating_sub(10)..=number).all(|recent| departed.had_newer(&recent.to_string(), 1))
             );
         }
+
         assert!(!departed.had_newer("0", 1) && !departed.had_newer("49", 2));
     }
 
@@ -93,6 +102,7 @@ mod tests {
     fn many_clients_take_bounded_memory() {
         let (mut departed, now) = (Departed::default(), Instant::now());
         (0..3 * MAX_CLIENTS).for_each(|number| departed.remember(&number.to_string(), 2, now));
+
         assert!(departed.current.len() + departed.previous.len() <= 2 * MAX_CLIENTS);
         assert!(departed.had_newer(&(2 * MAX_CLIENTS - 1).to_string(), 1));
     }

@@ -1,8 +1,9 @@
-//! Keeps a request that has expired on a broken stream from running on the next one.
+//! Prevents a request that expired on a broken stream from running on the next stream.
 //!
-//! After a reconnect, a client sends its unanswered idempotent requests again. A timeout counts from when the server reads the
-//! request, and it reads the new stream only after the old one. So the second copy can outlive the first. If it ran, it would
-//! run after the one-way messages that followed the first copy, which would break their order (G1).
+//! After a reconnect, a client resends its unanswered idempotent requests. A timeout starts when the server
+//! reads the request, and the server reads the new stream only after the old one, so the second copy can
+//! outlive the first. If that copy ran, it would run after the one-way messages that followed the first copy,
+//! violating their order (G1).
 
 use std::sync::Arc;
 
@@ -10,25 +11,26 @@ use crate::id::MessageId;
 use crate::util::ordered::OrderedSet;
 use crate::util::sync::Mutex;
 
-/// The ids of the requests that expired after their stream had ended. They are at most as many as were waiting then.
+/// The ids of requests that expired after their stream ended. The set is bounded by the number of requests
+/// that were queued at that point.
 pub(super) type ExpiredIds = Arc<Mutex<OrderedSet<MessageId>>>;
 
-/// The expired requests of a stream, and those of the client's previous stream.
+/// The expired requests of a stream and of the client's previous stream.
 #[derive(Default)]
 pub(crate) struct ExpiredRequests {
     pub(super) own: ExpiredIds,
-    /// `None` once it is known to be empty, so that later requests need no lock.
+    /// `None` once the set is known to be empty, so that later requests skip the lock.
     pub(super) previous: Option<ExpiredIds>,
 }
 
 impl ExpiredRequests {
-    /// Tells the client's next stream that this request has expired.
+    /// Records an expired request, for the client's next stream to check.
     pub(crate) fn record(&self, id: MessageId) {
         self.own.lock().insert(id, ());
     }
 
-    /// Whether this request has expired on the previous stream. It is true only once, because a retry has the same id.
-    /// Call it only after all requests of the previous stream have had their turns.
+    /// Whether this request expired on the previous stream. Returns `true` only once, because a retry reuses
+    /// the id. Call this only after all of the previous stream's requests have had their turns.
     pub(crate) fn take_previous(&mut self, id: MessageId) -> bool {
         self.previous.is_some() && self.remove_previous(id)
     }

@@ -1,19 +1,20 @@
-//! Keeps a request that a limit has refused from running on a later stream of its client.
+//! Prevents a request that was rejected by a limit from running on its client's next stream.
 //!
-//! If the refusal is lost with its stream, the client sends an idempotent request again. It would then run after the requests that
-//! had followed it, which would break their order (G1). So it is refused again.
+//! If the rejection is lost when the stream breaks, the client resends an idempotent request. That request
+//! would then run after the requests that followed it, violating their order (G1), so the server rejects it
+//! again.
 
 use super::{Fence, StreamName, Streams};
 use crate::id::MessageId;
 
-/// How many of a client's latest refusals are kept: as many as the default of `max_concurrent_requests`.
+/// How many recent rejections are kept per client. This matches the default `max_concurrent_requests`.
 const MAX_REFUSALS: usize = 1024;
 
-/// A stream's access to the refusals of its client.
+/// A stream's handle to its client's rejected requests.
 pub(crate) struct RefusedRequests(StreamName);
 
 impl Fence {
-    /// `None` if the client does not identify itself.
+    /// Returns a handle to the client's rejected requests, or `None` if the client does not identify itself.
     pub(crate) fn refused_requests(&self) -> Option<RefusedRequests> {
         self.name.clone().map(RefusedRequests)
     }
@@ -30,11 +31,13 @@ impl RefusedRequests {
         }
     }
 
-    /// Forgets the refusal of a request that has arrived again. Returns true if an earlier stream has refused it, so that the
-    /// client may not know. Otherwise, the request is new, or a retry.
+    /// Removes the recorded rejection of a request that has arrived again. Returns `true` if the rejection
+    /// was sent on an earlier stream, in which case the client may have missed it. Otherwise, the request is
+    /// new or a retry.
     pub(crate) fn take_earlier(&self, id: MessageId) -> bool {
         let mut clients = self.0.fences.0.lock();
         let Some(Streams { refused, .. }) = clients.connected.get_mut(&self.0.client) else { return false };
+
         let index = refused.iter().rposition(|(other, _)| *other == id);
         index.and_then(|index| refused.remove(index)).is_some_and(|(_, dial)| dial < self.0.dial)
     }
