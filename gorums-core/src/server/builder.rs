@@ -105,14 +105,15 @@ impl ServerBuilder {
         own: impl AsNodeId,
         members: impl IntoIterator<Item = I>,
     ) -> Result<Self, ServerError> {
-        let bad = |id| ServerError::BadId { id };
+        let bad_id = |id| ServerError::BadId { id };
 
         let mut known = OrderedSet::default();
         for id in members {
-            known.insert(member(id.number()).ok_or(bad(id.number()))?, ());
+            let id = member(id.number()).ok_or(bad_id(id.number()))?;
+            known.insert(id, ());
         }
 
-        let own = member(own.number()).filter(|id| known.contains_key(id)).ok_or(bad(own.number()))?;
+        let own = member(own.number()).filter(|id| known.contains_key(id)).ok_or(bad_id(own.number()))?;
         self.membership = Membership { own: Some(own), known };
         Ok(self)
     }

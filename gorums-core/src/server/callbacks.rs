@@ -135,8 +135,8 @@ impl Handling for ChannelHandling {
         );
 
         let dispatcher = Dispatcher::new(self.offered.services.clone(), session);
-        let last = self.last.lock().replace(dispatcher.dispatched());
-        Box::new(dispatcher.after(last))
+        let previous = self.last.lock().replace(dispatcher.dispatched());
+        Box::new(dispatcher.after(previous))
     }
 
     fn detach(&self, dispatcher: Box<dyn Dispatch>) {

@@ -137,8 +137,8 @@ impl GrpcServices {
 
     /// Returns the service that handles `path`.
     pub(super) fn route(&self, path: &str) -> Option<Route> {
-        let named = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-        match named.and_then(|(service, _method)| self.table.get(service)) {
+        let parts = path.strip_prefix('/').and_then(|path| path.split_once('/'));
+        match parts.and_then(|(service, _method)| self.table.get(service)) {
             Some(service) => Some(Route::Hosted(service.clone())),
             None => self.plain.clone().filter(|_| path != wire::NODE_STREAM).map(Route::Plain),
         }

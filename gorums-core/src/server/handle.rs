@@ -131,8 +131,9 @@ impl ServerHandle {
     /// Returns current counts of connections, streams, running handlers and more.
     pub fn stats(&self) -> ServerStats {
         let shared = &self.shared;
-        let count = |what| {
-            shared.tasks.count(what) + shared.lasting_tasks.as_ref().map_or(0, |tasks| tasks.count(what))
+        let count = |kind| {
+            let lasting = shared.lasting_tasks.as_ref();
+            shared.tasks.count(kind) + lasting.map_or(0, |tasks| tasks.count(kind))
         };
 
         ServerStats {

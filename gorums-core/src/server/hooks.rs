@@ -108,15 +108,15 @@ impl Hooks {
 
     /// Runs the hooks in order. Fails as soon as a hook rejects the client or panics, or when `limit`
     /// expires.
-    pub(crate) async fn ask(&self, request: ConnectRequest, limit: Duration) -> Result<(), Status> {
-        let asking = AssertUnwindSafe(async {
+    pub(crate) async fn run(&self, request: ConnectRequest, limit: Duration) -> Result<(), Status> {
+        let running = AssertUnwindSafe(async {
             for hook in &self.0 {
                 hook(request.clone()).await?;
             }
             Ok::<(), Status>(())
         });
 
-        match timeout(limit, asking.catch_unwind()).await {
+        match timeout(limit, running.catch_unwind()).await {
             // The client would mistake a rejection with the code `OK` for success.
             Ok(Ok(Err(status))) if status.code() == Code::Ok => {
                 Err(Status::permission_denied(status.message()))

@@ -101,19 +101,22 @@ impl MountedServer {
     /// crate, where its callees can be inlined.
     #[inline(never)]
     fn answer(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let (server, (mut head, body)) = (self.clone(), request.into_parts());
+        let mounted = self.clone();
+        let (mut head, body) = request.into_parts();
 
         Box::pin(async move {
             let mut origin = origin(std::mem::take(&mut head.extensions));
-            if let Some(plain) = &server.plain
+            let server = mounted.server.upgrade();
+
+            if let Some(plain) = &mounted.plain
                 && head.uri.path() != wire::NODE_STREAM
                 && head.method == Method::POST
                 && opening::is_grpc(&head)
             {
-                return Ok(plain.answer_mounted(server.server.upgrade(), &mut head, body, &mut origin).await);
+                return Ok(plain.answer_mounted(server, &mut head, body, &mut origin).await);
             }
 
-            let opened = Box::pin(open(server.server.upgrade(), head, body, origin)).await;
+            let opened = Box::pin(open(server, head, body, origin)).await;
             Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
         })
     }
@@ -183,21 +186,25 @@ async fn open(
     body: Body,
     origin: Origin,
 ) -> Result<Response<Body>, Response<()>> {
-    const SHUTS_DOWN: &str = "the node shuts down";
-    opening::misdirected(&head, &origin.hop).map_or(Ok(()), Err)?;
+    const SHUTTING_DOWN: &str = "the node shuts down";
+
+    if let Some(response) = opening::misdirected(&head, &origin.hop) {
+        return Err(response);
+    }
 
     let unavailable = |reason| opening::refused(&Status::unavailable(reason), &origin.hop);
-    let server = server.ok_or_else(|| unavailable(SHUTS_DOWN))?;
+    let server = server.ok_or_else(|| unavailable(SHUTTING_DOWN))?;
     let admitting =
         server.pool.closing().run_until_cancelled(refusal::admit(&server, &head.headers, &origin, None));
-    let admitted = admitting.await.ok_or_else(|| unavailable(SHUTS_DOWN))?;
+    let admitted = admitting.await.ok_or_else(|| unavailable(SHUTTING_DOWN))?;
     let client = admitted.map_err(|status| opening::refused(&status, &origin.hop))?;
     let fence = server
         .fences
         .enter(&head.headers)
         .ok_or_else(|| unavailable("the client has opened a newer stream"))?;
 
-    let ((duplex, body), mut response) = (Duplex::mounted(body), Response::default());
+    let (duplex, body) = Duplex::mounted(body);
+    let mut response = Response::default();
     let Ok(stream) = NodeStream::open(&server, client, fence, head.headers, &origin, |accepted| {
         response = accepted;
         Ok::<_, Infallible>(duplex)
@@ -227,7 +234,7 @@ impl GrpcPeer {
     /// This overrides the names in previously added certificates, but not pinned keys.
     #[must_use]
     pub fn verified_as(mut self, node: Option<NodeId>) -> Self {
-        let identified = self.certificates.map(|shown| shown.identified(node));
+        let identified = self.certificates.map(|certificates| certificates.identified(node));
         self.certificates = identified.or_else(|| Some(PeerCertificates::verified(node)));
         self
     }

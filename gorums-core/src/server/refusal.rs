@@ -87,7 +87,7 @@ pub(crate) async fn admit(
                     return Err(reason);
                 }
                 // Boxed to keep the future small when there are no hooks.
-                verdict = Box::pin(server.hooks.ask(request, server.options.handshake_timeout)) => verdict?,
+                verdict = Box::pin(server.hooks.run(request, server.options.handshake_timeout)) => verdict?,
             }
         }
 
@@ -131,9 +131,9 @@ async fn main_stream(
         (None, _) => return Ok(None),
     };
 
-    let lacks =
+    let reason =
         "this server does not have the client's main stream; does one address lead to several servers?";
-    main.map(Some).ok_or_else(|| Status::failed_precondition(lacks))
+    main.map(Some).ok_or_else(|| Status::failed_precondition(reason))
 }
 
 /// Identifies the client, and obtains a permit from that peer's [account](crate::peer::access).
@@ -146,11 +146,13 @@ fn authenticate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<
         ClientClaim::Peer(id) if server.registry.is_member(id) => (Some(id), &[][..]),
         ClientClaim::Peer(id) => (Some(id), named),
         ClientClaim::Plain | ClientClaim::Anonymous => {
-            (named.iter().find(|id| server.registry.is_member(**id)).or(named.first()).copied(), named)
+            let member = named.iter().find(|id| server.registry.is_member(**id));
+            (member.or(named.first()).copied(), named)
         }
     };
     let peer = node.map_or_else(|| PeerId::of_client(origin.address), PeerId::Node);
 
     let permit = server.pool.options().access.admit_stream(peer, aliases, origin.connection, pin);
-    Ok(Admitted { claim, certificates, permit: permit.inspect_err(|_| origin.hang_up())?, main: None })
+    let permit = permit.inspect_err(|_| origin.hang_up())?;
+    Ok(Admitted { claim, certificates, permit, main: None })
 }

@@ -43,7 +43,7 @@ impl ServerOptions {
 pub(crate) const MAX_CALLS_LIKE_TONIC: u32 = 1 << 16;
 /// The ping interval that gRPC recommends for servers. tonic sends no pings, so it keeps dead connections
 /// open forever.
-const RARE_PINGS: Duration = Duration::from_secs(2 * 60 * 60);
+const GRPC_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The options for plain gRPC clients under `plain_grpc_like_tonic`. The builder also writes explicit
 /// settings here, so they override the defaults.
@@ -61,7 +61,7 @@ pub(crate) struct TonicOptions {
 impl Default for TonicOptions {
     fn default() -> Self {
         Self {
-            keepalive: (RARE_PINGS, RARE_PINGS),
+            keepalive: (GRPC_PING_INTERVAL, GRPC_PING_INTERVAL),
             idle_timeout: Duration::MAX,
             // tonic waits forever, but shutdown must be bounded (I7). This matches Kubernetes' default grace
             // period.
@@ -150,8 +150,8 @@ impl Shared {
         if timeout(self.options.drain_timeout, finished).await.is_err() {
             self.tasks.abort();
             if let Some(tonic) = self.options.like_tonic() {
-                let rest = tonic.drain_timeout.saturating_sub(self.options.drain_timeout);
-                if timeout(rest, self.wait_for_tasks()).await.is_err() {
+                let remaining = tonic.drain_timeout.saturating_sub(self.options.drain_timeout);
+                if timeout(remaining, self.wait_for_tasks()).await.is_err() {
                     self.grpc_tasks().abort();
                 }
             }

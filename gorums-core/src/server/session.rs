@@ -114,10 +114,10 @@ impl Session {
         registry: Option<Arc<Registry>>,
     ) -> Arc<Self> {
         let (peer, drain) = source.into_parts(&channel);
-        let usual_size = channel.pool().options().transport.max_message_size;
+        let default_limit = channel.pool().options().transport.max_message_size;
 
         Arc::new(Self {
-            max_message_size: peer.reply_limit_like_tonic().unwrap_or(usual_size),
+            max_message_size: peer.reply_limit_like_tonic().unwrap_or(default_limit),
             supports_end: AtomicBool::new(false),
             supports_short: AtomicBool::new(false),
             supports_load: AtomicBool::new(channel.is_local()),
@@ -216,8 +216,8 @@ impl Session {
     /// Releases `turn`, so that the next request can start.
     #[inline]
     pub(crate) fn pass(&self, turn: u64) {
-        if self.turn.compare_exchange(turn, turn + 1, SeqCst, Relaxed).is_ok() && !self.starting.load(SeqCst)
-        {
+        let has_advanced = self.turn.compare_exchange(turn, turn + 1, SeqCst, Relaxed).is_ok();
+        if has_advanced && !self.starting.load(SeqCst) {
             self.wake();
         }
     }
@@ -254,14 +254,18 @@ impl Session {
     /// Whether another handler may start. Handlers that are waiting for nested calls are exempt, up to
     /// [`MAX_NESTED`] times the limit.
     pub(crate) fn has_room_for_handler(&self) -> bool {
-        let (running, limit) = (self.running(), self.handler_limit);
-        running < limit
-            || running - self.waiting.load(Acquire).min(running) < limit
-                && running < limit.saturating_mul(MAX_NESTED)
+        let running = self.running();
+        let limit = self.handler_limit;
+        if running < limit {
+            return true;
+        }
+
+        let counted = running.saturating_sub(self.waiting.load(Acquire));
+        counted < limit && running < limit.saturating_mul(MAX_NESTED)
     }
 
     /// Records that a handler is waiting for a nested call, which makes room for another handler.
-    pub(crate) fn handler_waits(&self) {
+    pub(crate) fn begin_nested_wait(&self) {
         self.waiting.fetch_add(1, AcqRel);
         if self.running() >= self.handler_limit {
             self.wake();
@@ -269,7 +273,7 @@ impl Session {
     }
 
     /// Records that a handler has stopped waiting for nested calls.
-    pub(crate) fn handler_goes_on(&self) {
+    pub(crate) fn end_nested_wait(&self) {
         let before = self.waiting.fetch_sub(1, AcqRel);
         debug_assert!(before > 0, "no handler was waiting");
     }

@@ -59,25 +59,28 @@ struct Shared {
 }
 
 /// Decrements a task count when dropped.
-struct CountGuard(Arc<Shared>, Counted);
+struct CountGuard {
+    shared: Arc<Shared>,
+    kind: Counted,
+}
 
 impl Drop for CountGuard {
     fn drop(&mut self) {
-        self.0.counts[self.1 as usize].fetch_sub(1, SeqCst);
+        self.shared.counts[self.kind as usize].fetch_sub(1, SeqCst);
     }
 }
 
 impl Tasks {
-    pub(crate) fn count(&self, what: Counted) -> usize {
-        self.shared.counts[what as usize].load(SeqCst)
+    pub(crate) fn count(&self, kind: Counted) -> usize {
+        self.shared.counts[kind as usize].load(SeqCst)
     }
 
-    pub(crate) fn count_up(&self, what: Counted) {
-        self.shared.counts[what as usize].fetch_add(1, SeqCst);
+    pub(crate) fn count_up(&self, kind: Counted) {
+        self.shared.counts[kind as usize].fetch_add(1, SeqCst);
     }
 
-    pub(crate) fn count_down(&self, what: Counted) {
-        self.shared.counts[what as usize].fetch_sub(1, SeqCst);
+    pub(crate) fn count_down(&self, kind: Counted) {
+        self.shared.counts[kind as usize].fetch_sub(1, SeqCst);
     }
 
     /// Aborts all running tasks.
@@ -92,13 +95,13 @@ impl Tasks {
     }
 
     /// Spawns a task that runs until it finishes or is [aborted](Self::abort).
-    pub(crate) fn spawn(&self, what: Counted, task: Task) -> JoinHandle<()> {
-        self.count_up(what);
-        let guard = CountGuard(self.shared.clone(), what);
+    pub(crate) fn spawn(&self, kind: Counted, task: Task) -> JoinHandle<()> {
+        self.count_up(kind);
+        let guard = CountGuard { shared: self.shared.clone(), kind };
 
         self.tracker.spawn(async move {
             let guard = guard;
-            guard.0.abort.run_until_raised(pin!(task)).await;
+            guard.shared.abort.run_until_raised(pin!(task)).await;
         })
     }
 }

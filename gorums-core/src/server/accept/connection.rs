@@ -74,7 +74,8 @@ impl Acceptor {
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: ConnectionId) {
-    let (server, Incoming { io, address, verified }) = (&acceptor.server, incoming);
+    let server = &acceptor.server;
+    let Incoming { io, address, verified } = incoming;
 
     // Boxed, so that the future's memory is freed as soon as it completes.
     let accepting =
@@ -121,7 +122,8 @@ async fn run(
     let mut idle = pin!(idle(&streams, idle_timeout));
 
     let mut stopping = pin!(server.pool.closing().cancelled().fuse());
-    let (mut goaway_sent, mut is_node) = (false, false);
+    let mut goaway_sent = false;
+    let mut is_node = false;
     // Closes a gorums peer's connection at the drain timeout, even if shutdown waits longer for gRPC clients.
     let mut drained: Option<BoxFuture<'_, ()>> = None;
     let mut parts = Parts::<3>::new();
@@ -158,8 +160,11 @@ async fn run(
         });
         let Some(opened) = accepted.await? else { return Ok(()) };
 
-        if !is_node && opened.0.uri().path() == wire::NODE_STREAM {
-            (is_node, idle_timeout) = (true, server.options.idle_timeout);
+        let (request, ..) = &opened;
+        if !is_node && request.uri().path() == wire::NODE_STREAM {
+            // From now on, the stricter timeouts for gorums peers apply to this connection.
+            is_node = true;
+            idle_timeout = server.options.idle_timeout;
             connection.treat_as_node(&server.pool.options().transport);
 
             let draining =
@@ -192,7 +197,8 @@ fn accept_stream(
     origin: &Origin,
     streams: &TaskTracker,
 ) {
-    let (server, (head, body)) = (&acceptor.server, request.into_parts());
+    let server = &acceptor.server;
+    let (head, body) = request.into_parts();
 
     #[cfg(feature = "grpc")]
     if head.method == http::Method::POST
@@ -212,7 +218,8 @@ fn accept_stream(
 
     // Boxed, so that the future's memory is freed as soon as it completes.
     let opening = open(server.clone(), head.headers, (body, respond, lean), origin.clone()).boxed();
-    let (shared, in_use) = (server.clone(), streams.token());
+    let shared = server.clone();
+    let in_use = streams.token();
     let stream = async move {
         if let Some(stream) = opening.await {
             stream.run(&shared).await;

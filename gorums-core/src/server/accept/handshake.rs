@@ -37,10 +37,10 @@ pub(crate) async fn accept(
     let (io, activity) = transport::watch(io, server.security.is_plain());
     let limit = server.options.handshake_timeout;
     let start = Instant::now();
-    let late = |_| Refused { error: TransportError::HandshakeTimeout(limit), is_probe: false };
+    let timed_out = |_| Refused { error: TransportError::HandshakeTimeout(limit), is_probe: false };
     let refused = |error| Refused { error, is_probe: activity.count() == 0 };
 
-    let secured = timeout(limit, server.security.secure(io)).await.map_err(late)?;
+    let secured = timeout(limit, server.security.secure(io)).await.map_err(timed_out)?;
     let Secured { io, certificates } = match secured {
         Ok(secured) => secured,
         Err(Unsecured { error, io }) => {
@@ -50,21 +50,21 @@ pub(crate) async fn accept(
     };
 
     let options = server.pool.options().transport;
-    let usual = (options.keepalive_interval, options.keepalive_timeout);
+    let keepalive = (options.keepalive_interval, options.keepalive_timeout);
     let grpc_keepalive =
-        has_grpc_services.then(|| server.options.like_tonic().map_or(usual, |tonic| tonic.keepalive));
+        has_grpc_services.then(|| server.options.like_tonic().map_or(keepalive, |tonic| tonic.keepalive));
 
     let accepting = transport::accept(io, activity.clone(), max_streams, &options, grpc_keepalive);
-    let connection = timeout(limit.saturating_sub(start.elapsed()), accepting).await.map_err(late)?;
+    let connection = timeout(limit.saturating_sub(start.elapsed()), accepting).await.map_err(timed_out)?;
     Ok(Accepted { connection: connection.map_err(refused)?, certificates })
 }
 
 /// Gives the client time to read the last message. Closing a socket with unread bytes could discard that message.
 async fn linger(mut io: BoxedIo) {
-    let read_out = async {
+    let drain = async {
         if io.shutdown().await.is_ok() {
             let _ = copy(&mut io, &mut sink()).await;
         }
     };
-    let _ = timeout(LINGER, read_out).await;
+    let _ = timeout(LINGER, drain).await;
 }

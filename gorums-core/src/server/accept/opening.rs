@@ -50,7 +50,8 @@ fn response(hop: &Hop) -> Response<()> {
 
 /// Returns an error response if the request is not a valid node stream request.
 pub(crate) fn misdirected(head: &Head, hop: &Hop) -> Option<Response<()>> {
-    let (mut response, path) = (grpc_response(), head.uri.path());
+    let mut response = grpc_response();
+    let path = head.uri.path();
 
     if path == wire::NODE_STREAM && head.method != Method::POST {
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;

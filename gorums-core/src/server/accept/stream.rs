@@ -94,7 +94,8 @@ impl NodeStream {
             extensions: origin.extensions.clone(),
         };
         let channel = registration.channel().clone();
-        let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
+        let outbox = channel.open_stream();
+        let registry = Some(server.registry.clone());
         let session = Session::new(
             RequestSource::Accepted(peer),
             channel.clone(),
@@ -107,7 +108,9 @@ impl NodeStream {
             .after(after)
             .reported(load)
             .with_expired_requests(fence.expired_requests());
-        let (passed, headers) = (dispatcher.dispatched(), session.peer.metadata.as_ref());
+        let passed = dispatcher.dispatched();
+
+        let headers = session.peer.metadata.as_ref();
         #[cfg(feature = "testing")]
         channel.tag.set_from(headers.get(wire::STREAM));
 
@@ -177,7 +180,7 @@ impl NodeStream {
         }
 
         let Self { driver, fence, registration, passed, expected, claim, .. } = self;
-        let mut cut = pin!(async {
+        let mut interrupted = pin!(async {
             End::Lost(tokio::select! {
                 biased;
                 reason = revoked => TransportError::Revoked(reason),
@@ -187,7 +190,7 @@ impl NodeStream {
         });
 
         let retired = driver.peer_retired_token();
-        if let Some(end) = driver.run(retired.run_until_cancelled(&mut cut)).await? {
+        if let Some(end) = driver.run(retired.run_until_cancelled(&mut interrupted)).await? {
             return Err(end);
         }
 
@@ -201,7 +204,7 @@ impl NodeStream {
             }
         }
 
-        Err(driver.run(cut).await?)
+        Err(driver.run(interrupted).await?)
     }
 
     /// Waits until the client's older stream has ended. Returns `false` if a newer stream is opened first. If

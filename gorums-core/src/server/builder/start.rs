@@ -136,7 +136,8 @@ impl ServerBuilder {
             access: Access::of_server(self.limits),
             ..PoolOptions::default()
         };
-        let (pool, services) = (Pool::new(Initiator::Server, options), Services::default());
+        let pool = Pool::new(Initiator::Server, options);
+        let services = Services::default();
 
         #[cfg(feature = "reflection")]
         self.grpc.add_reflection();

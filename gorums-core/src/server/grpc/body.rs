@@ -43,14 +43,14 @@ impl RequestBody {
 impl Drop for BodyGuard {
     fn drop(&mut self) {
         let mut inbound = self.0.lock();
-        let cut = match inbound.source {
+        let stream = match inbound.source {
             Source::Open(_) => Some(std::mem::replace(&mut inbound.source, Source::Cut)),
             Source::Cut | Source::Ended => None,
         };
         let reader = inbound.reader.take();
 
         drop(inbound);
-        drop(cut);
+        drop(stream);
         if let Some(reader) = reader {
             reader.wake();
         }

@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::transport::server::TcpConnectInfo;
 
 use super::body::RequestBody;
-use super::cutoff::{deadline, deadline_passed, shut_out, until};
+use super::cutoff::{deadline, deadline_passed, permit_revoked, until};
 use super::plain::{self, PlainCall};
 use super::reply::Reply;
 use super::writer::Gone;
@@ -37,7 +37,8 @@ pub(in crate::server) async fn run(
     respond: SendResponse<bytes::Bytes>,
     origin: Origin,
 ) {
-    let (mut reply, arrived) = (Reply::Awaited(respond), Instant::now());
+    let mut reply = Reply::NotStarted(respond);
+    let arrived = Instant::now();
     let deadline = deadline(&head.headers, arrived).ok().flatten();
     let has_begun = AtomicBool::new(false);
 
@@ -80,7 +81,10 @@ async fn serve(
     };
     let client = match (admitted, route) {
         (Ok(client), _) => client,
-        (Err(status), Route::Plain(_)) => return reply.send(plain::refusal(status), false).await,
+        (Err(status), Route::Plain(_)) => {
+            let is_paced = false;
+            return reply.send(plain::refusal(status), is_paced).await;
+        }
         (Err(status), Route::Hosted(_)) => {
             reply.fail(&status);
             return Ok(());
@@ -109,7 +113,8 @@ async fn serve(
     let answering = async {
         let response = reply.unless_gone(responding).await?;
         has_begun.store(true, Relaxed);
-        reply.send(response, server.options.like_tonic().is_some()).await
+        let is_paced = server.options.like_tonic().is_some();
+        reply.send(response, is_paced).await
     };
 
     let reason = tokio::select! {
@@ -118,7 +123,7 @@ async fn serve(
         answered = answering => return answered,
     };
 
-    reply.fail(&shut_out(&reason));
+    reply.fail(&permit_revoked(&reason));
     origin.hang_up();
     Ok(())
 }

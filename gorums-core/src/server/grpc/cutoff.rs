@@ -18,10 +18,10 @@ pub(super) fn deadline(headers: &HeaderMap, arrived: Instant) -> Result<Option<I
 }
 
 /// Waits for `future`, or returns `None` if the deadline passes first.
-pub(super) async fn until<T>(deadline: Option<Instant>, what: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn until<T>(deadline: Option<Instant>, future: impl Future<Output = T>) -> Option<T> {
     match deadline {
-        Some(deadline) => timeout_at(deadline, what).await.ok(),
-        None => Some(what.await),
+        Some(deadline) => timeout_at(deadline, future).await.ok(),
+        None => Some(future.await),
     }
 }
 
@@ -31,6 +31,6 @@ pub(super) fn deadline_passed() -> Status {
 
 /// Returns the status for a call whose permit was revoked. The handler may have run, so the code must not
 /// imply that the call was rejected.
-pub(super) fn shut_out(reason: &Status) -> Status {
+pub(super) fn permit_revoked(reason: &Status) -> Status {
     Status::cancelled(reason.message())
 }

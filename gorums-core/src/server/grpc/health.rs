@@ -35,7 +35,7 @@ use crate::server::handler::services::Services;
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     /// The statuses that were set explicitly, by service name. `true` means serving.
-    told: Arc<watch::Sender<HashMap<String, bool>>>,
+    overrides: Arc<watch::Sender<HashMap<String, bool>>>,
 }
 
 impl Health {
@@ -59,22 +59,25 @@ impl Health {
         self.set(service, false);
     }
 
-    fn set(&self, service: &str, serves: bool) {
-        self.told.send_if_modified(|told| told.insert(service.to_owned(), serves) != Some(serves));
+    fn set(&self, service: &str, is_serving: bool) {
+        self.overrides.send_if_modified(|overrides| {
+            let previous = overrides.insert(service.to_owned(), is_serving);
+            previous != Some(is_serving)
+        });
     }
 
     /// Builds the health service for a server with these gorums `services` and hosted `grpc_services`.
     pub(super) fn into_service(
         self,
         services: &Services,
-        others: impl Iterator<Item = &'static str>,
+        grpc_services: impl Iterator<Item = &'static str>,
         stopping: &CancellationToken,
-    ) -> HealthServer<Told> {
-        let others = others.chain([HealthServer::<Told>::NAME]).collect();
-        HealthServer::new(Told {
+    ) -> HealthServer<HealthService> {
+        let grpc_services = grpc_services.chain([HealthServer::<HealthService>::NAME]).collect();
+        HealthServer::new(HealthService {
             health: self,
             services: services.clone(),
-            others,
+            grpc_services,
             stopping: stopping.clone(),
         })
     }
@@ -82,18 +85,18 @@ impl Health {
 
 /// Implements the gRPC health service for one server.
 #[derive(Clone)]
-pub(super) struct Told {
+pub(super) struct HealthService {
     health: Health,
     services: Services,
     /// The names of the gRPC services.
-    others: Arc<[&'static str]>,
+    grpc_services: Arc<[&'static str]>,
     stopping: CancellationToken,
 }
 
-impl Told {
-    fn status(&self, service: &str, told: &HashMap<String, bool>) -> ServingStatus {
-        let serves = told.get(service).copied().or_else(|| self.knows(service).then_some(true));
-        match serves {
+impl HealthService {
+    fn status(&self, service: &str, overrides: &HashMap<String, bool>) -> ServingStatus {
+        let is_serving = overrides.get(service).copied().or_else(|| self.knows(service).then_some(true));
+        match is_serving {
             None => ServingStatus::ServiceUnknown,
             Some(true) if !self.stopping.is_cancelled() => ServingStatus::Serving,
             Some(_) => ServingStatus::NotServing,
@@ -102,14 +105,14 @@ impl Told {
 
     fn knows(&self, service: &str) -> bool {
         service == Health::SERVER
-            || self.others.contains(&service)
+            || self.grpc_services.contains(&service)
             || self.services.methods().has_service(service)
     }
 }
 
 /// The state of a `Watch` call.
 struct Watcher {
-    told: Told,
+    source: HealthService,
     service: String,
     changes: watch::Receiver<HashMap<String, bool>>,
     last: Option<ServingStatus>,
@@ -120,8 +123,8 @@ impl Watcher {
     /// and the final status has been returned.
     async fn next(&mut self) -> Option<ServingStatus> {
         loop {
-            let stopping = self.told.stopping.is_cancelled();
-            let status = self.told.status(&self.service, &self.changes.borrow_and_update());
+            let stopping = self.source.stopping.is_cancelled();
+            let status = self.source.status(&self.service, &self.changes.borrow_and_update());
             if self.last.replace(status) != Some(status) {
                 return Some(status);
             }
@@ -130,19 +133,19 @@ impl Watcher {
             }
 
             // `changed` cannot fail, because `source` holds the sender.
-            self.told.stopping.run_until_cancelled(self.changes.changed()).await;
+            self.source.stopping.run_until_cancelled(self.changes.changed()).await;
         }
     }
 }
 
 #[tonic::async_trait]
-impl HealthRpc for Told {
+impl HealthRpc for HealthService {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = request.into_inner().service;
-        match self.status(&service, &self.health.told.borrow()) {
+        match self.status(&service, &self.health.overrides.borrow()) {
             ServingStatus::ServiceUnknown => Err(Status::not_found(format!("no service `{service}`"))),
             status => Ok(Response::new(response(status))),
         }
@@ -155,8 +158,8 @@ impl HealthRpc for Told {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let service = request.into_inner().service;
-        let changes = self.health.told.subscribe();
-        let watcher = Watcher { told: self.clone(), service, changes, last: None };
+        let changes = self.health.overrides.subscribe();
+        let watcher = Watcher { source: self.clone(), service, changes, last: None };
 
         let statuses = stream::unfold(watcher, async |mut watcher| {
             let status = watcher.next().await?;

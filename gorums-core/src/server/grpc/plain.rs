@@ -99,7 +99,8 @@ impl PlainGrpc {
         let mut confirming_end = None;
         let payload = if matches!(handler.call_type(), CallType::Upload | CallType::QuorumUpload) {
             let (check, confirming) = EndCheck::new();
-            (reader.end_check, confirming_end) = (Some(check), Some(Box::pin(confirming)));
+            reader.end_check = Some(check);
+            confirming_end = Some(Box::pin(confirming));
             context.offer_upload(reader);
             Bytes::from_static(OPENING)
         } else {
@@ -113,7 +114,7 @@ impl PlainGrpc {
         let place = self.places.take(origin.connection, limit).await;
 
         if server.pool.abort_signal.token().is_cancelled() {
-            return Err(shuts_down());
+            return Err(shutting_down());
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(never_started("the deadline passed before the handler could start".to_owned()));
@@ -147,7 +148,8 @@ impl PlainGrpc {
 
         let channel =
             self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
-        let (outbox, registry) = (context.outbox.clone(), Some(server.registry.clone()));
+        let outbox = context.outbox.clone();
+        let registry = Some(server.registry.clone());
         let session = Session::new(
             RequestSource::Accepted(peer),
             channel.clone(),
@@ -178,7 +180,7 @@ pub(super) fn remove_claim(headers: &mut HeaderMap) {
 async fn offered_methods(server: &Serving) -> Result<Arc<Methods>, Status> {
     let offered = &server.services.offered;
     if !offered.is_cancelled() {
-        server.pool.closing().run_until_cancelled(offered.cancelled()).await.ok_or_else(shuts_down)?;
+        server.pool.closing().run_until_cancelled(offered.cancelled()).await.ok_or_else(shutting_down)?;
     }
     Ok(server.services.methods())
 }
@@ -225,6 +227,6 @@ fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), St
     }
 }
 
-fn shuts_down() -> Status {
+fn shutting_down() -> Status {
     Status::unavailable("the node shuts down")
 }

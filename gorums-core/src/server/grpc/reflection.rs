@@ -19,7 +19,7 @@ impl GrpcServices {
         &mut self,
         file_descriptor_sets: &[&[u8]],
     ) -> Result<(), ServerError> {
-        builder(file_descriptor_sets).build_v1().map_err(|error| bad(&error))?;
+        builder(file_descriptor_sets).build_v1().map_err(|error| bad_descriptors(&error))?;
         let sets = file_descriptor_sets.iter().map(|set| set.to_vec());
         self.descriptors.get_or_insert_default().extend(sets);
         Ok(())
@@ -71,7 +71,7 @@ fn service_names(file: &FileDescriptorProto) -> Vec<String> {
     file.service.iter().map(|service| format!("{}{dot}{}", file.package(), service.name())).collect()
 }
 
-fn bad(error: &Error) -> ServerError {
+fn bad_descriptors(error: &Error) -> ServerError {
     let reason = match error {
         Error::DecodeError(source) => format!("{error}: {source}"),
         Error::InvalidFileDescriptorSet(_) => error.to_string(),

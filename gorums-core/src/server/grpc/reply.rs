@@ -21,34 +21,34 @@ const TIME_TO_FINISH_MESSAGE: Duration = Duration::from_secs(2);
 /// The sending side of a call.
 pub(super) enum Reply {
     /// The response headers have not been sent yet.
-    Awaited(SendResponse<Bytes>),
-    Begun(Writer),
+    NotStarted(SendResponse<Bytes>),
+    Started(Writer),
 }
 
 impl Reply {
     /// Waits for `future`, unless the client goes away first.
-    pub(super) async fn unless_gone<T>(&mut self, what: impl Future<Output = T>) -> Result<T, Gone> {
+    pub(super) async fn unless_gone<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Gone> {
         tokio::select! {
             biased;
             () = poll_fn(|cx| self.poll_gone(cx)) => Err(Gone),
-            result = what => Ok(result),
+            result = future => Ok(result),
         }
     }
 
     /// Like [`unless_gone`](Self::unless_gone), but polls `future` first, which avoids taking the
     /// connection's lock if it is ready.
-    pub(super) async fn ready_unless_gone<T>(&mut self, what: impl Future<Output = T>) -> Result<T, Gone> {
+    pub(super) async fn ready_unless_gone<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Gone> {
         tokio::select! {
             biased;
-            result = what => Ok(result),
+            result = future => Ok(result),
             () = poll_fn(|cx| self.poll_gone(cx)) => Err(Gone),
         }
     }
 
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match self {
-            Self::Awaited(respond) => respond.poll_reset(cx).map(drop),
-            Self::Begun(writer) => writer.poll_gone(cx),
+            Self::NotStarted(respond) => respond.poll_reset(cx).map(drop),
+            Self::Started(writer) => writer.poll_gone(cx),
         }
     }
 
@@ -57,13 +57,12 @@ impl Reply {
     pub(super) async fn send(&mut self, response: Response<Body>, is_paced: bool) -> Result<(), Gone> {
         let (head, body) = response.into_parts();
         let mut body = std::pin::pin!(body);
-        let is_all = http_body::Body::is_end_stream(&*body);
-        let Self::Awaited(respond) = self else { return Err(Gone) };
-        *self = Self::Begun(Writer::new(
-            respond.send_response(Response::from_parts(head, ()), is_all)?,
-            is_paced,
-        ));
-        if is_all {
+        let is_empty = http_body::Body::is_end_stream(&*body);
+
+        let Self::NotStarted(respond) = self else { return Err(Gone) };
+        let stream = respond.send_response(Response::from_parts(head, ()), is_empty)?;
+        *self = Self::Started(Writer::new(stream, is_paced));
+        if is_empty {
             return Ok(());
         }
 
@@ -86,13 +85,13 @@ impl Reply {
     }
 
     fn writer(&mut self) -> Result<&mut Writer, Gone> {
-        if let Self::Begun(writer) = self { Ok(writer) } else { Err(Gone) }
+        if let Self::Started(writer) = self { Ok(writer) } else { Err(Gone) }
     }
 
     /// Like [`fail`](Self::fail), but first completes any partially sent message, so that the status can
     /// follow it.
     pub(super) async fn fail_after_message(&mut self, status: &Status) {
-        if let Self::Begun(writer) = self {
+        if let Self::Started(writer) = self {
             // If the client is gone or too slow, the message remains incomplete.
             let _ = timeout(TIME_TO_FINISH_MESSAGE, writer.finish_message()).await;
         }
@@ -103,14 +102,14 @@ impl Reply {
     /// is partially sent.
     pub(super) fn fail(&mut self, status: &Status) {
         match self {
-            Self::Awaited(respond) => {
+            Self::NotStarted(respond) => {
                 // Ignore errors: sending fails if the client is gone, and status metadata that does not fit
                 // is omitted.
                 let mut response = grpc_response();
                 let _ = status.add_header(response.headers_mut());
                 let _ = respond.send_response(response, true);
             }
-            Self::Begun(writer) => writer.fail(status),
+            Self::Started(writer) => writer.fail(status),
         }
     }
 }

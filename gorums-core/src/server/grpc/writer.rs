@@ -91,7 +91,8 @@ impl Writer {
             if is_watched {
                 let (written, watch) = oneshot::channel();
                 chunk = Bytes::from_owner(WatchedChunk { chunk, _written: written });
-                (self.watch, self.bytes_since_watch) = (Some(watch), 0);
+                self.watch = Some(watch);
+                self.bytes_since_watch = 0;
             }
             self.bytes_since_watch = self.bytes_since_watch.saturating_add(chunk.len());
             self.stream.send_data(chunk, false)?;
@@ -123,11 +124,8 @@ impl Writer {
     pub(super) fn fail(&mut self, status: &Status) {
         if self.position.is_within_message() {
             let is_cancelled = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
-            return self.stream.send_reset(if is_cancelled {
-                Reason::CANCEL
-            } else {
-                Reason::INTERNAL_ERROR
-            });
+            let reason = if is_cancelled { Reason::CANCEL } else { Reason::INTERNAL_ERROR };
+            return self.stream.send_reset(reason);
         }
 
         // Ignore errors: sending fails if the client is gone, and status metadata that does not fit is
@@ -185,7 +183,7 @@ impl Position {
 
         let content = self.missing_bytes.min(data.len() - prefix.len());
         self.missing_bytes -= content;
-        if (self.prefix_bytes, self.missing_bytes) == (PREFIX, 0) {
+        if self.prefix_bytes == PREFIX && self.missing_bytes == 0 {
             self.prefix_bytes = 0;
         }
         prefix.len() + content

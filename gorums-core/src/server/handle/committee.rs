@@ -49,8 +49,8 @@ impl ServerHandle {
     /// Returns the configuration of this server's [`System`](crate::System), which contains every member of the current
     /// [committee](Self::set_committee), connected or not. Empty if the system was dropped or never existed.
     pub fn members(&self) -> Configuration {
-        let nobody = || Configuration::from_nodes(self.shared.pool.clone(), Vec::new());
-        self.shared.registry.configuration().unwrap_or_else(nobody)
+        let empty = || Configuration::from_nodes(self.shared.pool.clone(), Vec::new());
+        self.shared.registry.configuration().unwrap_or_else(empty)
     }
 
     /// Closes all of a peer's streams, including those that this server's [`System`](crate::System) has opened to it.
@@ -91,7 +91,7 @@ impl ServerHandle {
         if let PeerId::Node(id) = peer
             && self.shared.registry.has_assigned(id)
         {
-            self.shared.refusals.warn_of_client_id(id);
+            self.shared.refusals.warn_about_client_id(id);
         }
         peer.canonical()
     }

@@ -69,7 +69,8 @@ async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_st
         // can observe it.
         let is_abandoned = abandoned.as_mut().poll(cx).is_ready();
         // Skip the first poll, because polling again would let the handler continue in its stream's task.
-        if (!mem::take(&mut has_just_run) || is_abandoned) && running.poll(cx).is_ready() {
+        let should_poll = !mem::take(&mut has_just_run) || is_abandoned;
+        if should_poll && running.poll(cx).is_ready() {
             return Poll::Ready(true);
         }
         if is_abandoned { Poll::Ready(false) } else { Poll::Pending }
@@ -97,7 +98,8 @@ impl Interceptor for Droppable {
             return self.inner.intercept_boxed(call, next).await;
         }
 
-        let (request, has_passed_on) = (call.context().request().clone(), Arc::<AtomicBool>::default());
+        let request = call.context().request().clone();
+        let has_passed_on = Arc::<AtomicBool>::default();
         next.was_run = Some(has_passed_on.clone());
         let mut intercepting = self.inner.intercept_boxed(call, next);
 

@@ -47,7 +47,7 @@ pub(super) struct Scratch {
     /// The handler's reply, until its interceptors take it.
     pub(super) outcome: Option<Result<Bytes, Status>>,
     /// Whether a one-way message got past all interceptors.
-    pub(super) has_passed: bool,
+    pub(super) has_reached_handler: bool,
     /// Reusable allocations for handlers that run inside a layer, with the outermost last.
     pub(super) spare_handlers: Vec<HandlerMemory>,
     spare_metadata: Option<Box<ReadMetadata>>,
@@ -101,9 +101,9 @@ impl Active {
         *map = match &self.info.metadata {
             Metadata::None => return map.clear(),
             Metadata::Encoded(message) => {
-                let left_out = Message::read_metadata(message, map);
-                if !left_out.is_empty() {
-                    self.warn_of_lost_metadata(&left_out);
+                let invalid_keys = Message::read_metadata(message, map);
+                if !invalid_keys.is_empty() {
+                    self.warn_about_lost_metadata(&invalid_keys);
                 }
                 return;
             }
@@ -119,7 +119,7 @@ impl Active {
     /// Logs the keys of entries that a Go caller can send but a [`MetadataMap`] cannot hold. Values are not
     /// logged, because they may be secrets.
     #[cold]
-    fn warn_of_lost_metadata(&self, keys: &[&[u8]]) {
+    fn warn_about_lost_metadata(&self, keys: &[&[u8]]) {
         let channel = &self.session.channel;
         if let Some(suppressed) =
             channel.pool().metadata_warnings.admit(Instant::now(), METADATA_WARNING_PERIOD)
@@ -210,7 +210,7 @@ impl Active {
         self.cut_short.load(Relaxed)
     }
 
-    pub(crate) fn fails_with(&self, code: Code) {
+    pub(crate) fn set_code(&self, code: Code) {
         self.code.store(code as i32, Relaxed);
     }
 
@@ -267,13 +267,13 @@ impl CurrentRequest for Active {
 
     fn on_nested_call_start(&self) {
         if self.calls.fetch_add(1, Relaxed) == 0 {
-            self.session.handler_waits();
+            self.session.begin_nested_wait();
         }
     }
 
     fn on_nested_call_end(&self) {
         if self.calls.fetch_sub(1, Relaxed) == 1 {
-            self.session.handler_goes_on();
+            self.session.end_nested_wait();
         }
     }
 }

@@ -54,7 +54,8 @@ impl MessageType {
     /// Returns the codec, or an error if the message type is not `T`.
     pub(super) fn codec<T: 'static>(self, what: &str, method: &str) -> Result<&'static Format<T>, Status> {
         self.codec.downcast_ref().ok_or_else(|| {
-            let (name, other) = (self.name, type_name::<T>());
+            let name = self.name;
+            let other = type_name::<T>();
             Status::internal(format!("the {what} of {method} is a {name}, not a {other}"))
         })
     }

@@ -140,8 +140,9 @@ impl ServerContext {
 
     /// Returns the sender as a node that you can call, or `None` if it offers no services.
     pub fn caller(&self) -> Option<&Node> {
-        let knows = |node: &&Node| self.session().registry().is_none_or(|registry| registry.knows(node.id()));
-        self.session().peer.node.as_ref().filter(knows)
+        let is_known =
+            |node: &&Node| self.session().registry().is_none_or(|registry| registry.knows(node.id()));
+        self.session().peer.node.as_ref().filter(is_known)
     }
 
     /// Returns this process and the system members connected to it, ordered by id.
@@ -239,7 +240,8 @@ impl ServerContext {
     /// You can drop the future and call this again.
     pub async fn cancelled(&self) {
         let token = self.request.cancellation();
-        let (expired, cut_short) = (pin!(self.request.expired()), pin!(self.request.cut_short()));
+        let expired = pin!(self.request.expired());
+        let cut_short = pin!(self.request.cut_short());
 
         // Unlike `select!`, this polls its futures even when the task has exhausted its budget.
         token.run_until_cancelled(select(expired, cut_short)).await;

@@ -85,7 +85,8 @@ struct Upload {
 
 impl Upload {
     fn open(request: &Arc<Active>) -> Self {
-        let handle = FlowHandle::open(request, true);
+        let is_upload = true;
+        let handle = FlowHandle::open(request, is_upload);
         handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
 
         Self {
@@ -105,8 +106,8 @@ impl Upload {
 
         let next = self.receive().await;
         if !matches!(next, Ok(Some(_))) {
-            self.handle.flow.state.lock().final_read_result =
-                Some(next.as_ref().map(drop).map_err(Status::clone));
+            let result = next.as_ref().map(drop).map_err(Status::clone);
+            self.handle.flow.state.lock().final_read_result = Some(result);
         }
         next
     }
@@ -174,7 +175,8 @@ pub(crate) struct FlowHandle {
 impl FlowHandle {
     /// Opens the flow for a reply stream, or returns `None` if the caller does not use flow control.
     pub(crate) fn of_replies(request: &Arc<Active>) -> Option<Self> {
-        request.session.outbox.supports_credit().then(|| Self::open(request, false))
+        let is_upload = false;
+        request.session.outbox.supports_credit().then(|| Self::open(request, is_upload))
     }
 
     fn open(request: &Arc<Active>, is_upload: bool) -> Self {
@@ -193,7 +195,7 @@ impl FlowHandle {
     /// Waits until a reply may be sent.
     pub(crate) async fn credit(&self) -> Result<(), Status> {
         loop {
-            let is_news = {
+            let is_newly_blocked = {
                 let mut state = self.flow.state.lock();
                 if state.reply_credit.has_remaining() {
                     return Ok(());
@@ -202,7 +204,7 @@ impl FlowHandle {
                 state.reply_credit.take_blocked_signal()
             };
 
-            if is_news {
+            if is_newly_blocked {
                 self.signal(&Signal::Blocked);
             }
 
@@ -252,8 +254,9 @@ impl FlowHandle {
 
     fn signal(&self, signal: &Signal) {
         let session = &self.request.session;
-        let own = session.channel.pool().pending().initiator();
-        session.outbox.push_signal(MessageId::new(own, self.request.info.id.sequence()), signal);
+        let initiator = session.channel.pool().pending().initiator();
+        let id = MessageId::new(initiator, self.request.info.id.sequence());
+        session.outbox.push_signal(id, signal);
     }
 }
 

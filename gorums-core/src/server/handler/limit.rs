@@ -66,15 +66,16 @@ pub(crate) fn copy_if_small(payload: &mut Payload, metadata: &mut Metadata, size
 impl Limited {
     async fn run(self: Arc<Self>, context: ServerContext, payload: Payload, replier: Replier) {
         // A request must survive the end of its stream, because one-way messages are still handled after that.
+        const OUTLIVES_STREAM: bool = true;
 
         // `unconstrained` ensures that the request joins the queue on its first poll.
         let permit = tokio::select! {
             biased;
             permit = unconstrained(self.limit.permits.acquire()) => permit.ok(),
-            () = abandoned(context.request(), true) => None,
+            () = abandoned(context.request(), OUTLIVES_STREAM) => None,
             () = context.request().cut_short() => None,
-            () = leave_room(context.request()) => None,
-            () = show_wait(&context, self.limit.delay) => None,
+            () = exempt_from_request_limit(context.request()) => None,
+            () = report_long_wait(&context, self.limit.delay) => None,
         };
 
         let request = context.request().clone();
@@ -95,14 +96,14 @@ impl Limited {
 /// Exempts a queued request from `max_concurrent_requests` until this future is dropped, which leaves room
 /// for the calls that running handlers are waiting for. That limit also bounds memory, so only a few MiB of
 /// requests can be exempt at a time.
-async fn leave_room(request: &Arc<Active>) {
+async fn exempt_from_request_limit(request: &Arc<Active>) {
     let reserved = request.session.reserve_uncounted_bytes(request.info.size + REQUEST_OVERHEAD).await;
     let _uncounted = reserved.is_some().then(|| NestedCallGuard::new(request.clone()));
     pending::<()>().await;
 }
 
 /// Reports a long wait for a handler slot to the caller, until this future is dropped. Never resolves.
-async fn show_wait(context: &ServerContext, delay: Delay) {
+async fn report_long_wait(context: &ServerContext, delay: Delay) {
     if let Some(deadline) = context.deadline() {
         sleep((deadline - Instant::now()) / 2).await;
     }
@@ -121,7 +122,8 @@ pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&
                 // The dispatcher already charges for the compressed bytes. If the codec panics, treat the
                 // request as too large.
                 permit.try_charge_handler(|| {
-                    catch_unwind(|| decompressed_len(bytes)).unwrap_or(usize::MAX).saturating_sub(bytes.len())
+                    let len = catch_unwind(|| decompressed_len(bytes)).unwrap_or(usize::MAX);
+                    len.saturating_sub(bytes.len())
                 })
             }
             _ => Ok(None),
@@ -129,7 +131,9 @@ pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&
 
         let refuse = |status: &Status| {
             let request = &replier.request;
-            request.session.peer.refused.iter().for_each(|refused| refused.record(request.info.id));
+            if let Some(refused) = &request.session.peer.refused {
+                refused.record(request.info.id);
+            }
             replier.refuse_always(status);
         };
         let charge = charge.inspect_err(refuse).ok()?;

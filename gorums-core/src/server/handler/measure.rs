@@ -71,7 +71,8 @@ impl MeasureHandlers {
         let metrics = self.method(handler.name());
         handler.wrap(|start| {
             Box::new(move |context, payload, replier, memory, cx| {
-                let (request, started) = (replier.request.clone(), sampled_start());
+                let request = replier.request.clone();
+                let started = sampled_start();
                 let Some(running) = start(context, payload, replier, memory, cx) else {
                     metrics.ended(request.code(), started);
                     return None;
@@ -111,7 +112,8 @@ impl HandlerMetrics {
 
 impl Interceptor for MeasureHandlers {
     async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
-        let (metrics, started) = (self.method(call.method()), sampled_start());
+        let metrics = self.method(call.method());
+        let started = sampled_start();
         let max_len = call.context().request().max_reply_len();
 
         let result = next.run(call).await;

@@ -70,23 +70,25 @@ mod tests {
     use super::*;
 
     /// A handler that sends the address of its own state, and then finishes unless `waits` is set.
-    async fn tell_address(to: Sender<usize>, waits: bool) {
-        let kept = 0_u8;
-        to.send(std::ptr::from_ref(&kept).addr()).unwrap();
+    async fn send_address(sender: Sender<usize>, waits: bool) {
+        let marker = 0_u8;
+        sender.send(std::ptr::from_ref(&marker).addr()).unwrap();
         poll_fn(|_| if waits { std::task::Poll::Pending } else { ().into() }).await;
-        assert_eq!(kept, 0);
+        assert_eq!(marker, 0);
     }
 
     #[test]
-    fn memory_is_used_again_until_a_handler_takes_it() {
-        let (mut memory, cx) = (HandlerMemory::default(), &mut Context::from_waker(Waker::noop()));
-        let (to, told) = channel();
-        let running = [false, true, false].map(|waits| memory.start(tell_address(to.clone(), waits), cx));
+    fn allocation_is_reused_until_a_handler_stays_pending() {
+        let mut memory = HandlerMemory::default();
+        let cx = &mut Context::from_waker(Waker::noop());
+        let (sender, receiver) = channel();
+
+        let running = [false, true, false].map(|waits| memory.start(send_address(sender.clone(), waits), cx));
 
         assert_eq!(running.each_ref().map(Option::is_some), [false, true, false]);
-        let addresses: Vec<_> = told.try_iter().collect();
+        let addresses: Vec<_> = receiver.try_iter().collect();
         assert_eq!(addresses[0], addresses[1]);
         assert_ne!(addresses[1], addresses[2]);
-        assert!(memory.start(pending(), cx).is_some(), "a handler of another type");
+        assert!(memory.start(pending(), cx).is_some(), "a handler of a different type can also start");
     }
 }

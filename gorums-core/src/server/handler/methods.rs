@@ -118,7 +118,7 @@ impl Methods {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Handler> {
-        self.find(name).map(|place| self.handler(place))
+        self.find(name).map(|index| self.handler(index))
     }
 
     /// Whether any method belongs to the named service.
@@ -132,16 +132,17 @@ impl Methods {
         self.places.get(name).copied()
     }
 
-    pub(crate) fn handler(&self, place: usize) -> &Handler {
-        &self.table[place]
+    pub(crate) fn handler(&self, index: usize) -> &Handler {
+        &self.table[index]
     }
 
     /// Wraps every handler in its layers. From the inside out, these are the drop policy, the concurrency
     /// limit, the interceptors and parallel dispatch. Layers that are not configured add no overhead.
     pub(crate) fn finish(mut self) -> Arc<Self> {
-        let (drops, drops_for_grpc) = (self.drops_abandoned_handlers, self.drops_abandoned_grpc_handlers);
-        let drop_policy =
-            |handler: &Handler| DropPolicy::of(handler, !drops).filter(|_| drops || drops_for_grpc);
+        let drops_all = self.drops_abandoned_handlers;
+        let drops_any = drops_all || self.drops_abandoned_grpc_handlers;
+        let is_only_for_grpc = !drops_all;
+        let drop_policy = |handler: &Handler| DropPolicy::of(handler, is_only_for_grpc).filter(|_| drops_any);
         wrap_all(&mut self.table, &mut |handler| match drop_policy(&handler) {
             Some(policy) => policy.wrap_handler(handler),
             None => handler,
@@ -300,9 +301,9 @@ impl Methods {
 
     fn put(&mut self, handler: Handler) {
         match self.places.entry(handler.name()) {
-            Entry::Occupied(place) => self.table[*place.get()] = handler,
-            Entry::Vacant(place) => {
-                place.insert(self.table.len());
+            Entry::Occupied(entry) => self.table[*entry.get()] = handler,
+            Entry::Vacant(entry) => {
+                entry.insert(self.table.len());
                 self.table.push(handler);
             }
         }

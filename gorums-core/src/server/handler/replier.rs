@@ -99,7 +99,7 @@ impl Replier {
     /// longer listening.
     async fn wait_for_update_room(&self, flow: Option<&FlowHandle>) -> Result<(), Status> {
         if self.request.has_ended_stream.load(Relaxed) {
-            self.warn_of_late_reply();
+            self.warn_about_late_reply();
         }
 
         // Yield to other tasks, even if this handler never has to wait.
@@ -146,7 +146,9 @@ impl Replier {
     fn update_local(&self, response: Payload) -> Option<usize> {
         let len = response.local_len().inspect_err(|error| self.refuse_reply(error)).ok()?;
         let update = Incoming::Update(response, len);
-        (self.fits(len) && self.session().channel.deliver(self.id(), update, Instant::now())).then_some(len)
+        let is_delivered =
+            self.fits(len) && self.session().channel.deliver(self.id(), update, Instant::now());
+        is_delivered.then_some(len)
     }
 
     fn update_as_bytes(&self, response: &dyn AnyMessage) -> Option<usize> {
@@ -211,7 +213,7 @@ impl Replier {
     }
 
     #[cold]
-    fn warn_of_late_reply(&self) {
+    fn warn_about_late_reply(&self) {
         // Warn only once per call.
         self.request.has_ended_stream.store(false, Relaxed);
         tracing::warn!(
@@ -237,7 +239,7 @@ impl Replier {
             return self.refuse(&Status::internal(reason));
         }
 
-        self.request.fails_with(status.code());
+        self.request.set_code(status.code());
         if self.is_intercepted {
             self.set_outcome(Err(status.clone()));
         } else if !self.is_one_way() && !self.request.is_cut_short() {

@@ -63,15 +63,15 @@ impl Overloads {
 
     /// Returns the wait times of the overloaded methods, and the shortest timeout among their callers.
     pub(crate) fn report(&self, now: Instant) -> (LoadReport, Option<Duration>) {
-        let (mut report, mut timeout) = (LoadReport::default(), None);
+        let mut report = LoadReport::default();
+        let mut timeout = None;
 
         let methods = &mut self.state.lock().methods;
         methods.retain(|load| {
             let State { running, meter } = &mut *load.state.lock();
             let Some(estimate) = meter.estimate(*running, now) else { return false };
-            report
-                .method_waits
-                .insert(load.method.to_owned(), LoadReport::micros(estimate.wait_for_admission));
+            let wait = LoadReport::micros(estimate.wait_for_admission);
+            report.method_waits.insert(load.method.to_owned(), wait);
             report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.queue_delay));
             timeout = earlier(timeout, Some(estimate.effective_timeout));
             true
@@ -119,7 +119,8 @@ impl Measurement {
 
     /// Stops counting the handler as running, and records its outcome if the request has a deadline.
     pub(crate) fn end(self, code: Code, deadline: Option<Instant>, attempt: EndedAttempt) {
-        let (ended, is_ok) = (Instant::now(), code == Code::Ok);
+        let ended = Instant::now();
+        let is_ok = code == Code::Ok;
 
         let mut state = self.load.state.lock();
         let State { running, meter } = &mut *state;
@@ -132,8 +133,8 @@ impl Measurement {
         // A successful reply to a cancelled attempt is still useful if the call is being retried. Under
         // overload, it counts as late anyway, so that the queue shrinks until calls no longer need a second
         // attempt.
-        let is_wanted =
-            ended < deadline && (!attempt.is_cancelled || is_ok && !was_overloaded && attempt.is_repeated);
+        let serves_retry = is_ok && !was_overloaded && attempt.is_repeated;
+        let is_wanted = ended < deadline && (!attempt.is_cancelled || serves_retry);
         let outcome = match (is_wanted, is_ok) {
             (true, _) => Outcome::InTime,
             (false, true) => Outcome::Late,

@@ -77,7 +77,8 @@ impl Reporter {
 
     /// Records that a request has received its turn. `waiting` is the number of requests still queued.
     pub(crate) fn record_turn(&mut self, request: &Request, now: Instant, waiting: usize) {
-        let (arrived, last_start) = (request.received_at, self.last_start.replace(now));
+        let arrived = request.received_at;
+        let last_start = self.last_start.replace(now);
         let Some(deadline) = request.deadline else { return };
 
         self.has_queue_moved =
@@ -87,11 +88,11 @@ impl Reporter {
         }
 
         // Assume that this handler will take as long as the previous one.
-        let last_took = now - last_start.map_or(now, |start| start.max(arrived));
+        let expected_duration = now - last_start.map_or(now, |start| start.max(arrived));
         let outcome = if now >= deadline {
             self.last_start = last_start;
             Outcome::Missed
-        } else if deadline - now < last_took {
+        } else if deadline - now < expected_duration {
             Outcome::Late
         } else {
             Outcome::InTime
@@ -160,10 +161,11 @@ impl Reporter {
                 tracing::debug!(%peer, is_reached = handler_limit > 0, "reported `max_concurrent_requests`");
             }
             session.report(&report);
-            (self.sent, self.sent_delay) = (report, delay);
+            self.sent = report;
+            self.sent_delay = delay;
         }
 
-        self.schedule = timeout.map(|timeout| self.next(timeout, started, now, cx));
+        self.schedule = timeout.map(|timeout| self.schedule_next(timeout, started, now, cx));
     }
 
     /// Records that `report` was already sent to the caller in the response headers.
@@ -176,17 +178,18 @@ impl Reporter {
         }
     }
 
-    fn next(&self, timeout: Duration, started: u64, now: Instant, cx: &mut Context<'_>) -> Schedule {
+    fn schedule_next(&self, timeout: Duration, started: u64, now: Instant, cx: &mut Context<'_>) -> Schedule {
         let last = self.schedule.as_ref().filter(|last| last.started == started);
         let idle_since = last.map_or(now, |last| last.idle_since);
-        let usual = (timeout / REPORTS_PER_TIMEOUT).max(MIN_INTERVAL);
-        let idle = ((now - idle_since) / REPORTS_PER_IDLE_TIME).min(MAX_IDLE_INTERVAL);
-        let mut timer = Box::pin(sleep(usual.max(idle)));
+        let base_interval = (timeout / REPORTS_PER_TIMEOUT).max(MIN_INTERVAL);
+        let idle_interval = ((now - idle_since) / REPORTS_PER_IDLE_TIME).min(MAX_IDLE_INTERVAL);
+
+        let mut timer = Box::pin(sleep(base_interval.max(idle_interval)));
 
         if timer.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }
-        Schedule { timer, started, idle_since, is_stretched: idle > usual }
+        Schedule { timer, started, idle_since, is_stretched: idle_interval > base_interval }
     }
 }
 

@@ -119,11 +119,13 @@ impl Fences {
     /// has already opened a newer stream.
     pub(crate) fn enter(self: &Arc<Self>, headers: &HeaderMap) -> Option<Fence> {
         let mut fence = Fence::default();
-        let Some((client, dial)) = named(headers) else { return Some(fence) };
+        let Some((client, dial)) = parse_name(headers) else { return Some(fence) };
 
         let mut clients = self.0.lock();
         let newest = clients.connected.get(&client).map(|streams| streams.dial);
-        if newest.map_or_else(|| clients.departed.had_newer(&client, dial), |newest| newest > dial) {
+        let is_stale =
+            newest.map_or_else(|| clients.departed.had_newer(&client, dial), |newest| newest > dial);
+        if is_stale {
             tracing::debug!(dial, "refused a stream, because its client has opened a newer one");
             return None;
         }
@@ -131,7 +133,8 @@ impl Fences {
         let refused = clients.departed_refusals.take(&client);
         let streams =
             clients.connected.entry(client.clone()).or_insert(Streams { refused, ..Streams::default() });
-        let drains = is_draining(headers, std::mem::replace(&mut streams.dial, dial));
+        let previous_dial = std::mem::replace(&mut streams.dial, dial);
+        let drains = is_draining(headers, previous_dial);
 
         fence.name = Some(StreamName { fences: self.clone(), client, dial });
         fence.draining = streams.newest.replace(fence.own.clone());
@@ -151,7 +154,7 @@ impl Fences {
 }
 
 /// Parses the client's name and dial number from a stream's headers.
-fn named(headers: &HeaderMap) -> Option<(String, u64)> {
+fn parse_name(headers: &HeaderMap) -> Option<(String, u64)> {
     let text = |name| headers.get(name).filter(|value| value.len() <= MAX_NAME)?.to_str().ok();
     let split = |name, separator| text(name)?.rsplit_once(separator);
     let (client, dial) = split(wire::CLIENT, '-').or_else(|| split(wire::STREAM, '.'))?;
@@ -218,7 +221,9 @@ impl Fence {
     }
 
     fn end_draining(&mut self) {
-        self.draining.take().inspect(|older| older.superseded.cancel());
+        if let Some(older) = self.draining.take() {
+            older.superseded.cancel();
+        }
     }
 
     async fn turn(&self) -> bool {
@@ -239,7 +244,7 @@ impl Fence {
     fn try_start(&self) -> StreamStart {
         let Some(StreamName { fences, client, .. }) = &self.name else { return StreamStart::Now };
         let mut clients = fences.0.lock();
-        let is_own = |marks: &Arc<Marks>| Arc::ptr_eq(marks, &self.own);
+        let is_own = |stream: &Arc<Marks>| Arc::ptr_eq(stream, &self.own);
         let Some(streams) =
             clients.connected.get_mut(client).filter(|streams| streams.newest.as_ref().is_some_and(is_own))
         else {
@@ -274,12 +279,13 @@ impl Drop for Fence {
             let mut clients = fences.0.lock();
             if let Some(streams) = clients.connected.get_mut(client) {
                 // Remove only this stream's entries, never those of another stream (I3).
-                for place in [&mut streams.newest, &mut streams.served, &mut streams.followed_by] {
-                    place.take_if(|marks| Arc::ptr_eq(marks, &self.own));
+                for slot in [&mut streams.newest, &mut streams.served, &mut streams.followed_by] {
+                    slot.take_if(|stream| Arc::ptr_eq(stream, &self.own));
                 }
 
                 if streams.newest.is_none() && streams.served.is_none() {
-                    let (dial, refused) = (streams.dial, std::mem::take(&mut streams.refused));
+                    let dial = streams.dial;
+                    let refused = std::mem::take(&mut streams.refused);
                     clients.departed_refusals.keep(client, refused);
 
                     clients.connected.remove(client);
@@ -312,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_stream_waits_for_the_end_of_the_older_one() {
+    fn new_stream_waits_for_old_stream_to_end() {
         let fences = Arc::new(Fences::default());
         let first = fences.enter(&headers("a-1")).unwrap();
         assert!(may_start(&first));
@@ -329,9 +335,9 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_repeated_only_by_a_later_stream_and_only_until_a_retry_arrives() {
-        let (fences, [lost, retried]) =
-            (Arc::new(Fences::default()), [1, 2].map(crate::MessageId::from_wire));
+    fn rejection_is_repeated_once_and_only_on_a_later_stream() {
+        let fences = Arc::new(Fences::default());
+        let [lost, retried] = [1, 2].map(crate::MessageId::from_wire);
 
         let first = fences.enter(&headers("a-1")).unwrap();
         let refused = first.refused_requests().unwrap();
@@ -343,13 +349,15 @@ mod tests {
         let second = fences.enter(&headers("a-2")).unwrap();
         let refused = second.refused_requests().unwrap();
 
-        assert_eq!([retried, lost, lost].map(|id| refused.take_earlier(id)), [false, true, false]);
+        assert!(!refused.take_earlier(retried));
+        assert!(refused.take_earlier(lost));
+        assert!(!refused.take_earlier(lost));
     }
 
     /// Waiting streams do not accumulate, no matter how often a client reconnects while its first stream is
     /// still open.
     #[test]
-    fn a_stream_that_waits_is_superseded_at_once() {
+    fn waiting_stream_is_superseded_immediately() {
         let fences = Arc::new(Fences::default());
         let first = fences.enter(&headers("a-1")).unwrap();
         assert!(may_start(&first));
@@ -361,11 +369,11 @@ mod tests {
         assert_eq!(second.turn().now_or_never(), Some(false));
 
         drop(second);
-        assert!(!may_start(&third), "beside the first");
-        assert!(fences.enter(&headers("a-3")).is_none(), "older than the third");
+        assert!(!may_start(&third), "the first stream is still being served");
+        assert!(fences.enter(&headers("a-3")).is_none(), "dial 3 is older than the third stream");
 
         drop(third);
-        assert!(fences.enter(&headers("a-3")).is_none(), "the third has been forgotten beside the first");
+        assert!(fences.enter(&headers("a-3")).is_none(), "the third stream's dial number was forgotten");
 
         let fourth = fences.enter(&headers("a-6")).unwrap();
         assert!(!may_start(&fourth));
@@ -379,7 +387,7 @@ mod tests {
 
     /// I3. Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` in Go Gorums.
     #[test]
-    fn the_end_of_an_old_stream_does_not_touch_its_successor() {
+    fn ending_old_stream_does_not_affect_its_successor() {
         let fences = Arc::new(Fences::default());
         let first = fences.enter(&headers("a-1")).unwrap();
         assert!(may_start(&first));
@@ -389,7 +397,10 @@ mod tests {
         assert!(may_start(&second));
 
         let third = fences.enter(&headers("a-3")).unwrap();
-        assert!(second.superseded().now_or_never().is_some(), "the clean-up of the first has detached it");
+        assert!(
+            second.superseded().now_or_never().is_some(),
+            "cleaning up the first stream detached the second"
+        );
         assert!(!may_start(&third));
 
         drop((second, third));
@@ -397,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_comes_too_late_is_refused_and_disturbs_nobody() {
+    fn stale_stream_is_rejected_without_affecting_newer_stream() {
         let fences = Arc::new(Fences::default());
         let second = fences.enter(&headers("a-2")).unwrap();
 
@@ -406,19 +417,21 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_comes_after_the_end_of_a_newer_one_is_refused() {
+    fn stale_stream_is_rejected_after_newer_stream_has_ended() {
         let fences = Arc::new(Fences::default());
         drop(fences.enter(&headers("a-2")).unwrap());
 
         assert!(fences.enter(&headers("a-1")).is_none());
         assert_eq!(fences.len(), 0);
 
-        assert!(["b-1", "a-3"].iter().all(|name| may_start(&fences.enter(&headers(name)).unwrap())));
+        for name in ["b-1", "a-3"] {
+            assert!(may_start(&fences.enter(&headers(name)).unwrap()), "{name}");
+        }
         assert!(fences.enter(&headers("a-2")).is_none());
     }
 
     #[test]
-    fn others_are_not_waited_for() {
+    fn streams_of_different_or_unnamed_clients_start_independently() {
         let fences = Arc::new(Fences::default());
         let mut all = vec![fences.enter(&HeaderMap::new()).unwrap(), fences.enter(&headers("a-1")).unwrap()];
         let too_long = "x".repeat(MAX_NAME);

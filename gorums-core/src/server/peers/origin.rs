@@ -56,6 +56,8 @@ impl Origin {
 
     /// Closes an evicted client's connection, unless other clients may share it.
     pub(crate) fn hang_up(&self) {
-        self.closer().into_iter().for_each(CancellationToken::cancel);
+        if let Some(closer) = self.closer() {
+            closer.cancel();
+        }
     }
 }

@@ -36,7 +36,7 @@ impl Refusals {
 
     /// Warns that a client cannot be banned or disconnected by its id. This is rate-limited, because a
     /// handler may trigger it on every request.
-    pub(crate) fn warn_of_client_id(&self, id: NodeId) {
+    pub(crate) fn warn_about_client_id(&self, id: NodeId) {
         if let Some(suppressed) = self.client_id_limit.admit(Instant::now(), WINDOW) {
             tracing::warn!(
                 id = id.get(),

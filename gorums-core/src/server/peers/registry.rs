@@ -114,7 +114,8 @@ impl Registry {
     pub(crate) fn new(pool: Arc<Pool>, Membership { own, known }: Membership, name: NodeName) -> Arc<Self> {
         let state = Mutex::new(State { known, ..State::default() });
         let identity = watch::Sender::new(ServerIdentity { instance: Token::random(), name });
-        let (changed, configuration) = Default::default();
+        let changed = Default::default();
+        let configuration = OnceLock::new();
         Arc::new(Self { pool, own, state, changed, configuration, identity })
     }
 
@@ -130,7 +131,9 @@ impl Registry {
     /// Sets the cluster id of this server, and the id that it expects from the members it dials.
     pub(crate) fn set_cluster_id(&self, id: ClusterId) {
         self.identity.send_if_modified(|identity| identity.name.cluster.replace(id) != Some(id));
-        self.dialled().inspect(|dialled| dialled.set_cluster(id));
+        if let Some(dialled) = self.dialled() {
+            dialled.set_cluster(id);
+        }
     }
 
     /// Fails if the client expects a different server. A client outside the cluster may use non-member ids as
@@ -254,7 +257,8 @@ impl Registry {
             }
         }
 
-        state.snapshots[group as usize].insert(Configuration::from_nodes(self.pool.clone(), nodes)).clone()
+        let snapshot = Configuration::from_nodes(self.pool.clone(), nodes);
+        state.snapshots[group as usize].insert(snapshot).clone()
     }
 
     /// Yields a group's connected nodes, initially and after each change. The stream ends once the server and
@@ -269,8 +273,8 @@ impl Registry {
         let watched = (changed, Arc::downgrade(self), self.pool.clone());
         Box::pin(stream::unfold(watched, move |(mut changed, registry, pool)| async move {
             changed.changed().await.ok()?;
-            let nobody = || Configuration::from_nodes(pool.clone(), Vec::new());
-            let nodes = registry.upgrade().map_or_else(nobody, |registry| registry.connected(group));
+            let empty = || Configuration::from_nodes(pool.clone(), Vec::new());
+            let nodes = registry.upgrade().map_or_else(empty, |registry| registry.connected(group));
             Some((nodes, (changed, registry, pool)))
         }))
     }
@@ -305,10 +309,10 @@ impl Registry {
             }
         }
 
-        let channel =
-            Channel::new(self.pool.clone(), peer.unwrap_or_else(|| state.next_client()), address.into());
-        let node = (peer.is_some() || claim == ClientClaim::Anonymous)
-            .then(|| Node::borrowing_channel(channel.clone()));
+        let id = peer.unwrap_or_else(|| state.next_client());
+        let channel = Channel::new(self.pool.clone(), id, address.into());
+        let is_callable = peer.is_some() || claim == ClientClaim::Anonymous;
+        let node = is_callable.then(|| Node::borrowing_channel(channel.clone()));
         if let Some(node) = &node {
             self.add_stream(&mut state, node.clone());
         }
@@ -365,7 +369,9 @@ impl State {
 impl Registration {
     /// Removes the node from the registry.
     pub(crate) fn leave(&self) {
-        self.node.iter().for_each(|node| self.registry.remove_stream(node));
+        if let Some(node) = &self.node {
+            self.registry.remove_stream(node);
+        }
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -408,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn claims() {
+    fn parses_claim_from_headers() {
         let claim = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(wire::NODE_ID, value.parse().unwrap());
@@ -427,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn only_known_peers_are_believed() {
+    fn only_known_members_are_listed_as_peers() {
         let registry = registry();
         assert_eq!(ids(&registry, Group::Peers), [1]);
 
@@ -437,7 +443,8 @@ mod tests {
 
         let unknown = registry.enter(peer(4), false, ADDRESS);
         let ourselves = registry.enter(peer(1), false, ADDRESS);
-        assert!(!registry.knows(NodeId::new(4).unwrap()) && ourselves.node().is_none());
+        assert!(!registry.knows(NodeId::new(4).unwrap()));
+        assert!(ourselves.node().is_none());
         assert_eq!(ids(&registry, Group::Peers), [1, 2, 3]);
         assert!(ids(&registry, Group::Clients).is_empty());
 
@@ -446,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_come_and_go_with_the_members() {
+    fn peers_follow_membership_changes() {
         let registry = registry();
         let _streams = [2, 3, 4].map(|id| registry.enter(peer(id), false, ADDRESS));
 
@@ -462,11 +469,12 @@ mod tests {
 
     /// I3. Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` in Go Gorums.
     #[test]
-    fn the_end_of_an_old_stream_does_not_remove_its_successor() {
+    fn ending_old_stream_does_not_unregister_its_successor() {
         let registry = registry();
         let old = registry.enter(peer(2), false, ADDRESS);
         let new = registry.enter(peer(2), false, ADDRESS);
-        assert!(old.channel().is_closed() && !new.channel().is_closed());
+        assert!(old.channel().is_closed());
+        assert!(!new.channel().is_closed());
 
         drop(old);
         assert_eq!(ids(&registry, Group::Peers), [1, 2]);
@@ -476,15 +484,20 @@ mod tests {
         drop(new);
         assert_eq!(ids(&registry, Group::Peers), [1]);
 
-        let [first, second] = [(); 2].map(|()| registry.enter(peer(2), true, ADDRESS));
-        assert!(!first.channel().is_closed(), "two processes with the same id would end each other for ever");
+        let has_name = true;
+        let first = registry.enter(peer(2), has_name, ADDRESS);
+        let second = registry.enter(peer(2), has_name, ADDRESS);
+        assert!(
+            !first.channel().is_closed(),
+            "two processes with the same id would keep evicting each other"
+        );
 
         drop(second);
-        assert_eq!(ids(&registry, Group::Peers), [1, 2], "the first one is still there");
+        assert_eq!(ids(&registry, Group::Peers), [1, 2], "the first stream is still registered");
     }
 
     #[test]
-    fn clients_get_ids_of_their_own() {
+    fn clients_get_unique_ids() {
         let registry = registry();
         let plain = registry.enter(ClientClaim::Plain, false, ADDRESS);
         let first = registry.enter(ClientClaim::Anonymous, false, ADDRESS);
@@ -502,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn no_client_ever_gets_the_id_of_a_member() {
+    fn client_ids_never_wrap_into_member_range() {
         let mut state = State { numbered: u32::MAX - FIRST_CLIENT - 1, ..State::default() };
         assert!((0..5).all(|_| state.next_client().get() >= FIRST_CLIENT));
     }

@@ -30,7 +30,8 @@ impl Proof {
 }
 
 fn by_certificate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<Proof, Status> {
-    let (certificates, is_member) = (origin.certificates.clone(), |id| server.registry.is_member(id));
+    let certificates = origin.certificates.clone();
+    let is_member = |id| server.registry.is_member(id);
     let lacks_proof = certificates.is_none() && origin.needs_proof && !server.options.trusts_claimed_ids;
 
     let claim = match claim {
@@ -58,14 +59,15 @@ fn by_key(server: &Shared, keys: &PinnedKeys, claim: ClientClaim, origin: &Origi
     };
 
     if node.is_none() && !server.options.allows_anonymous_clients {
-        let shown = key.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
+        let presented = key.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
         return Err(Status::permission_denied(format!(
-            "expected one of the pinned keys, but got {shown}; pin a key of this client, or set \
+            "expected one of the pinned keys, but got {presented}; pin a key of this client, or set \
              `allow_anonymous_clients` on the server"
         )));
     }
 
-    Ok(Proof { claim, certificates: origin.certificates.as_ref().map(|shown| shown.pinned(node)), pin })
+    let certificates = origin.certificates.as_ref().map(|certificates| certificates.pinned(node));
+    Ok(Proof { claim, certificates, pin })
 }
 
 /// Checks a client's claimed id against its certificate, and returns the claim that the server accepts.
@@ -104,9 +106,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_believed() {
+    fn claim_must_match_certificate() {
         let node = |id| NodeId::new(id).unwrap();
-        let shown = |uri: &str| {
+        let certificate = |uri: &str| {
             let uris = if uri.is_empty() { vec![] } else { vec![uri.to_owned()] };
             PeerCertificates::new(vec![], vec!["host".into()], uris)
         };
@@ -126,15 +128,18 @@ mod tests {
             (ClientClaim::Anonymous, "gorums://node/2", true),
             (ClientClaim::Plain, "", true),
         ] {
-            assert_eq!(check(claim, Some(&shown(uri)), members).is_ok(), ok, "{claim:?} {uri}");
-            assert!(check(claim, None, members).is_ok(), "without certificates, as before");
+            assert_eq!(check(claim, Some(&certificate(uri)), members).is_ok(), ok, "{claim:?} {uri}");
+            assert!(check(claim, None, members).is_ok(), "any claim is accepted without a certificate");
         }
 
-        let unnamed = check(ClientClaim::Peer(node(9)), Some(&shown("")), members);
-        assert_eq!(unnamed.ok(), Some(ClientClaim::Plain), "it may be a member later");
-        let found = shown("").identified(Some(node(2)));
-        assert!(check(ClientClaim::Peer(node(2)), Some(&found), members).is_ok());
-        let found = shown("gorums://node/2").identified(None);
-        assert!(check(ClientClaim::Peer(node(2)), Some(&found), members).is_err(), "the function decides");
+        let unnamed = check(ClientClaim::Peer(node(9)), Some(&certificate("")), members);
+        assert_eq!(unnamed.ok(), Some(ClientClaim::Plain), "the id may become a member later");
+
+        let identified = certificate("").identified(Some(node(2)));
+        assert!(check(ClientClaim::Peer(node(2)), Some(&identified), members).is_ok());
+
+        let unidentified = certificate("gorums://node/2").identified(None);
+        let result = check(ClientClaim::Peer(node(2)), Some(&unidentified), members);
+        assert!(result.is_err(), "`identify` overrides the names in the certificate");
     }
 }

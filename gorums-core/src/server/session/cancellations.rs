@@ -52,7 +52,9 @@ impl Cancellations {
 
     /// Returns a token that is cancelled when the caller cancels the request or disconnects.
     pub(crate) fn token(&self, id: MessageId, turn: u64) -> CancellationToken {
-        find_or_insert(self.attempts.lock().entry(id).or_default(), turn).token(&self.stream_ended)
+        let mut all = self.attempts.lock();
+        let attempts = all.entry(id).or_default();
+        find_or_insert(attempts, turn).token(&self.stream_ended)
     }
 
     pub(crate) fn remove(&self, id: MessageId, turn: u64) -> EndedAttempt {
@@ -60,8 +62,8 @@ impl Cancellations {
         let Entry::Occupied(mut entry) = all.entry(id) else { return EndedAttempt::default() };
 
         let attempts = entry.get_mut();
-        let ended =
-            attempts.iter().position(|attempt| attempt.turn == turn).map(|at| attempts.swap_remove(at));
+        let index = attempts.iter().position(|attempt| attempt.turn == turn);
+        let ended = index.map(|index| attempts.swap_remove(index));
         let is_repeated = !attempts.is_empty();
         if !is_repeated {
             entry.remove();
@@ -105,11 +107,11 @@ impl Cancellations {
 }
 
 fn find_or_insert(attempts: &mut SmallVec<[Attempt; 1]>, turn: u64) -> &mut Attempt {
-    let at = attempts.iter().position(|attempt| attempt.turn == turn).unwrap_or_else(|| {
+    let index = attempts.iter().position(|attempt| attempt.turn == turn).unwrap_or_else(|| {
         attempts.push(Attempt { turn, token: None });
         attempts.len() - 1
     });
-    &mut attempts[at]
+    &mut attempts[index]
 }
 
 #[cfg(test)]
@@ -119,8 +121,9 @@ mod tests {
 
     /// G8: a retry can arrive while the handler that sent the error is still registered.
     #[test]
-    fn an_attempt_that_ends_leaves_the_next_one_what_cancels_it() {
-        let (cancellations, id) = (Cancellations::default(), MessageId::new(Initiator::Client, 1));
+    fn retry_stays_cancellable_after_first_attempt_ends() {
+        let cancellations = Cancellations::default();
+        let id = MessageId::new(Initiator::Client, 1);
         assert!(cancellations.insert(id, 0));
         assert!(!cancellations.insert(id, 1));
 

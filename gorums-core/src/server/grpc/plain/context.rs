@@ -123,7 +123,8 @@ impl GrpcContext {
     pub(super) fn new(request: &HeaderMap, permit: Arc<Permit>, like_tonic: Option<&TonicOptions>) -> Self {
         let can_compress = compression::can_compress(request);
         let encoding = wire::compression(request);
-        let (headers, trailers) = (Some(HeaderMap::new()), Some(HeaderMap::new()));
+        let slots =
+            Slots { headers: Some(HeaderMap::new()), trailers: Some(HeaderMap::new()), ..Slots::default() };
 
         Self {
             outbox: Arc::new(Outbox::expecting(SHORT_REPLY_BYTES)),
@@ -136,7 +137,7 @@ impl GrpcContext {
             reply_limit_like_tonic: like_tonic.map(|tonic| tonic.max_reply_size),
             updates_dropped: OnceLock::new(),
             ending: OnceLock::new(),
-            slots: Mutex::new(Slots { headers, trailers, ..Slots::default() }),
+            slots: Mutex::new(slots),
         }
     }
 

@@ -19,7 +19,8 @@ pub(super) struct EndCheck {
 impl EndCheck {
     /// Creates the check and its other half, which the response future must poll.
     pub(super) fn new() -> (Self, impl Future<Output = Infallible>) {
-        let ((question, asked), (confirmation, answer)) = (oneshot::channel(), oneshot::channel());
+        let (question, asked) = oneshot::channel();
+        let (confirmation, answer) = oneshot::channel();
 
         let confirming = async move {
             if asked.await.is_ok() {

@@ -16,7 +16,7 @@ use crate::codec::payload::Payload;
 use crate::error::of_nested_call;
 use crate::link::handling::{CurrentRequest, run_with_current_request};
 use crate::peer::access::Charge;
-use crate::server::grpc::cutoff::{deadline_passed, shut_out, until};
+use crate::server::grpc::cutoff::{deadline_passed, permit_revoked, until};
 use crate::server::handler::Handler;
 use crate::server::handler::active::Active;
 use crate::server::handler::context::ServerContext;
@@ -51,7 +51,8 @@ pub(super) fn start(
     arrived: Instant,
 ) {
     let running = run_with_current_request(request, || {
-        let (context, replier) = (ServerContext::new(request.clone()), Replier::new(request.clone()));
+        let context = ServerContext::new(request.clone());
+        let replier = Replier::new(request.clone());
         // A no-op waker loses no wake-ups, because a pending handler is polled again when its task starts.
         let cx = &mut Context::from_waker(Waker::noop());
         (handler.start)(context, Payload::Encoded(payload), replier, &mut HandlerMemory::default(), cx)
@@ -105,7 +106,7 @@ impl Started {
 
         let status = tokio::select! {
             biased;
-            reason = context.permit.revoked() => shut_out(&reason),
+            reason = context.permit.revoked() => permit_revoked(&reason),
             returned = until(request.deadline(), &mut handler) => match returned {
                 Some(()) => return,
                 None => deadline_passed(),

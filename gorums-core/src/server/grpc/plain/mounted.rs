@@ -8,8 +8,8 @@ use http::request::Parts;
 use tokio::time::Instant;
 use tonic::body::Body;
 
-use super::{PlainCall, PlainGrpc, refusal, remove_claim, shuts_down};
-use crate::server::grpc::cutoff::{deadline, deadline_passed, shut_out, until};
+use super::{PlainCall, PlainGrpc, refusal, remove_claim, shutting_down};
+use crate::server::grpc::cutoff::{deadline, deadline_passed, permit_revoked, until};
 use crate::server::peers::origin::Origin;
 use crate::server::refusal::admit;
 use crate::server::serving::Serving;
@@ -28,7 +28,7 @@ impl PlainGrpc {
 
         let answering = pin!(async {
             let server =
-                server.filter(|server| !server.pool.closing().is_cancelled()).ok_or_else(shuts_down)?;
+                server.filter(|server| !server.pool.closing().is_cancelled()).ok_or_else(shutting_down)?;
             remove_claim(&mut head.headers);
             let client = admit(&server, &head.headers, origin, Some(head.uri.path())).await?;
 
@@ -40,11 +40,12 @@ impl PlainGrpc {
             let answering = pin!(self.answer(&server, PlainCall { head, body, origin, client, arrived }));
             tokio::select! {
                 biased;
-                reason = permit.revoked() => Err(shut_out(&reason)),
+                reason = permit.revoked() => Err(permit_revoked(&reason)),
                 answered = answering => answered,
             }
         });
 
-        until(deadline, answering).await.unwrap_or_else(|| Err(deadline_passed())).unwrap_or_else(refusal)
+        let result = until(deadline, answering).await.unwrap_or_else(|| Err(deadline_passed()));
+        result.unwrap_or_else(refusal)
     }
 }

@@ -37,21 +37,21 @@ impl Places {
 
     fn of_connection(&self, connection: Option<ConnectionId>, limit: usize) -> Arc<Semaphore> {
         let mut table = self.0.lock();
-        if let Some(free) = table.get(&connection) {
-            return free.clone();
+        if let Some(semaphore) = table.get(&connection) {
+            return semaphore.clone();
         }
 
         if table.len() >= table.capacity().max(MIN_LEN_TO_PRUNE) {
             // Every call that holds or is waiting for a slot has a reference to the semaphore.
-            table.retain(|_, free| Arc::strong_count(free) > 1);
+            table.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             let in_use = table.len();
             table.shrink_to(2 * in_use);
             table.reserve(in_use);
         }
 
-        let all_free = Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
-        table.insert(connection, all_free.clone());
-        all_free
+        let semaphore = Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
+        table.insert(connection, semaphore.clone());
+        semaphore
     }
 }
 
@@ -62,14 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_that_have_gone_are_forgotten_but_not_one_whose_handler_runs() {
+    fn prunes_only_connections_without_running_handlers() {
         let places = Places::default();
         let try_take = |connection| places.take(Some(ConnectionId::Own(connection)), 1).now_or_never();
         let running = try_take(0).unwrap();
 
         for connection in 1..10_000 {
             assert!(try_take(connection).is_some());
-            assert!(try_take(0).is_none(), "its only place is taken");
+            assert!(try_take(0).is_none(), "the only slot of connection 0 is taken");
         }
         assert!(places.0.lock().capacity() < 2 * MIN_LEN_TO_PRUNE);
 

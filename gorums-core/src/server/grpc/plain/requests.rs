@@ -59,28 +59,28 @@ impl RequestReader {
 
     /// Reads a body that must contain exactly one message.
     pub(super) async fn only_message(mut self) -> Result<Received, Status> {
-        let miscounted =
+        let wrong_count =
             |count| Status::unimplemented(format!("the method takes one request, but got {count}"));
 
         // Keep the message in the buffer until the body ends, so that its memory stays charged to the client.
         while self.receive().await? {
-            if self.first_len()?.is_some_and(|len| self.buffer.len() > len) {
-                return Err(miscounted("more"));
+            if self.first_message_len()?.is_some_and(|len| self.buffer.len() > len) {
+                return Err(wrong_count("more"));
             }
-            self.keep_rate().await;
+            self.throttle().await;
         }
 
-        match self.cut()? {
+        match self.take_message()? {
             Some(message) => Ok(message),
-            None => self.check_end().and(Err(miscounted("none"))),
+            None => self.check_end().and(Err(wrong_count("none"))),
         }
     }
 
     /// Reads the next message, or returns `None` if the body has ended normally. Cancel safe.
     pub(super) async fn message(&mut self) -> Result<Option<Received>, Status> {
         loop {
-            self.keep_rate().await;
-            if let Some(message) = self.cut()? {
+            self.throttle().await;
+            if let Some(message) = self.take_message()? {
                 return Ok(Some(message));
             }
             if !self.receive().await? {
@@ -121,7 +121,7 @@ impl RequestReader {
     }
 
     /// Waits until the bytes received so far are within the client's rate limit.
-    async fn keep_rate(&mut self) {
+    async fn throttle(&mut self) {
         loop {
             if let Some(until) = self.paused_until {
                 sleep_until(until).await;
@@ -139,9 +139,10 @@ impl RequestReader {
 
     /// Returns the length of the first buffered message, including its prefix, or `None` if the prefix is
     /// incomplete.
-    fn first_len(&self) -> Result<Option<usize>, Status> {
+    fn first_message_len(&self) -> Result<Option<usize>, Status> {
         let Some(&[flag, ref len @ ..]) = self.buffer.first_chunk::<PREFIX>() else { return Ok(None) };
-        let (len, limit) = (u32::from_be_bytes(*len) as usize, self.max_message_size);
+        let len = u32::from_be_bytes(*len) as usize;
+        let limit = self.max_message_size;
 
         if flag > 1 {
             Err(Status::internal(format!("a request has the compressed flag {flag}, which must be 0 or 1")))
@@ -153,8 +154,10 @@ impl RequestReader {
     }
 
     /// Removes the first message from the buffer, if it is complete.
-    fn cut(&mut self) -> Result<Option<Received>, Status> {
-        let Some(len) = self.first_len()?.filter(|len| *len <= self.buffer.len()) else { return Ok(None) };
+    fn take_message(&mut self) -> Result<Option<Received>, Status> {
+        let Some(len) = self.first_message_len()?.filter(|len| *len <= self.buffer.len()) else {
+            return Ok(None);
+        };
         let mut message = self.buffer.split_to(len).freeze();
         self.charge_buffer();
 

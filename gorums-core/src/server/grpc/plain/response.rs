@@ -149,7 +149,10 @@ impl ResponseBody {
 
     fn add_reply(&mut self, reply: Bytes) {
         let compressed = if self.compresses { compression::compress(&reply) } else { None };
-        let (flag, message) = compressed.map_or((0, reply), |compressed| (1, Bytes::from(compressed)));
+        let (flag, message) = match compressed {
+            Some(compressed) => (1, Bytes::from(compressed)),
+            None => (0, reply),
+        };
 
         let is_copied = message.len() < COPY_BELOW_BYTES;
         self.data.reserve(wire::PREFIX + if is_copied { message.len() } else { 0 });
@@ -207,11 +210,8 @@ impl http_body::Body for ResponseBody {
 
         ready!(self.poll_until(cx, Self::has_data));
         let data = self.frames.pop_front().unwrap_or_else(|| self.take_data());
-        Poll::Ready(Some(Ok(if data.is_empty() {
-            Frame::trailers(self.trailers())
-        } else {
-            Frame::data(data)
-        })))
+        let frame = if data.is_empty() { Frame::trailers(self.trailers()) } else { Frame::data(data) };
+        Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {

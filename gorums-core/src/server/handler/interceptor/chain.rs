@@ -41,17 +41,19 @@ impl<I: Interceptor> AnyInterceptor for I {
 
                 context.hold_turn();
                 if replier.request.info.call_type.is_one_way() {
-                    replier.request.scratch.lock().has_passed = false;
+                    replier.request.scratch.lock().has_reached_handler = false;
                 }
 
-                let (outermost, next) = (self.clone(), Next { chain: chain.clone(), at: 0, was_run: None });
+                let outermost = self.clone();
+                let next = Next { chain: chain.clone(), index: 0, was_run: None };
                 let running = async move {
                     let call = ServerCall { context, payload, method };
                     let result = {
                         let intercepting = pin!(async { outermost.intercept(call, next).await });
                         AssertUnwindSafe(intercepting).catch_unwind().await
                     };
-                    answer(&replier, result.unwrap_or_else(|panic| Err(panicked(&replier, &*panic))));
+                    let result = result.unwrap_or_else(|panic| Err(panicked(&replier, &*panic)));
+                    answer(&replier, result);
                 };
                 memory.start(running, cx)
             })
@@ -69,7 +71,7 @@ struct Chain {
 /// See [`Interceptor`] for an example.
 pub struct Next {
     chain: Arc<Chain>,
-    at: usize,
+    index: usize,
     /// Set by [`run`](Self::run). Until then, the interceptor may be dropped if its request is abandoned.
     pub(in crate::server::handler) was_run: Option<Arc<AtomicBool>>,
 }
@@ -90,8 +92,8 @@ impl Next {
     }
 
     async fn run_rest(self, call: ServerCall) -> Result<Reply, Status> {
-        if let Some(interceptor) = self.chain.interceptors.get(self.at) {
-            let next = Self { chain: self.chain.clone(), at: self.at + 1, was_run: None };
+        if let Some(interceptor) = self.chain.interceptors.get(self.index) {
+            let next = Self { chain: self.chain.clone(), index: self.index + 1, was_run: None };
             return interceptor.intercept_boxed(call, next).await;
         }
 
@@ -100,7 +102,8 @@ impl Next {
         {
             // An earlier request may have been dropped before its outcome was taken.
             let mut scratch = request.scratch.lock();
-            (scratch.has_passed, scratch.outcome) = (true, None);
+            scratch.has_reached_handler = true;
+            scratch.outcome = None;
         }
 
         let replier = Replier::for_interceptors(request.clone());
@@ -112,12 +115,12 @@ impl Next {
     }
 }
 
-impl_debug! { Next, |next| interceptors = next.chain.interceptors.len() - next.at }
+impl_debug! { Next, |next| interceptors = next.chain.interceptors.len() - next.index }
 
 /// Sends the outermost interceptor's result to the caller, and lets the next request start.
 fn answer(replier: &Replier, result: Result<Reply, Status>) {
     let request = &replier.request;
-    let was_refused = || request.info.call_type.is_one_way() && !request.scratch.lock().has_passed;
+    let was_refused = || request.info.call_type.is_one_way() && !request.scratch.lock().has_reached_handler;
     match result {
         Ok(_) if request.is_streaming() => replier.end(),
         Ok(reply) => replier.reply_encoded(reply.payload),

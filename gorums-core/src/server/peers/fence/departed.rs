@@ -85,8 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_remembered_for_the_retention_and_not_for_ever() {
-        let (mut departed, start, step) = (Departed::default(), Instant::now(), RETENTION / 10);
+    fn client_is_remembered_for_retention_period_then_forgotten() {
+        let mut departed = Departed::default();
+        let start = Instant::now();
+        let step = RETENTION / 10;
 
         for number in 0..50 {
             departed.remember(&number.to_string(), 2, start + number * step);
@@ -95,13 +97,18 @@ mod tests {
             );
         }
 
-        assert!(!departed.had_newer("0", 1) && !departed.had_newer("49", 2));
+        assert!(!departed.had_newer("0", 1));
+        assert!(!departed.had_newer("49", 2));
     }
 
     #[test]
-    fn many_clients_take_bounded_memory() {
-        let (mut departed, now) = (Departed::default(), Instant::now());
-        (0..3 * MAX_CLIENTS).for_each(|number| departed.remember(&number.to_string(), 2, now));
+    fn memory_is_bounded_with_many_clients() {
+        let mut departed = Departed::default();
+        let now = Instant::now();
+
+        for number in 0..3 * MAX_CLIENTS {
+            departed.remember(&number.to_string(), 2, now);
+        }
 
         assert!(departed.current.len() + departed.previous.len() <= 2 * MAX_CLIENTS);
         assert!(departed.had_newer(&(2 * MAX_CLIENTS - 1).to_string(), 1));

@@ -35,10 +35,11 @@ impl RefusedRequests {
     /// was sent on an earlier stream, in which case the client may have missed it. Otherwise, the request is
     /// new or a retry.
     pub(crate) fn take_earlier(&self, id: MessageId) -> bool {
-        let mut clients = self.0.fences.0.lock();
-        let Some(Streams { refused, .. }) = clients.connected.get_mut(&self.0.client) else { return false };
+        let StreamName { fences, client, dial } = &self.0;
+        let mut clients = fences.0.lock();
+        let Some(Streams { refused, .. }) = clients.connected.get_mut(client) else { return false };
 
         let index = refused.iter().rposition(|(other, _)| *other == id);
-        index.and_then(|index| refused.remove(index)).is_some_and(|(_, dial)| dial < self.0.dial)
+        index.and_then(|index| refused.remove(index)).is_some_and(|(_, rejected_on)| rejected_on < *dial)
     }
 }
