@@ -1,11 +1,12 @@
-//! The transport: any [byte stream](Io), and HTTP/2 over it.
+//! The transport layer: HTTP/2 over any [byte stream](Io).
 //!
-//! Another network is another byte stream: a [`Connector`] makes those to nodes, and the server takes
-//! [those that it gets](crate::Incoming). HTTP/2 gives each of them its streams and their windows.
+//! Supporting another network only requires another kind of byte stream. A [`Connector`] opens byte streams
+//! to nodes, and the server accepts [incoming](crate::Incoming) ones. HTTP/2 adds multiplexing and flow
+//! control.
 //!
-//! Straight on the `h2` crate, below tonic's codec: a batch of messages is one DATA frame, what is received
-//! is handed on as it is, and it is known what has left the queues. `docs/design.md` has the
-//! reasons.
+//! This module uses the `h2` crate directly instead of tonic's codec. A batch of messages is therefore one
+//! DATA frame, received data is passed on unchanged, and we know which messages have left the queues. See
+//! `docs/design.md` for the rationale.
 
 mod activity;
 #[cfg(feature = "_mount")]
@@ -51,46 +52,54 @@ pub(crate) use self::{headers::prepare as prepare_headers, status::write_status_
 use crate::id::NodeId;
 use crate::wire;
 
-/// The window of each stream: how much may be on its way, or wait for a busy handler.
+/// The flow-control window of each stream. It limits the data that is in flight or waiting for a busy
+/// handler.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// The window of all streams of a client together. Requests wait on the first one only, as the others carry no calls back.
+/// The flow-control window shared by all of a client's streams. Only the main stream holds waiting requests,
+/// because the others carry no callbacks.
 const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
-/// What is sent on one stream waits for at most one such frame of each other.
+/// The maximum frame size. Data on one stream waits for at most one frame from each other stream.
 pub(crate) const MAX_FRAME: u32 = 256 << 10;
-/// How much h2 keeps for a peer that does not read: a batch, and what is kept free for replies.
+/// How much `h2` buffers for a peer that is not reading: one batch, plus the space reserved for replies.
 const SEND_BUFFER: usize = 2 << 20;
-/// h2 counts 256 bytes less its size for each small DATA frame that waits to be read, and closes the
-/// connection when this is used up. A Go peer sends each message as a frame of its own, so a full stream
-/// window of its smallest messages, of some 20 bytes, has to fit.
+/// The budget for small unread DATA frames. `h2` charges each one 256 bytes minus its size, and closes the
+/// connection when the budget runs out. A Go peer sends each message in its own frame, so the budget must
+/// cover a full stream window of the smallest messages (about 20 bytes each).
 const SMALL_FRAME_BUDGET: usize = 64 << 20;
-/// The headers that a client takes from a server: a status has some kilobytes of text at the most.
+/// The maximum size of the response headers that a client accepts. A status has at most a few kilobytes of
+/// text.
 const MAX_RESPONSE_HEADERS: u32 = 64 << 10;
 
-/// How many calls a gRPC client may cancel before the server has looked at them, as it does when they time out in a stall. More
-/// count as a flood, and end the connection. It is the default of `max_streams`.
+/// How many calls a gRPC client may cancel before the server has seen them, which happens when they time out
+/// during a stall. Exceeding this limit counts as a flood and closes the connection. The value matches the
+/// default `max_streams`.
 const MAX_UNSEEN_RESETS: usize = 1024;
-/// A call that is refused at once may still have data on its way. h2 counts such data as an error of the client, and closes the
-/// connection at the 1,025th, unless it still remembers the stream. So it remembers this many, for this long.
+/// How many reset streams `h2` remembers, each for [`RESET_MEMORY`].
+///
+/// A call that is rejected immediately may still have data in flight. Unless `h2` remembers the stream, it
+/// counts that data as a client error, and closes the connection after 1,024 of these errors.
 const MAX_REMEMBERED_RESETS: usize = 1 << 16;
 const RESET_MEMORY: Duration = Duration::from_secs(4);
-/// h2 expires resets on the real clock, so they must never expire in a simulation. Their number must then be unlimited too.
+/// `h2` expires resets on the real clock, so they must never expire in a simulation. Their number must then
+/// be unlimited too.
 #[cfg(feature = "testing")]
 const SIMULATED_RESET_MEMORY: Duration = Duration::MAX;
 
 /// The settings of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TransportOptions {
-    /// A ping is sent this often, unless the connection is busy.
+    /// How often to ping the peer, unless the connection is busy.
     pub(crate) keepalive_interval: Duration,
-    /// A connection whose peer does not answer a ping for so long is dead.
+    /// How long the peer has to answer a ping before the connection is considered dead.
     pub(crate) keepalive_timeout: Duration,
-    /// The longest message that is accepted, in bytes.
+    /// The maximum size of an incoming message, in bytes.
     pub(crate) max_message_size: usize,
-    /// The largest metadata that is accepted, of a stream and of each message, counted as HTTP/2 counts headers.
+    /// The maximum size of incoming metadata, per stream and per message, measured like an HTTP/2 header
+    /// list.
     pub(crate) max_metadata_size: usize,
-    /// While so many handlers of a stream run, released or not, no more are started.
+    /// The maximum number of running handlers per stream, including those that have released their turn.
     pub(crate) max_concurrent_requests: usize,
-    /// [Lean frames](lean) are offered to the peer.
+    /// Whether to offer [lean frames](lean) to the peer.
     pub(crate) lean_frames: bool,
 }
 
@@ -123,36 +132,41 @@ impl Streams {
         security: &ClientSecurity,
         headers: HeaderMap,
     ) -> Result<Duplex, TransportError> {
-        // Addresses of other networks than TCP need not be authorities, and the server does not look at them.
+        // A non-TCP address may not be a valid URI authority. The server ignores the authority, so a
+        // placeholder works.
         let authority = address.parse().unwrap_or_else(|_| Authority::from_static("localhost"));
         let scheme = if security.is_plain() { "http" } else { "https" };
         let uri = http::Uri::builder().scheme(scheme).authority(authority);
         let uri = uri.path_and_query(wire::NODE_STREAM).build()?;
         let mut request = Request::post(uri).version(Version::HTTP_2).body(())?;
+
         let shared_traffic =
             headers.contains_key(wire::ORDER_KEY).then(|| self.traffic_of_order_keys.clone());
         *request.headers_mut() = headers;
+
         let announced = request.headers_mut();
         headers::prepare(announced)?;
         announced.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         announced.insert(http::header::TE, HeaderValue::from_static("trailers"));
         announced.entry(http::header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
         announced.insert(wire::FEATURES, HeaderValue::from_static(OFFERED_FEATURES));
+
         let (response, sink) = self.requests.send_request(request, false)?;
         let lean = self.socket.stream(sink.stream_id().as_u32());
         Ok(Duplex::opened(sink, response, lean, shared_traffic))
     }
 
-    /// Waits until the last stream is open, which it is not while the server takes no more of them.
+    /// Waits until the most recently requested stream is open. The stream stays pending while the server is
+    /// at its stream limit.
     pub(crate) async fn ready(self) -> Result<(), TransportError> {
         Ok(self.requests.ready().await.map(drop)?)
     }
 }
 
-/// A new connection. It has to be polled for anything to happen.
+/// A new connection, which must be polled to make progress.
 pub(crate) struct Connected {
     pub(crate) streams: Streams,
-    /// Boxed, as it is large and moves through the futures of dialling and running, each of which would have room for it.
+    /// Boxed because it is large, and would otherwise inflate every future that dials or runs the connection.
     pub(crate) connection: Box<ClientConnection>,
     pub(crate) certificates: Option<PeerCertificates>,
 }
@@ -169,6 +183,7 @@ pub(crate) async fn connect(
     let (io, activity) = watch(io, security.is_plain());
     let Secured { io, certificates } = security.secure(io, address, node).await?;
     let (socket, io) = Socket::new(io, Side::Client, options.lean_frames);
+
     let mut builder = h2::client::Builder::new();
     #[cfg(feature = "testing")]
     if crate::probe::observer().is_some() {
@@ -184,9 +199,11 @@ pub(crate) async fn connect(
         .enable_push(false)
         .handshake(io)
         .await?;
+
     let pings = connection.ping_pong().expect("a new connection has its pings");
     let mut keepalive = Keepalive::new(pings, activity, options, Some(policy));
     let traffic_of_order_keys = keepalive.other_traffic.insert(SharedTraffic::default()).clone();
+
     let streams = Streams { requests: requests.clone(), socket: socket.clone(), traffic_of_order_keys };
     let connection = connection::Client::new(connection, requests);
     Ok(Connected { streams, connection: ClientConnection::new(connection, socket, keepalive), certificates })
@@ -194,11 +211,13 @@ pub(crate) async fn connect(
 
 const USER_AGENT: &str = concat!("gorums-rust/", env!("CARGO_PKG_VERSION"));
 
-/// What this end offers in either direction.
+/// The features that this end offers, as a client or as a server.
 const OFFERED_FEATURES: &str = "cancel,end,short,window,retire,credit,backlog";
 
-/// What a server offers to the client behind this hop. Clients of earlier releases take `window` for the size of their own
-/// hop's window, and send no request through a smaller one.
+/// Returns the features that a server offers to the client behind `hop`.
+///
+/// Older clients take the `window` feature to describe their own hop's window, and stop sending requests if
+/// that window is smaller. The feature is therefore omitted unless the hop grants a full window.
 pub(crate) fn offered_features(hop: &Hop) -> HeaderValue {
     let is_direct = hop.has_full_window();
     HeaderValue::from_static(if is_direct {
@@ -208,21 +227,21 @@ pub(crate) fn offered_features(hop: &Hop) -> HeaderValue {
     })
 }
 
-/// Whether a peer's headers announce a feature.
+/// Returns whether a peer's headers announce `feature`.
 pub(crate) fn announces(headers: &HeaderMap, feature: &str) -> bool {
     lists(headers, wire::FEATURES, feature)
 }
 
-/// Whether a header with items that are separated by commas has this item.
+/// Returns whether the comma-separated header `name` contains `item`.
 pub(crate) fn lists(headers: &HeaderMap, name: impl http::header::AsHeaderName, item: &str) -> bool {
     let has_item = |list: &str| list.split(',').any(|listed| listed.trim() == item);
     headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(has_item))
 }
 
-/// Accepts a connection over a byte stream that is secured.
+/// Accepts a connection over a byte stream that has already been secured.
 ///
-/// A server that answers ordinary gRPC clients passes the interval and the timeout of their pings. The client counts as one of
-/// them until [`treat_as_node`](ServerConnection::treat_as_node) is called.
+/// If the server also serves plain gRPC clients, `grpc_keepalive` holds their ping interval and timeout. The
+/// peer is treated as a plain gRPC client until [`treat_as_node`](ServerConnection::treat_as_node) is called.
 pub(crate) async fn accept(
     io: BoxedIo,
     activity: Activity,
@@ -230,8 +249,9 @@ pub(crate) async fn accept(
     options: &TransportOptions,
     grpc_keepalive: Option<(Duration, Duration)>,
 ) -> Result<Box<ServerConnection>, TransportError> {
-    // The windows of all streams may be full of requests that wait, and none must keep another one from receiving.
+    // Waiting requests can fill the window of every stream, and a full stream must not block the others.
     let window = STREAM_WINDOW.saturating_mul(max_streams).clamp(CONNECTION_WINDOW, i32::MAX as u32);
+
     let (mut io, mut builder, mut grpc_client) = (io, h2::server::Builder::new(), None);
     if let Some(times) = grpc_keepalive.filter(|_| cfg!(feature = "grpc")) {
         builder
@@ -246,6 +266,7 @@ pub(crate) async fn accept(
     if crate::probe::observer().is_some() {
         builder.reset_stream_duration(SIMULATED_RESET_MEMORY).max_concurrent_reset_streams(usize::MAX);
     }
+
     let (socket, io) = Socket::new(io, Side::Server { max_streams }, options.lean_frames);
     let mut connection = builder
         .initial_window_size(STREAM_WINDOW)
@@ -257,10 +278,12 @@ pub(crate) async fn accept(
         .max_header_list_size(u32::try_from(options.max_metadata_size).unwrap_or(u32::MAX))
         .handshake(io)
         .await?;
+
     let pings = connection.ping_pong().expect("a new connection has its pings");
     let mut keepalive = Keepalive::new(pings, activity, options, None);
     if let Some((delivery, times)) = grpc_client {
         keepalive.set_peer(times, Some(delivery));
     }
+
     Ok(ServerConnection::new(connection, socket, keepalive))
 }

@@ -1,8 +1,10 @@
-//! Tells whether a connection has shown a sign of life lately, however small.
+//! Tracks whether a connection has shown any sign of life.
 //!
-//! Bytes that were received are one. So are bytes that the transport takes after it had been full: the peer must have
-//! acknowledged some. A ping may wait behind what is being sent, and its answer behind what is being received; both
-//! are no reason to give a slow connection up. Bytes that are taken by buffers with room say nothing.
+//! Received bytes count as activity. So do bytes that the transport accepts after being full, because the
+//! peer must have acknowledged some data. Writes to a buffer that has room prove nothing.
+//!
+//! This keeps slow connections open, where a ping can be stuck behind outgoing data, or its pong behind
+//! incoming data.
 
 use std::io;
 use std::pin::Pin;
@@ -14,12 +16,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::transport::{BoxedIo, Io};
 
-/// Counts the signs of life of a connection.
+/// Counts a connection's signs of life.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Activity(Arc<AtomicU64>);
 
 impl Activity {
-    /// A number that rises with each sign of life.
+    /// Returns a counter that increases with each sign of life.
     pub(crate) fn count(&self) -> u64 {
         self.0.load(Relaxed)
     }
@@ -29,32 +31,32 @@ impl Activity {
     }
 }
 
-/// A byte stream that counts its signs of life, and explains its errors.
+/// A byte stream that records its activity and adds explanations to its read errors.
 struct Watched<T> {
     io: T,
     activity: Activity,
-    /// The transport took nothing when it was last offered something.
+    /// Whether the last write returned `Pending`.
     full: bool,
-    /// Nothing was received yet, and what comes must not be TLS.
+    /// Whether the first byte has yet to arrive, and must be checked for an unexpected TLS record.
     unheard: bool,
     explain: fn(io::Error) -> io::Error,
 }
 
-/// Lets a byte stream count its signs of life. If it is a plain one, a peer that speaks TLS is recognized.
+/// Wraps a byte stream to record its activity. If `plain` is set, reading fails when the peer speaks TLS.
 pub(crate) fn watch(io: BoxedIo, plain: bool) -> (BoxedIo, Activity) {
     let watched = Watched::new(io, plain, |error| error);
     let activity = watched.activity.clone();
     (Box::new(watched), activity)
 }
 
-/// Lets a byte stream explain the errors that it meets when it reads.
+/// Wraps a byte stream so that its read errors are passed through `explain`.
 #[cfg(feature = "_tls")]
 pub(super) fn explained(io: impl Io, explain: fn(io::Error) -> io::Error) -> BoxedIo {
     Box::new(Watched::new(io, false, explain))
 }
 
-/// What TLS starts with, as the beginning of a handshake or as an alert. HTTP/2 starts with neither: a client sends `P`,
-/// a server the length of its settings.
+/// The first byte of a TLS handshake or alert record. HTTP/2 starts with neither: a client sends `P`, and a
+/// server sends the length of its settings.
 const TLS_RECORDS: [u8; 2] = [0x16, 0x15];
 
 impl<T: Io> Watched<T> {
@@ -83,6 +85,7 @@ impl<T: Io> AsyncRead for Watched<T> {
         let polled = Pin::new(&mut self.io).poll_read(cx, buf);
         let received = &buf.filled()[before..];
         self.activity.add(received.len());
+
         if self.unheard
             && let Some(first) = received.first()
         {
@@ -91,6 +94,7 @@ impl<T: Io> AsyncRead for Watched<T> {
                 return Poll::Ready(Err(speaks_tls()));
             }
         }
+
         polled.map_err(self.explain)
     }
 }

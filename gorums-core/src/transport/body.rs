@@ -1,4 +1,4 @@
-//! A node stream whose connection belongs to another HTTP server: the body of a request, and that of its response.
+//! Runs a node stream over a request body and a response body, when a host server owns the connection.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,13 +13,14 @@ use tonic::Status;
 use crate::transport::{MAX_FRAME, STREAM_WINDOW, TransportError};
 use crate::util::sync::Mutex;
 
-/// How much waits for the host to take it. The host has a buffer of its own.
+/// How many bytes may be queued for the host server, which also has its own buffer.
 const SEND_BUFFER: usize = 2 * MAX_FRAME as usize;
 
-/// Reads the body of the request.
+/// Reads the request body.
 ///
-/// The host returns window for all that is read. So reading pauses while the stream keeps a whole window back, which it
-/// does only for a client without [credit for requests](crate::link::flow::requests).
+/// The host server releases flow-control window as soon as data is read. To apply backpressure, reading
+/// pauses while a full window is unreleased. This only happens with clients that do not support [request
+/// credit](crate::link::flow::requests).
 pub(super) struct Reader {
     body: tonic::body::Body,
     unreleased: usize,
@@ -36,8 +37,10 @@ impl Reader {
             self.paused = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose();
         let frame = frame.map_err(|status| TransportError::Host(status.message().to_owned()))?;
+
         // Trailers end the body, too.
         let data = frame.and_then(|frame| frame.into_data().ok());
         self.unreleased += data.as_ref().map_or(0, Bytes::len);
@@ -50,13 +53,13 @@ impl Reader {
     }
 }
 
-/// What is on its way from a [`Writer`] to its [`ResponseBody`].
+/// The frames in transit from a [`Writer`] to its [`ResponseBody`].
 #[derive(Default)]
 struct Pipe {
     frames: VecDeque<Frame<Bytes>>,
     len: usize,
     end: Option<End>,
-    /// The host has dropped the body, because the stream or its connection has ended.
+    /// Whether the host server has dropped the body, because the stream or its connection has ended.
     is_gone: bool,
     writer: Option<Waker>,
     host: Option<Waker>,
@@ -73,12 +76,12 @@ pub(super) fn pipe() -> (Writer, ResponseBody) {
     (Writer(pipe.clone()), ResponseBody(pipe))
 }
 
-/// Writes the body of the response. Dropping it resets a stream that is not finished.
+/// Writes the response body. Dropping the writer resets the stream, unless it has finished.
 pub(super) struct Writer(Arc<Mutex<Pipe>>);
 
 impl Writer {
-    /// How many bytes can be sent, or an error once the stream is gone. Has the task woken when that happens, and when a
-    /// full buffer has room again.
+    /// Returns how many bytes can be sent, or an error if the stream has ended. The task is woken when the
+    /// stream ends, or when a full buffer has room again.
     pub(super) fn room(&self, cx: &Context<'_>) -> Result<usize, TransportError> {
         let mut pipe = self.0.lock();
         if pipe.is_gone {
@@ -105,9 +108,11 @@ impl Writer {
         if pipe.end.is_some() {
             return;
         }
+
         pipe.len += frame.as_ref().map_or(0, len);
         pipe.frames.extend(frame);
         pipe.end = end;
+
         let host = pipe.host.take();
         drop(pipe);
         host.into_iter().for_each(Waker::wake);
@@ -120,7 +125,7 @@ impl Drop for Writer {
     }
 }
 
-/// The body of the response, which the host sends.
+/// The response body, which the host server sends.
 pub(crate) struct ResponseBody(Arc<Mutex<Pipe>>);
 
 impl Body for ResponseBody {
@@ -137,8 +142,10 @@ impl Body for ResponseBody {
                 Some(End::Reset) => Poll::Ready(Some(Err(Status::cancelled("the node stream was given up")))),
             };
         };
+
         let was_full = pipe.len >= SEND_BUFFER;
         pipe.len -= len(&frame);
+
         let writer = pipe.writer.take_if(|_| was_full);
         drop(pipe);
         writer.into_iter().for_each(Waker::wake);

@@ -1,4 +1,4 @@
-//! The identity of a peer, by its certificates.
+//! A peer's identity, as established by its certificates.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::id::NodeId;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::PublicKey;
 
-/// The URI by which a certificate names a node, without the id at its end.
+/// The prefix of the URI that identifies a node in a certificate. The node id follows it.
 const NODE_URI: &str = "gorums://node/";
 
 /// The certificates a peer presented during the handshake. They have been verified against the CA, and the peer has
@@ -46,18 +46,20 @@ impl PeerCertificates {
         Self(Arc::new(Shown { chain, dns_names, uris, node_ids }))
     }
 
-    /// The same certificates, of a node that was identified in another way than by the URIs.
+    /// Returns a copy in which `node` replaces the ids taken from the URIs.
     #[cfg(feature = "_tls")]
     pub(crate) fn identified(&self, node: Option<NodeId>) -> Self {
         Self(Arc::new(Shown { node_ids: node.as_slice().to_vec(), ..Shown::clone(&self.0) }))
     }
 
-    /// A peer that its transport has verified as this node, or as none.
+    /// Creates the identity of a peer that a custom transport has verified. `None` means that the peer is not
+    /// a node.
     pub(crate) fn verified(node: Option<NodeId>) -> Self {
         Self(Arc::new(Shown { node_ids: node.as_slice().to_vec(), ..Shown::default() }))
     }
 
-    /// The peer's own certificate, whose key is pinned for `node`. Its names are left out, as the peer has chosen them itself.
+    /// Returns only the leaf certificate, whose key is pinned for `node`. The names are dropped because the
+    /// peer chose them itself.
     #[cfg(feature = "_tls")]
     pub(crate) fn pinned(&self, node: Option<NodeId>) -> Self {
         let chain = self.0.chain.iter().take(1).cloned().collect();
@@ -75,12 +77,12 @@ impl PeerCertificates {
         self.0.chain.iter().map(Vec::as_slice)
     }
 
-    /// The DNS names in the leaf certificate (subject alternative names).
+    /// Returns the DNS names in the leaf certificate (subject alternative names).
     pub fn dns_names(&self) -> impl ExactSizeIterator<Item = &str> {
         self.0.dns_names.iter().map(String::as_str)
     }
 
-    /// The URIs in the leaf certificate (subject alternative names).
+    /// Returns the URIs in the leaf certificate (subject alternative names).
     pub fn uris(&self) -> impl ExactSizeIterator<Item = &str> {
         self.0.uris.iter().map(String::as_str)
     }
@@ -96,24 +98,24 @@ impl PeerCertificates {
         &self.0.node_ids
     }
 
-    /// Whether the certificate has a SPIFFE ID. This only selects the advice in error messages.
+    /// Returns whether the certificate has a SPIFFE ID. This only selects the advice in error messages.
     pub(crate) fn has_spiffe_id(&self) -> bool {
         self.uris().any(|uri| uri.starts_with("spiffe://"))
     }
 
-    /// Whether the certificate names a node, even if the id is invalid.
+    /// Returns whether the certificate names a node, even if the id is invalid.
     pub(crate) fn is_of_node(&self) -> bool {
         !self.0.node_ids.is_empty() || self.0.uris.iter().any(|uri| node_part(uri).is_some())
     }
 }
 
-/// What follows the prefix of a node's URI.
+/// Strips the node prefix from a URI, ignoring case.
 fn node_part(uri: &str) -> Option<&str> {
     let (prefix, rest) = uri.split_at_checked(NODE_URI.len())?;
     prefix.eq_ignore_ascii_case(NODE_URI).then_some(rest)
 }
 
-/// The node of a URI. Only one spelling is valid: lower case, and the id without leading zeros.
+/// Parses the node id in a URI. Only the canonical form is valid: lowercase, with no leading zeros in the id.
 #[cfg(feature = "_tls")]
 fn named_node(uri: &str) -> Option<NodeId> {
     let id: NodeId = uri.strip_prefix(NODE_URI)?.parse().ok()?;
@@ -121,7 +123,7 @@ fn named_node(uri: &str) -> Option<NodeId> {
 }
 
 impl fmt::Display for PeerCertificates {
-    /// The names, for logs and errors.
+    /// Formats the peer's names for logs and errors.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.uris().chain(self.dns_names()).map(|name| name.escape_debug().to_string());
         let names = names.collect::<Vec<_>>().join(", ");

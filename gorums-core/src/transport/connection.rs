@@ -1,4 +1,4 @@
-//! A connection, from either of its ends: HTTP/2, with the keepalive and the lean frames beside it.
+//! The client and server ends of a connection. Each combines HTTP/2, keepalive and lean frames.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -17,10 +17,10 @@ use crate::util::parts::{Part, Parts};
 pub(crate) type ClientConnection = Connection<Client>;
 pub(crate) type ServerConnection = Connection<h2::server::Connection<BoxedIo, Bytes>>;
 
-/// A stream that a client has opened, what answers it, and its lean frames.
+/// A stream that a client has opened: its request, its response handle and its lean frames.
 pub(crate) type AcceptedStream = (Request<RecvStream>, SendResponse<Bytes>, LeanStream);
 
-/// A connection. It has to be polled for anything to happen on its streams.
+/// A connection, which must be polled for its streams to make progress.
 pub(crate) struct Connection<H> {
     http2: H,
     socket: Socket,
@@ -29,10 +29,11 @@ pub(crate) struct Connection<H> {
     pub(crate) hop: Hop,
 }
 
-/// HTTP/2 of the end that dialled.
+/// The HTTP/2 state of the end that dialled.
 pub(crate) struct Client {
     connection: h2::client::Connection<BoxedIo>,
-    /// `h2` shows a GOAWAY only to whoever wants to open a stream. This handle also keeps the connection open.
+    /// `h2` reports a GOAWAY only through the handle that opens streams. This handle also keeps the
+    /// connection open.
     requests: Option<SendRequest<Bytes>>,
     goes_away: bool,
 }
@@ -53,6 +54,7 @@ impl Client {
     }
 }
 
+// The indices of a connection's parts.
 const KEEPALIVE: usize = 0;
 const SOCKET: usize = 1;
 const HTTP2: usize = 2;
@@ -85,23 +87,24 @@ impl<H> Connection<H> {
 }
 
 impl ClientConnection {
-    /// How long the server took to answer the last ping; `None` before the first answer.
+    /// Returns the round-trip time of the last ping, or `None` before the first pong.
     pub(crate) fn ping(&self) -> Option<Duration> {
         self.keepalive.last_rtt
     }
 
-    /// Ready when the connection has ended, with the reason. `traffic` is that of its first stream.
+    /// Polls until the connection ends, and returns the reason. `traffic` is the main stream's traffic so
+    /// far.
     pub(crate) fn poll_ended(&mut self, traffic: Traffic, cx: &mut Context<'_>) -> Poll<TransportError> {
         self.keepalive.traffic = traffic;
         self.poll(cx, Client::poll).map(|ended| ended.err().unwrap_or(TransportError::Ended))
     }
 
-    /// Whether the peer has asked for a graceful end since the last call.
+    /// Returns whether the peer has requested a graceful shutdown since the last call.
     pub(crate) fn take_go_away(&mut self) -> bool {
         std::mem::take(&mut self.http2.goes_away)
     }
 
-    /// Lets the connection end with its last stream.
+    /// Allows the connection to close once its last stream has ended.
     pub(crate) fn release(&mut self) {
         self.http2.requests = None;
         self.parts.wake(HTTP2);
@@ -109,15 +112,18 @@ impl ClientConnection {
 }
 
 impl ServerConnection {
-    /// The next stream that the client opens; `None` when the connection has ended in good order.
+    /// Polls for the next stream that the client opens. Returns `None` if the connection has closed cleanly.
     pub(crate) fn poll_accept(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<AcceptedStream>, TransportError>> {
         let accepted = ready!(self.poll(cx, |http2, cx| http2.poll_accept(cx).map(Option::transpose)))?;
-        // The next stream may be there already. If another part is due, waking this one does not reach the task.
+
+        // Another stream may already be waiting. Wake the task as well, because waking a part does not do so
+        // if another part is already due.
         self.parts.wake(HTTP2);
         cx.waker().wake_by_ref();
+
         Poll::Ready(Ok(accepted.map(|(request, respond)| {
             let lean = self.socket.stream(respond.stream_id().as_u32());
             (request, respond, lean)
@@ -129,13 +135,14 @@ impl ServerConnection {
         self.parts.set_eager(is_eager);
     }
 
-    /// Pings the client as a gorums peer from now on, and no longer as an ordinary gRPC client.
+    /// Switches from the ping settings for plain gRPC clients to those for gorums peers.
     pub(crate) fn treat_as_node(&mut self, options: &TransportOptions) {
         self.keepalive.set_peer((options.keepalive_interval, options.keepalive_timeout), None);
         self.parts.wake(KEEPALIVE);
     }
 
-    /// Whether replies may still be on their way to a gRPC client whose calls have ended. Ask again later: this starts to find out.
+    /// Returns whether replies may still be in flight to a gRPC client whose calls have ended. If so, sends a
+    /// ping to confirm delivery, so the caller should check again later.
     pub(crate) fn check_delivery(&mut self) -> bool {
         self.parts.wake(KEEPALIVE);
         self.keepalive.check_delivery(self.http2.has_streams())

@@ -1,4 +1,4 @@
-//! How connections to nodes are made.
+//! Connectors, which open byte streams to nodes.
 
 mod lookup;
 
@@ -116,19 +116,22 @@ impl Connector for TcpConnector {
     }
 }
 
-/// Connects to one node over TCP, attempt after attempt.
+/// Connects to one node over TCP, keeping state between attempts.
 #[derive(Default)]
 pub(crate) struct TcpDialler {
     lookup: Lookup,
-    /// The address of the last connection, until it is known whether the node is there.
+    /// The address of the last connection, until the right node is confirmed to be there.
     unconfirmed: Option<SocketAddr>,
-    /// Addresses that took a connection but did not lead to the node, in the order of their failures. They are tried last.
+    /// Addresses that accepted a connection but did not lead to the node, oldest failure first. They are
+    /// tried last.
     suspects: Vec<SocketAddr>,
 }
 
 impl TcpDialler {
-    /// Connects, and lets the kernel notice a dead host as fast as pings do. Servers in other languages may get too few
-    /// pings for that. If this is cancelled, the next attempt continues its look-up of the name.
+    /// Connects, and configures TCP keepalive to detect a dead host as quickly as pings would. Servers in
+    /// other languages may be pinged too rarely to rely on pings alone.
+    ///
+    /// If this future is cancelled, the next attempt resumes its DNS lookup.
     pub(crate) fn connect<'a>(
         &'a mut self,
         address: &'a str,
@@ -140,11 +143,13 @@ impl TcpDialler {
             sort_by_key(&mut addresses, |address| {
                 self.suspects.iter().position(|suspect| suspect == address)
             });
+
             let (connected, stream) = connect_to_any(&addresses, &self.suspects).await?;
             self.suspects.retain(|suspect| *suspect != connected);
             self.unconfirmed = Some(connected);
+
             send_promptly(&stream)?;
-            // The connection works without it too.
+            // TCP keepalive is optional, so a failure to enable it is only logged.
             if let Err(error) =
                 notice_dead_host(&stream, options.keepalive_interval, options.keepalive_timeout)
             {
@@ -167,7 +172,7 @@ impl TcpDialler {
         }
     }
 
-    /// Ends an attempt that has reached its `limit`, and returns its error.
+    /// Ends an attempt that has timed out after `limit`, and returns its error.
     pub(crate) fn timed_out(&mut self, limit: Duration) -> TransportError {
         let error = TransportError::ConnectTimeout(limit);
         match self.lookup.timed_out(limit) {
@@ -177,18 +182,20 @@ impl TcpDialler {
     }
 }
 
-/// How long an address may take before the next one of the same host is tried, too.
+/// How long to wait for one address before also trying the host's next address.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The same if the next address is a suspect: long enough for a far node to win, and within the default connect timeout.
+/// The head start when the next address is a suspect. It is long enough for a distant node to win, but
+/// shorter than the default connect timeout.
 const HEAD_START_OVER_SUSPECT: Duration = Duration::from_secs(1);
 
-/// Connects to whichever address answers first: a host may have some that do not work from here.
+/// Connects to whichever address answers first, since some of a host's addresses may be unreachable.
 async fn connect_to_any(
     addresses: &[SocketAddr],
     suspects: &[SocketAddr],
 ) -> io::Result<(SocketAddr, TcpStream)> {
     let (mut addresses, mut attempts) = (addresses.iter().copied().peekable(), Vec::new());
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+
     loop {
         if let Some(address) = addresses.next() {
             attempts.push((address, boxed(connect_to(address))));
@@ -196,6 +203,7 @@ async fn connect_to_any(
         if attempts.is_empty() {
             return Err(failure);
         }
+
         let is_suspect_next = addresses.peek().is_some_and(|next| suspects.contains(next));
         let head_start = if is_suspect_next { HEAD_START_OVER_SUSPECT } else { HEAD_START };
         let first_to_end = poll_fn(|cx| {
@@ -206,6 +214,7 @@ async fn connect_to_any(
             }
             Poll::Pending
         });
+
         match timeout(head_start, first_to_end).await {
             Ok((address, Ok(stream))) => return Ok((address, stream)),
             Ok((_, Err(error))) => failure = error,
@@ -214,22 +223,25 @@ async fn connect_to_any(
     }
 }
 
-/// Connects without keeping a node on this host from its port. The kernel chooses the local port, and may choose that of a node
-/// which is restarting.
+/// Connects without preventing a node on this host from binding its port. The kernel picks the local port,
+/// and may pick one that belongs to a restarting node.
 async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // A listener may then bind the local port of this connection. On Windows, the option means something else.
+    // `SO_REUSEADDR` lets a listener bind this connection's local port. On Windows, the option has a
+    // different meaning.
     #[cfg(unix)]
     socket.set_reuseaddr(true)?;
     refuse_self_connection(socket.connect(address).await?)
 }
 
-/// If the local port is the one that was dialled, nobody listens there, and TCP has connected the socket to itself.
+/// Rejects a socket that TCP has connected to itself. This happens if nothing is listening on the dialled
+/// port and the kernel picks it as the local port.
 fn refuse_self_connection(stream: TcpStream) -> io::Result<TcpStream> {
     if stream.local_addr()? != stream.peer_addr()? {
         return Ok(stream);
     }
-    // A regular close would keep the port for a minute, in the state TIME_WAIT.
+
+    // A normal close would hold the port in `TIME_WAIT` for a minute.
     SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
     Err(io::Error::new(
         io::ErrorKind::ConnectionRefused,
@@ -237,11 +249,13 @@ fn refuse_self_connection(stream: TcpStream) -> io::Result<TcpStream> {
     ))
 }
 
-/// How much the kernel keeps that it cannot send yet, in bytes. Requests of one order key wait for what others have there.
+/// The maximum number of unsent bytes in the kernel's buffer. Requests for one order key wait behind the data
+/// that other keys have buffered there.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UNSENT: u32 = 256 << 10;
 
-/// Has short messages sent at once, and not behind megabytes in the kernel.
+/// Configures the socket to send short messages immediately, instead of queueing them behind megabytes in the
+/// kernel.
 pub(crate) fn send_promptly(stream: &TcpStream) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT)?;
@@ -251,14 +265,15 @@ pub(crate) fn send_promptly(stream: &TcpStream) -> io::Result<()> {
 /// How many probes a host may leave unanswered before it counts as dead.
 const PROBES: u32 = 3;
 
-/// Makes the kernel give up the connection when its peer has acknowledged nothing for `interval` plus
-/// `timeout`, in whole seconds.
+/// Makes the kernel drop the connection once the peer has acknowledged nothing for `interval` plus `timeout`,
+/// in whole seconds.
 fn notice_dead_host(stream: &TcpStream, interval: Duration, timeout: Duration) -> io::Result<()> {
-    // The range that kernels accept.
+    // Clamp the durations to the range that kernels accept.
     let seconds = |duration: Duration| Duration::from_secs(duration.as_secs().clamp(1, 32_767));
     let (idle, pause) = (seconds(interval), seconds(timeout / PROBES));
     let socket = SockRef::from(stream);
-    // Probes the host while no data is on its way.
+
+    // TCP keepalive probes the host while no data is in flight.
     let keepalive = TcpKeepalive::new().with_time(idle);
     #[cfg(any(
         target_os = "linux",
@@ -269,7 +284,9 @@ fn notice_dead_host(stream: &TcpStream, interval: Duration, timeout: Duration) -
     ))]
     let keepalive = keepalive.with_interval(pause).with_retries(PROBES);
     socket.set_tcp_keepalive(&keepalive)?;
-    // Applies while data is on its way. On other systems, only pings notice that it does not arrive.
+
+    // The user timeout applies while data is in flight. On other systems, only pings detect that data is not
+    // arriving.
     #[cfg(any(target_os = "linux", target_os = "android"))]
     socket.set_tcp_user_timeout(Some(idle + PROBES * pause))?;
     Ok(())
@@ -287,7 +304,9 @@ mod tests {
     async fn an_address_that_works_is_found_behind_others() {
         let live = TcpListener::bind("127.0.0.1:0").unwrap();
         let live = live.local_addr().map(|address| (live, address)).unwrap();
-        // Who does not listen refuses connections. With a full backlog, they wait for ever, as behind a firewall.
+
+        // A socket that is not listening refuses connections. One with a full backlog leaves them hanging,
+        // like a firewall.
         let sockets = [(); 2].map(|()| Socket::new(Domain::IPV4, Type::STREAM, None).unwrap());
         let [refused, silent] = sockets.each_ref().map(|socket| {
             socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -296,10 +315,12 @@ mod tests {
         sockets[1].listen(0).unwrap();
         let connect = || std::net::TcpStream::connect_timeout(&silent, Duration::from_millis(50)).ok();
         let _full: Vec<_> = std::iter::from_fn(connect).collect();
+
         let addresses = [refused, silent, live.1];
         let (_, stream) =
             timeout(Duration::from_secs(2), connect_to_any(&addresses, &[])).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), live.1);
+
         let error = connect_to_any(&[refused], &[]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
@@ -309,7 +330,9 @@ mod tests {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let own = socket.local_addr().unwrap();
+
         let error = refuse_self_connection(socket.connect(own).await.unwrap()).unwrap_err();
+
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         TcpSocket::new_v4().unwrap().bind(own).unwrap();
     }
@@ -320,6 +343,7 @@ mod tests {
         let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let lookup = Lookup::new(move |_| Box::pin(async move { Ok(addresses.to_vec()) }));
         let mut dialler = TcpDialler { lookup, ..TcpDialler::default() };
+
         for (expected, is_node) in [(0, false), (1, false), (2, false), (0, false), (1, true), (1, true)] {
             dialler.connect("node:1", &TransportOptions::default()).await.unwrap();
             assert_eq!(dialler.unconfirmed, Some(addresses[expected]));
@@ -335,6 +359,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let second = Duration::from_secs(1);
+
         for (interval, timeout, expected) in [
             (10 * second, 3 * second, (10, 1, 13)),
             (30 * second, 10 * second, (30, 3, 39)),
@@ -342,6 +367,7 @@ mod tests {
             (Duration::MAX, Duration::MAX, (32_767, 32_767, 4 * 32_767)),
         ] {
             notice_dead_host(&stream, interval, timeout).unwrap();
+
             let socket = SockRef::from(&stream);
             let set = [
                 Some(socket.tcp_keepalive_time().unwrap()),

@@ -1,4 +1,5 @@
-//! One HTTP/2 stream as a duplex of byte batches. Its data travels in [lean frames](super::lean) if both ends use them.
+//! An HTTP/2 stream that carries batches of bytes in both directions. The data travels in [lean
+//! frames](super::lean) if both ends support them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -18,26 +19,28 @@ use crate::transport::status::{read_error, write_status};
 use crate::transport::{Hop, MAX_FRAME, STREAM_WINDOW, SharedTraffic, Traffic, TransportError};
 use crate::wire;
 
-/// `h2` makes a system call for each long frame. Below this length, it costs less to copy pieces into one.
+/// The length from which a piece is sent as its own frame. `h2` makes a system call for each long frame, so
+/// it is cheaper to copy shorter pieces into one.
 const OWN_FRAME: usize = 128 << 10;
 
 /// The two directions of a node stream.
 pub(crate) struct Duplex {
     sink: Sink,
     source: Source,
-    /// Absent once it is known that the peer does not use lean frames.
+    /// `None` once the peer is known not to use lean frames.
     lean: Option<LeanStream>,
-    /// Whether [`poll_end`](Self::poll_end) waits for `h2`, so that nothing but lean frames can have come.
+    /// Whether [`poll_end`](Self::poll_end) is waiting on `h2`, in which case only lean frames can have
+    /// arrived.
     is_end_watched: bool,
     hop: Hop,
-    /// Room that was asked for and not used.
+    /// Send capacity that has been reserved but not used.
     asked: usize,
     max_frame: usize,
-    /// The most credit that the peer has granted.
+    /// The largest credit that the peer has granted so far.
     window: usize,
     has_grown: bool,
     traffic: Traffic,
-    /// Present for the dialled stream of an order key.
+    /// Present if this end dialled the stream for an order key.
     shared_traffic: Option<SharedTraffic>,
     /// Present in a simulation.
     #[cfg(feature = "testing")]
@@ -52,9 +55,9 @@ enum Source {
     Body(body::Reader),
 }
 
-/// What comes from the peer.
+/// An item received from the peer.
 pub(crate) enum Received {
-    /// The peer has answered the request for a stream.
+    /// The response headers with which the peer accepted the stream.
     Headers(HeaderMap),
     Data(Bytes),
 }
@@ -73,7 +76,8 @@ impl Duplex {
         Self::new(Sink::Http2(sink), Source::Open(source), Some(lean))
     }
 
-    /// A stream that another HTTP server has accepted, and the body of its response.
+    /// Wraps a stream that a host server has accepted, and also returns the response body for the host to
+    /// send.
     #[cfg(feature = "_mount")]
     pub(crate) fn mounted(request: tonic::body::Body) -> (Self, ResponseBody) {
         let (writer, response) = body::pipe();
@@ -99,24 +103,27 @@ impl Duplex {
         }
     }
 
-    /// In a simulation, traces the messages of this end of the stream. `name` is the stream's header [`wire::STREAM`].
+    /// Traces the messages at this end of the stream, if a simulation is running. `name` is the value of the
+    /// stream's [`wire::STREAM`] header.
     #[cfg(feature = "testing")]
     pub(crate) fn traced(mut self, name: Option<&http::HeaderValue>, end: crate::id::Initiator) -> Self {
         self.tap = name.and_then(|name| crate::probe::tap(name.as_bytes(), end));
         self
     }
 
-    /// Settles which frames carry the data. To be called when the peer has been heard, before anything is sent.
+    /// Decides whether lean frames or HTTP/2 frames carry the data. Call this after the peer's settings have
+    /// arrived, and before sending anything.
     pub(crate) fn negotiated(&mut self) {
         self.lean.take_if(|lean| !lean.is_used());
     }
 
-    /// What has happened on the stream so far.
+    /// Returns the stream's traffic so far.
     pub(crate) fn traffic(&self) -> Traffic {
         self.traffic
     }
 
-    /// How many bytes can be sent now, if there are more than `above`. Asks for room for up to `wanted`.
+    /// Requests capacity for up to `wanted` bytes, and returns the available capacity once it exceeds
+    /// `above`.
     pub(crate) fn poll_room(
         &mut self,
         cx: &mut Context<'_>,
@@ -131,44 +138,48 @@ impl Duplex {
             }
             return Poll::Ready(Ok(room.min(wanted)));
         }
+
         self.asked = wanted;
         self.sink.poll_room(cx, above, wanted)
     }
 
-    /// The longest frame that should be sent now.
+    /// Returns the current maximum length of an outgoing frame.
     pub(crate) fn max_frame(&self) -> usize {
         self.max_frame
     }
 
-    /// The size of the peer's window, if it has grown since the last call.
+    /// Returns the size of the peer's window, if it has grown since the last call.
     pub(crate) fn take_grown_window(&mut self) -> Option<usize> {
         std::mem::take(&mut self.has_grown).then_some(self.window)
     }
 
-    /// Asks for no more room than has been used.
+    /// Releases any send capacity that was reserved but not used.
     pub(crate) fn give_room_back(&mut self) {
         if std::mem::take(&mut self.asked) > 0 {
             self.sink.give_room_back();
         }
     }
 
-    /// An error once the stream was reset or its connection has ended.
+    /// Returns an error once the stream has been reset or its connection has ended.
     pub(crate) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Result<(), TransportError> {
         self.sink.poll_gone(cx)
     }
 
-    /// Sends bytes for which there is room, at most a [frame](Self::max_frame) of them.
+    /// Sends `pieces`, which must fit in the available capacity and in one [frame](Self::max_frame).
     pub(crate) fn send(&mut self, pieces: &[Bytes]) -> Result<(), TransportError> {
         self.traffic.sent += 1;
         #[cfg(feature = "testing")]
         if let Some(tap) = &mut self.tap {
             tap.sent(pieces);
         }
+
         if let Some(lean) = &self.lean {
             lean.send(pieces);
             return Ok(());
         }
-        // Lean frames lead to a Rust node, which takes any number of pings.
+
+        // Only HTTP/2 frames count towards the ping policy. A peer that uses lean frames is a Rust node,
+        // which does not limit pings.
         self.shared_traffic.iter().for_each(SharedTraffic::record_sent);
         for run in pieces.chunk_by(|first, second| first.len().max(second.len()) < OWN_FRAME) {
             let data = if let [only] = run { only.clone() } else { run.concat().into() };
@@ -178,24 +189,24 @@ impl Duplex {
         Ok(())
     }
 
-    /// Sends the end of this direction: what was sent before still arrives.
+    /// Closes the sending half of the stream. Data that was already sent is still delivered.
     pub(crate) fn finish(&mut self) {
         self.sink.finish(None);
     }
 
-    /// Sends the end of this direction as a gRPC server does, with a status.
+    /// Closes the sending half of the stream with a status in the trailers, as a gRPC server does.
     pub(crate) fn finish_with_status(&mut self, status: &Status) {
         let mut trailers = HeaderMap::new();
         write_status(status, &self.hop, &mut trailers);
         self.sink.finish(Some(trailers));
     }
 
-    /// Frees memory that only past traffic has needed.
+    /// Frees buffer memory that is no longer in use.
     pub(crate) fn trim(&self) {
         self.lean.iter().for_each(LeanStream::trim);
     }
 
-    /// Gives the stream up.
+    /// Aborts the stream.
     pub(crate) fn reset(&mut self) {
         self.sink.reset();
     }
@@ -204,13 +215,15 @@ impl Duplex {
         &self.hop
     }
 
-    /// The headers with which the server accepts the stream; `None` if they were read before.
+    /// Polls for the headers with which the server accepts the stream. Returns `None` if they have already
+    /// been read.
     pub(crate) fn poll_headers(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<HeaderMap>, TransportError>> {
         let Source::AwaitsHeaders(response) = &mut self.source else { return Poll::Ready(Ok(None)) };
         let (head, body) = ready!(Pin::new(response).poll(cx))?.into_parts();
+
         if head.status == http::StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
             let status = Status::out_of_range(
                 "the metadata of the configuration is larger than the server's `max_metadata_size`",
@@ -223,6 +236,7 @@ impl Duplex {
         if let Some(status) = read_error(&head.headers) {
             return Poll::Ready(Err(ended_by(status, &head.headers)));
         }
+
         self.source = Source::Open(body);
         self.traffic.received += 1;
         self.shared_traffic.iter().for_each(SharedTraffic::record_received);
@@ -231,7 +245,7 @@ impl Duplex {
         Poll::Ready(Ok(Some(head.headers)))
     }
 
-    /// Why the server has ended the stream. To be called after its last data.
+    /// Returns the reason why the server ended the stream. Call this after reading the last data.
     pub(crate) fn ending(&mut self, cx: &mut Context<'_>) -> TransportError {
         if let Source::Open(body) = &mut self.source
             && let Poll::Ready(Ok(Some(trailers))) = body.poll_trailers(cx)
@@ -242,11 +256,13 @@ impl Duplex {
         TransportError::Ended
     }
 
-    /// Ready when [`poll_receive`](Self::poll_receive) has to look for the end of a stream with lean frames. Until then, that
-    /// method leaves `h2` alone, which saves a lock and several cache misses for each batch.
+    /// Returns `Ready` when [`poll_receive`](Self::poll_receive) must check for the end of a stream that uses
+    /// lean frames. Until then, `poll_receive` does not poll `h2`, which saves a lock and several cache
+    /// misses per batch.
     pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
         let (Source::Open(body), Some(_)) = (&mut self.source, &self.lean) else { return Poll::Pending };
-        // `h2` reports an end or an error again when it is asked again.
+
+        // `h2` repeats an end of stream or an error on the next poll, so it is safe to discard them here.
         let polled = body.poll_data(cx);
         self.is_end_watched = polled.is_pending();
         polled.map(|next| match next {
@@ -255,7 +271,7 @@ impl Duplex {
         })
     }
 
-    /// What comes next; `None` after the last.
+    /// Polls for the next headers or data. Returns `None` at the end of the stream.
     pub(crate) fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,
@@ -269,7 +285,7 @@ impl Duplex {
                 let data = match lean(cx) {
                     Some(Poll::Ready(data)) => Some(data),
                     _ if self.is_end_watched => return Poll::Pending,
-                    // Lean frames may have come meanwhile, in front of the end of the stream.
+                    // Poll for lean frames again, because some may have arrived just ahead of the end of the stream.
                     _ => match (ready!(body.poll_data(cx)), lean(cx)) {
                         (Some(Ok(data)), Some(_)) if !data.is_empty() => {
                             return Poll::Ready(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into()));
@@ -282,6 +298,7 @@ impl Duplex {
                         (next, _) => next.transpose()?,
                     },
                 };
+
                 self.traffic.received += u64::from(data.is_some());
                 Poll::Ready(Ok(data.map(Received::Data)))
             }
@@ -289,7 +306,7 @@ impl Duplex {
             Source::Body(reader) => {
                 let data = reader.poll_data(cx);
                 if data.is_pending() {
-                    // A reader that has paused would not notice the end.
+                    // A paused reader would not notice that the stream has ended, so check the sink.
                     self.sink.poll_gone(cx)?;
                 }
                 data.map_ok(|data| data.map(Received::Data))
@@ -297,7 +314,7 @@ impl Duplex {
         }
     }
 
-    /// Tells a simulation that so many bytes of messages have arrived.
+    /// Reports to the simulation that `len` bytes of messages have arrived.
     #[cfg(feature = "testing")]
     pub(crate) fn trace_received(&mut self, len: usize) {
         if let Some(tap) = &mut self.tap {
@@ -305,12 +322,13 @@ impl Duplex {
         }
     }
 
-    /// The size of the window that this end grants.
+    /// Returns the size of the window that this end grants.
     pub(crate) fn receive_window(&self) -> usize {
         self.lean.as_ref().and_then(LeanStream::receive_window).unwrap_or(STREAM_WINDOW as usize)
     }
 
-    /// The bytes that have arrived and were not read. `unreleased` bytes were read, and not [released](Self::release).
+    /// Returns the number of bytes that have arrived but have not been read. `unreleased` is the number that
+    /// have been read but not [released](Self::release).
     pub(crate) fn unread(&mut self, unreleased: usize) -> usize {
         match (&self.lean, &mut self.source) {
             (Some(lean), _) => lean.unread(),
@@ -319,11 +337,11 @@ impl Duplex {
         }
     }
 
-    /// The peer may send this many bytes more.
+    /// Returns `bytes` of window to the peer, allowing it to send that much more.
     pub(crate) fn release(&mut self, bytes: usize) {
         match (&self.lean, &mut self.source) {
             (Some(lean), _) => lean.release(bytes),
-            // Fails only if more is released than was received, which the driver's count excludes.
+            // This fails only if more is released than was received, which the driver's accounting prevents.
             (None, Source::Open(body)) => drop(body.flow_control().release_capacity(bytes)),
             #[cfg(feature = "_mount")]
             (None, Source::Body(reader)) => reader.release(bytes),
@@ -332,9 +350,11 @@ impl Duplex {
     }
 }
 
-/// What a status in place of a node stream means. A server of ours marks those that it gives before it takes any request,
-/// and a server that does not know of node streams has none to take. All others may be the end of a stream on which
-/// requests were handled.
+/// Converts a status that the server sent instead of opening the stream into an error.
+///
+/// The status is a refusal if the server cannot have accepted any request. A Rust server marks these statuses
+/// with its features header, and a server without node streams answers `Unimplemented`. Any other status may
+/// be ending a stream on which requests were handled.
 fn ended_by(status: Status, headers: &HeaderMap) -> TransportError {
     let is_refusal = headers.contains_key(wire::FEATURES) || status.code() == Code::Unimplemented;
     TransportError::Status(StreamStatus::new(status, is_refusal))

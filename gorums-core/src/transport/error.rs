@@ -1,4 +1,4 @@
-//! Why a connection or a stream ends, and what follows from that.
+//! The errors that end a connection or a stream, and their classification.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use crate::id::NodeId;
 use crate::util::one_line::OneLine;
 use crate::wire;
 
-/// An address leads to a server that must not be used there.
+/// An address leads to a different server than expected, so the connection must not be used.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct WrongServer(pub(crate) String);
 
-/// Why a connection could not be made, or ended.
+/// The reason why a connection failed or ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransportError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// The stream was to be opened over a connection that could not be made.
+    /// The stream could not be opened because the connection that it shares is down.
     #[error("{0}")]
     Unconnected(Source),
     #[error("no connection within {0:?}")]
@@ -39,7 +39,7 @@ pub(crate) enum TransportError {
     #[cfg(feature = "_mount")]
     #[error("the server in which this one is mounted has ended the stream: {}", OneLine(.0))]
     Host(String),
-    /// The connection of the stream was given up.
+    /// The stream's connection has failed.
     #[error("{0}")]
     Connection(Source),
     #[error("no node accepted the stream within {0:?}; if there is a proxy, is the node behind it up?")]
@@ -52,7 +52,7 @@ pub(crate) enum TransportError {
     NotGorums(http::StatusCode),
     #[error(transparent)]
     Status(StreamStatus),
-    /// This end has shut the peer out.
+    /// This end has revoked the peer's access.
     #[error("{}", OneLine(.0.message()))]
     Revoked(Status),
     #[error(
@@ -81,8 +81,8 @@ pub(crate) enum TransportError {
 }
 
 impl TransportError {
-    /// The cause of the errors of calls. One from the operating system is passed on as it is, so that users can look for
-    /// an [`std::io::Error`] in the chain of causes.
+    /// Converts this error into the source of a call's error. An operating system error is passed on
+    /// unwrapped, so that users can find the [`std::io::Error`] in the source chain.
     pub(crate) fn into_source(self) -> Source {
         match self {
             Self::Io(error) => Arc::new(error),
@@ -92,7 +92,7 @@ impl TransportError {
         }
     }
 
-    /// The same for an error that is still needed: only its text and status are kept.
+    /// Like [`into_source`](Self::into_source), but borrows the error, and keeps only its message or status.
     pub(crate) fn to_source(&self) -> Source {
         match self {
             Self::Status(status) => Arc::new(status.clone()),
@@ -100,12 +100,14 @@ impl TransportError {
         }
     }
 
-    /// The error of a stream whose connection may know more.
+    /// Returns whether this is a generic stream error, for which the connection may have a more specific
+    /// cause.
     pub(crate) fn is_vague(&self) -> bool {
         matches!(self, Self::Http2(_) | Self::Ended)
     }
 
-    /// The peer may have ended the stream because of a request, and would do so again.
+    /// Returns whether a request may have caused the peer to end the stream, in which case resending it would
+    /// fail again.
     pub(crate) fn may_recur(&self) -> bool {
         match self {
             Self::Status(ended) => !ended.is_refusal && ended.status.code() != Code::Unavailable,
@@ -114,17 +116,18 @@ impl TransportError {
         }
     }
 
-    /// The peer has answered with something else than a node stream.
+    /// Returns whether the peer answered with something other than a node stream.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::NotGorums(_) | Self::Status(_))
     }
 
-    /// Whether the node refused the stream because of the caller's credentials.
+    /// Returns whether the node rejected the stream because of the caller's credentials.
     pub(crate) fn rejects_credentials(&self) -> bool {
         matches!(self, Self::Status(ended) if ended.is_refusal && matches!(ended.status.code(), Code::Unauthenticated | Code::PermissionDenied))
     }
 
-    /// Whether `source` is an `Unavailable` status, or a proxy's HTTP status that gRPC maps to that code.
+    /// Returns whether `source` is an `Unavailable` status, or a proxy's HTTP status that gRPC maps to that
+    /// code.
     pub(crate) fn is_unavailable(source: &Source) -> bool {
         use http::StatusCode as Http;
 
@@ -140,7 +143,7 @@ impl TransportError {
         source.downcast_ref::<StreamStatus>().is_some_and(|ended| ended.status.code() == Code::Unavailable)
     }
 
-    /// The peer is certain to have taken no request, although some were sent.
+    /// Returns whether the peer definitely accepted none of the requests that were sent.
     pub(crate) fn took_nothing(&self) -> bool {
         match self {
             Self::NotGorums(status) => is_about_head(*status),
@@ -149,7 +152,7 @@ impl TransportError {
         }
     }
 
-    /// What the client is told when the server ends a stream for this reason.
+    /// Returns the status to send to the client when the server ends a stream with this error.
     pub(crate) fn status(&self) -> Option<Status> {
         match self {
             Self::Frame(error @ wire::FrameError::TooLong { .. }) => {
@@ -164,7 +167,8 @@ impl TransportError {
         }
     }
 
-    /// The peer wants fewer keepalive pings, as a gRPC server with an enforcement policy does.
+    /// Returns whether the peer closed the connection because of too many pings, as a gRPC server with an
+    /// enforcement policy does.
     pub(crate) fn is_too_many_pings(&self) -> bool {
         matches!(self, Self::Http2(error) if error.is_go_away()
             && error.is_remote()
@@ -176,8 +180,8 @@ fn hint(status: http::StatusCode) -> &'static str {
     if status.is_server_error() { "is the node behind the proxy up?" } else { "is it a gorums server?" }
 }
 
-/// Whether an HTTP status says that a request was turned away for its head, which is before its body is handed to anybody.
-/// Others may be a proxy's that has waited for the node in vain.
+/// Returns whether `status` means that a request was rejected based on its headers, before its body was
+/// forwarded. Other statuses may come from a proxy that gave up waiting for the node.
 fn is_about_head(status: http::StatusCode) -> bool {
     use http::StatusCode as Http;
     matches!(

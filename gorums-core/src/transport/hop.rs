@@ -1,6 +1,6 @@
-//! What the first settings of a connection tell about its other end, which may be a proxy.
+//! Identifies the other end of a connection, which may be a proxy, from its first SETTINGS frame.
 //!
-//! Headers travel from end to end. Settings, windows, pings and GOAWAY belong to one hop.
+//! Headers are end-to-end, whereas settings, windows, pings and GOAWAY apply to a single hop.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,10 +11,11 @@ const MAX_CONCURRENT_STREAMS: u16 = 3;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const MAX_FRAME_SIZE: u16 = 5;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
-/// No more settings than these are read.
+/// The maximum number of bytes of settings to read.
 const MAX_LEN: usize = 16 * SETTING.len();
 
-/// The other end of a connection. All answers are false before its first frame, and always for the default.
+/// The other end of a connection. Every check returns `false` until the first frame arrives, and always for a
+/// default `Hop`.
 #[derive(Clone, Default)]
 pub(crate) struct Hop(Option<Arc<OnceLock<Vec<u8>>>>);
 
@@ -31,13 +32,14 @@ impl Hop {
         Some(u32::from_be_bytes(*found?.last_chunk()?))
     }
 
-    /// Whether it is a Rust node itself: no proxy offers lean frames.
+    /// Returns whether the hop is a Rust node. Proxies never offer lean frames.
     pub(crate) fn is_rust_node(&self) -> bool {
         self.settings().is_some_and(|settings| settings.starts_with(&SETTING))
     }
 
-    /// Whether it is a Go node itself: grpc-go states the default frame size, and unlike proxies, it does not limit streams.
-    /// Neither does tonic, but it always states a window and a limit for headers.
+    /// Returns whether the hop is a Go node. grpc-go sends the default frame size explicitly and, unlike
+    /// proxies, does not limit streams. tonic does not limit them either, but always sends a window size and
+    /// a header limit.
     pub(crate) fn is_go_node(&self) -> bool {
         let states = |id| self.setting(id).is_some();
         self.setting(MAX_FRAME_SIZE) == Some(16_384)
@@ -45,7 +47,7 @@ impl Hop {
             && !(states(INITIAL_WINDOW_SIZE) && states(MAX_HEADER_LIST_SIZE))
     }
 
-    /// Whether it grants each stream the window that Rust nodes do.
+    /// Returns whether the hop grants each stream the same window as a Rust node.
     pub(crate) fn has_full_window(&self) -> bool {
         self.setting(INITIAL_WINDOW_SIZE) == Some(STREAM_WINDOW)
     }
@@ -55,12 +57,12 @@ impl Hop {
 pub(super) struct HopReader {
     settings: Arc<OnceLock<Vec<u8>>>,
     preface: usize,
-    /// The bytes so far; `None` once the settings are known.
+    /// The bytes received so far, or `None` once the settings are known.
     received: Option<Vec<u8>>,
 }
 
 impl HopReader {
-    /// For a connection whose first frame follows a preface of this length.
+    /// Creates a reader for a connection whose first frame follows a preface of `preface` bytes.
     pub(super) fn new(preface: usize) -> Self {
         Self { settings: Arc::default(), preface, received: Some(Vec::new()) }
     }
@@ -69,11 +71,12 @@ impl HopReader {
         Hop(Some(self.settings.clone()))
     }
 
-    /// Looks at the next bytes of the connection.
+    /// Inspects the next bytes received on the connection.
     #[inline]
     pub(super) fn read(&mut self, bytes: &[u8]) {
         let Some(received) = &mut self.received else { return };
         received.extend_from_slice(&bytes[..bytes.len().min(self.preface + HEAD + MAX_LEN)]);
+
         let frame = received.get(self.preface..).unwrap_or_default();
         if let Some(settings) =
             Head::parse(frame).and_then(|head| frame.get(HEAD..HEAD + head.len.min(MAX_LEN)))

@@ -88,6 +88,7 @@ impl Keepalive {
     pub(super) fn check_delivery(&mut self, has_unwritten: bool) -> bool {
         let is_pending = |delivery: &Delivery| has_unwritten || !delivery.longest_time().is_zero();
         let is_delivering = self.delivery.as_ref().is_some_and(is_pending);
+
         if is_delivering && self.ping_sent_at.is_none() {
             self.activity_count = self.activity.count();
             self.timer.set(sleep(Duration::ZERO));
@@ -104,14 +105,17 @@ impl Keepalive {
                 if let Err(error) = pong {
                     return Poll::Ready(error.into());
                 }
+
                 self.ping_sent_at = None;
                 self.delivery.iter_mut().for_each(Delivery::record_pong);
                 self.last_rtt = Some(ping_sent_at.elapsed());
                 self.timer.set(sleep(self.interval / CHECKS_PER_INTERVAL * (CHECKS_PER_INTERVAL - 1)));
             }
+
             if self.timer.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
+
             let activity_count = self.activity.count();
             let has_new_activity = mem::replace(&mut self.activity_count, activity_count) != activity_count;
             if self.ping_sent_at.is_some() {
@@ -132,6 +136,7 @@ impl Keepalive {
                 self.ping_sent_at = Some(Instant::now());
                 self.delivery.iter_mut().for_each(Delivery::record_ping);
             }
+
             let delivery_time = self.delivery.as_ref().map_or(Duration::ZERO, Delivery::longest_time);
             self.timer.set(sleep(self.timeout.saturating_add(delivery_time)));
         }

@@ -1,9 +1,9 @@
 //! Lean frames: between two Rust nodes, the data of node streams bypasses the `h2` crate.
 //!
-//! A [`Socket`] sits between `h2` and the byte stream. Each end announces lean frames in its first settings. If both have,
-//! the socket reads and writes the data of node streams itself, in [frames](frame) that extend HTTP/2, and `h2` gets the rest:
-//! headers, ends of streams, pings, and gRPC calls. Otherwise, `h2` gets everything. `docs/design.md` has the
-//! reasons and the format.
+//! A [`Socket`] sits between `h2` and the byte stream. Each end announces lean frames in its first SETTINGS
+//! frame. If both do, the socket itself reads and writes the data of node streams, using HTTP/2 extension
+//! [frames](frame). `h2` handles the rest: headers, end-of-stream markers, pings and gRPC calls. If either
+//! end does not, `h2` handles everything. See `docs/design.md` for the rationale and the format.
 
 pub(super) mod frame;
 #[cfg(test)]
@@ -36,29 +36,30 @@ pub(super) enum Side {
 pub(super) struct Socket(Arc<Mutex<State>>);
 
 impl Socket {
-    /// Returns the socket, and the byte stream for `h2`. Dropping that one closes the socket.
+    /// Returns the socket and the byte stream for `h2`. Dropping the byte stream closes the socket.
     pub(super) fn new(io: BoxedIo, side: Side, offers: bool) -> (Self, BoxedIo) {
         let socket = Self(Arc::new(Mutex::new(State::new(io, side, offers))));
         (socket.clone(), Box::new(Http2Io(socket)))
     }
 
-    /// Reads and writes lean frames, if they are in use. `h2` reports the errors.
+    /// Reads and writes lean frames, if they are in use. Errors are reported through `h2`.
     pub(super) fn poll(&self, cx: &mut Context<'_>) {
         self.with(|state| state.poll(cx));
     }
 
-    /// The other end of the connection.
+    /// Returns the other end of the connection.
     pub(super) fn hop(&self) -> Hop {
         self.0.lock().hop_reader.hop()
     }
 
-    /// A ping has taken this long.
+    /// Records the round-trip time of a ping.
     pub(super) fn pinged(&self, time: Duration) {
         let mut state = self.0.lock();
         state.round_trip = Some(state.round_trip.map_or(time, |shortest| shortest.min(time)));
     }
 
-    /// The lean frames of a stream of HTTP/2. A server calls this for each stream that it accepts, in their order.
+    /// Opens the lean side of an HTTP/2 stream. A server must call this for each stream, in the order in
+    /// which it accepts them.
     pub(super) fn stream(&self, id: u32) -> LeanStream {
         self.with(|state| state.open(id));
         LeanStream { socket: self.clone(), id }
@@ -81,14 +82,14 @@ fn unlock_and_wake(mut state: MutexGuard<'_, State>) {
     woken.into_iter().for_each(Waker::wake);
 }
 
-/// The data of one node stream.
+/// A handle for sending and receiving one node stream's data in lean frames.
 pub(crate) struct LeanStream {
     pub(super) socket: Socket,
     id: u32,
 }
 
 impl LeanStream {
-    /// Whether both ends use lean frames. Known once anything has come from the peer.
+    /// Returns whether both ends use lean frames. This is known once the peer's first frame has arrived.
     pub(super) fn is_used(&self) -> bool {
         self.socket.0.lock().is_lean()
     }
@@ -97,33 +98,34 @@ impl LeanStream {
         self.socket.with(|state| state.poll_receive(self.id, cx))
     }
 
-    /// The size of the window that this end grants, while the stream is open.
+    /// Returns the size of the window that this end grants, or `None` if the stream is closed.
     pub(super) fn receive_window(&self) -> Option<usize> {
         self.socket.0.lock().streams.get(self.id).map(|stream| stream.size.bytes())
     }
 
-    /// The bytes that have arrived and were not read.
+    /// Returns the number of bytes that have arrived but have not been read.
     pub(super) fn unread(&self) -> usize {
         let state = self.socket.0.lock();
         state.streams.get(self.id).map_or(0, |stream| stream.received.iter().map(BytesMut::len).sum())
     }
 
-    /// Frees the spare memory of the connection.
+    /// Frees the connection's unused buffer memory.
     pub(super) fn trim(&self) {
         self.socket.with(State::trim);
     }
 
-    /// The peer may send this many bytes more.
+    /// Returns `bytes` of window to the peer, allowing it to send that much more.
     pub(super) fn release(&self, bytes: usize) {
         self.socket.with(|state| state.release(self.id, bytes));
     }
 
-    /// How many bytes the peer takes, if these are more than `above`, and a frame can be sent; and the length of a frame.
+    /// Polls until a frame can be sent and the stream's credit exceeds `above`. Returns the credit and the
+    /// maximum frame length.
     pub(super) fn poll_room(&self, above: usize, cx: &mut Context<'_>) -> Poll<(usize, usize)> {
         self.socket.with(|state| state.poll_room(self.id, above, cx))
     }
 
-    /// Sends these pieces as one frame, for which there is room.
+    /// Sends `pieces` as one frame. The caller must have checked that there is room.
     pub(super) fn send(&self, pieces: &[impl AsRef<[u8]>]) {
         self.socket.with(|state| state.send(self.id, pieces));
     }

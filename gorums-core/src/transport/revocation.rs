@@ -1,16 +1,16 @@
-//! Tells streams that their peer is no longer welcome.
+//! Notifies streams that their peer's access has been revoked.
 
 use std::sync::Arc;
 
 use tokio::sync::SetOnce;
 use tonic::Status;
 
-/// A signal that is given at most once, with the reason for the peer. Clones share it.
+/// A one-shot signal that carries the status to send to the peer. Clones share the signal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Revocation(Arc<SetOnce<Status>>);
 
 impl Revocation {
-    /// Gives the signal. The first reason counts.
+    /// Fires the signal. Only the first reason is kept.
     pub(crate) fn revoke(&self, reason: Status) {
         let _ = self.0.set(reason);
     }
@@ -19,7 +19,7 @@ impl Revocation {
         self.0.initialized()
     }
 
-    /// Whether a clone of this signal exists.
+    /// Returns whether a clone of this signal exists.
     #[cfg(feature = "_tls")]
     pub(crate) fn is_shared(&self) -> bool {
         Arc::strong_count(&self.0) > 1

@@ -1,9 +1,9 @@
-//! How the byte streams below HTTP/2 are secured: not at all, or with TLS.
+//! Security for the byte streams under HTTP/2: either plaintext or TLS.
 
 use crate::id::NodeId;
 use crate::transport::{BoxedIo, PeerCertificates, Revocation, TransportError};
 
-/// The pinned keys, of which there are none without TLS.
+/// The pinned keys. Without TLS, this type is uninhabited.
 #[cfg(feature = "_tls")]
 pub(crate) type Pins = crate::transport::tls::PinnedKeys;
 #[cfg(not(feature = "_tls"))]
@@ -33,7 +33,7 @@ pub(crate) struct Secured {
     pub(crate) certificates: Option<PeerCertificates>,
 }
 
-/// Why a byte stream could not be secured, and what is left of it.
+/// The error from a failed handshake, along with the underlying byte stream.
 pub(crate) struct Unsecured {
     pub(crate) error: TransportError,
     #[cfg_attr(not(feature = "_tls"), allow(dead_code))]
@@ -53,7 +53,8 @@ impl ClientSecurity {
         }
     }
 
-    /// With pinned keys, checks that a server's key is still that of its node, and returns the signal for when it is not.
+    /// If keys are pinned, checks that the server's key is still pinned for `node`, and returns a signal that
+    /// fires when the key is revoked.
     #[cfg_attr(
         not(feature = "_tls"),
         allow(unused_variables, clippy::unused_self, clippy::unnecessary_wraps)
@@ -102,7 +103,7 @@ impl ServerSecurity {
         }
     }
 
-    /// The server's own key, if it pins keys.
+    /// Returns the server's own key, if the server uses pinned keys.
     #[cfg(feature = "_tls")]
     pub(crate) fn pinned_key(&self) -> Option<&crate::transport::tls::PublicKey> {
         match self {

@@ -1,4 +1,4 @@
-//! The direction of a node stream that this end writes.
+//! The sending half of a node stream.
 
 use std::task::{Context, Poll, ready};
 
@@ -10,13 +10,14 @@ use crate::transport::TransportError;
 
 pub(super) enum Sink {
     Http2(SendStream<Bytes>),
-    /// The response of a server that is mounted in another one.
+    /// The response body of a server that is mounted in a host server.
     #[cfg(feature = "_mount")]
     Body(super::body::Writer),
 }
 
 impl Sink {
-    /// How many bytes can be sent now, if there are more than `above`. Asks for room for up to `wanted`.
+    /// Requests capacity for up to `wanted` bytes, and returns the available capacity once it exceeds
+    /// `above`.
     pub(super) fn poll_room(
         &mut self,
         cx: &mut Context<'_>,
@@ -32,7 +33,7 @@ impl Sink {
                 }
                 ready!(sink.poll_capacity(cx)).ok_or(TransportError::Ended)??;
             },
-            // Requests leave no part of this room to replies, so `above` is 0.
+            // A mounted stream reserves no capacity for replies, so `above` is always 0.
             #[cfg(feature = "_mount")]
             Self::Body(writer) => match writer.room(cx)? {
                 0 => Poll::Pending,
@@ -49,7 +50,7 @@ impl Sink {
         }
     }
 
-    /// An error once the stream was reset or its connection has ended.
+    /// Returns an error once the stream has been reset or its connection has ended.
     pub(super) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Result<(), TransportError> {
         match self {
             Self::Http2(sink) => match sink.poll_reset(cx)? {
@@ -70,7 +71,8 @@ impl Sink {
         Ok(())
     }
 
-    /// Ends this direction, unless the stream is gone already. What was sent before still arrives.
+    /// Closes the sending half, unless the stream has already ended. Data that was already sent is still
+    /// delivered.
     pub(super) fn finish(&mut self, trailers: Option<HeaderMap>) {
         match (self, trailers) {
             (Self::Http2(sink), Some(trailers)) => drop(sink.send_trailers(trailers)),

@@ -1,7 +1,8 @@
-//! TLS between the nodes, with rustls: version 1.3 only, with the algorithms of ring or of the program's provider.
+//! TLS between nodes, using rustls. Only TLS 1.3 is supported, with ring or the application's crypto
+//! provider.
 //!
-//! Sessions are not resumed, so that each connection verifies the certificates in full. Otherwise a certificate
-//! that was replaced or has expired would live on in tickets.
+//! Sessions are never resumed, so every connection fully verifies the certificates. Otherwise, a session
+//! ticket could keep a replaced or expired certificate usable.
 
 mod client;
 mod der;
@@ -35,17 +36,17 @@ pub use self::server::ServerTls;
 use crate::id::NodeId;
 use crate::transport::PeerCertificates;
 
-/// The user's function that tells which node has shown these certificates.
+/// A user-supplied function that maps a peer's certificates to its node id.
 type Identify = Arc<dyn Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync>;
 
-/// The protocol inside TLS. Required, so that a connection cannot be led to another service with the same
-/// certificate.
+/// The application protocol inside TLS. It is required, so that a connection cannot be redirected to another
+/// service that uses the same certificate.
 const ALPN: &[u8] = b"h2";
 const VERSIONS: &[&SupportedProtocolVersion] = &[&version::TLS13];
 const NEEDS_TLS13: &str = "the provider of rustls has to support TLS 1.3";
 
-/// The cryptography for the feature `tls`: ring. If another crate of the program has turned on `tls-no-provider`, a provider
-/// that the program has installed comes first.
+/// Returns the crypto provider for the `tls` feature, which is ring. If another crate in the application has
+/// enabled `tls-no-provider`, an installed provider takes precedence.
 #[cfg(feature = "tls")]
 #[allow(
     deprecated,
@@ -56,15 +57,15 @@ fn provider() -> Arc<CryptoProvider> {
     installed.cloned().unwrap_or_else(|| Arc::new(tokio_rustls::rustls::crypto::ring::default_provider()))
 }
 
-/// The default provider of the process. Only the builders of rustls can derive it from that crate's features. If there is
-/// none, they panic and say how to install one.
+/// Returns the process-wide default provider. Only the rustls builders can derive it from the features of
+/// rustls. If there is no provider, they panic with instructions for installing one.
 #[cfg(not(feature = "tls"))]
 #[allow(deprecated, reason = "the builder that newer versions recommend has to be given a provider")]
 fn provider() -> Arc<CryptoProvider> {
     tokio_rustls::rustls::ClientConfig::builder().crypto_provider().clone()
 }
 
-/// What a verified chain, the peer's own certificate first, says about the peer.
+/// Extracts the peer's identity from a verified certificate chain, which must be ordered leaf first.
 pub(crate) fn shown(chain: &[CertificateDer<'_>]) -> PeerCertificates {
     let leaf = chain.first().and_then(|leaf| webpki::EndEntityCert::try_from(leaf).ok());
     let dns_names = leaf.iter().flat_map(|leaf| leaf.valid_dns_names()).map(str::to_owned).collect();

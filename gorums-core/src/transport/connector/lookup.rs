@@ -1,4 +1,4 @@
-//! The look-up of a node's name, which may take longer than an attempt to connect.
+//! DNS lookups for a node's name, which may outlast a connection attempt.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,10 +9,11 @@ use sync_wrapper::SyncWrapper;
 use tokio::net::lookup_host;
 use tokio::time::Instant;
 
-/// Once it has been polled, it makes progress by itself, as the system's resolver does on its thread.
+/// A pending lookup. After the first poll it makes progress in the background, as the system resolver does on
+/// its own thread.
 type Answer = BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
-/// Resolves one name for each attempt to connect. An attempt that runs out of time leaves its look-up to the next one.
+/// Resolves a name for each connection attempt. If an attempt times out, the next one takes over its lookup.
 pub(super) struct Lookup {
     resolver: Box<dyn Fn(String) -> Answer + Send + Sync>,
     state: State,
@@ -25,12 +26,12 @@ enum State {
         since: Instant,
         answer: SyncWrapper<Answer>,
     },
-    /// The current attempt has waited this long for its addresses.
+    /// The current attempt has its addresses, after waiting `waited` for them.
     Answered {
         addresses: Vec<SocketAddr>,
         waited: Duration,
     },
-    /// The addresses came too late for the last attempt.
+    /// The addresses arrived too late for the last attempt, and are kept for the next one.
     Kept(Vec<SocketAddr>),
 }
 
@@ -45,7 +46,7 @@ impl Lookup {
         Self { resolver: Box::new(resolver), state: State::Idle }
     }
 
-    /// The addresses for an attempt. Cancel-safe: the next call continues the look-up.
+    /// Returns the addresses for an attempt. Cancel safe: the next call resumes the lookup.
     pub(super) async fn resolve(&mut self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let since = Instant::now();
         let answer = loop {
@@ -58,6 +59,7 @@ impl Lookup {
                 }
             }
         };
+
         self.state = match &answer {
             Ok(addresses) => State::Answered { addresses: addresses.clone(), waited: since.elapsed() },
             Err(_) => State::Idle,
@@ -67,7 +69,8 @@ impl Lookup {
         })
     }
 
-    /// Ends an attempt that has reached its `limit`. Returns the look-up's part in that, if it has one.
+    /// Ends an attempt that has timed out after `limit`. Returns an explanation if the lookup contributed to
+    /// the timeout.
     pub(super) fn timed_out(&mut self, limit: Duration) -> Option<String> {
         match &mut self.state {
             State::Running { name, since, .. } => Some(format!(
@@ -95,7 +98,8 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(2);
 
-    /// The port of each answer is the number of its look-up.
+    /// Creates a resolver that answers after `millis`. The port in each answer is the lookup's sequence
+    /// number.
     fn answering_after(millis: u64) -> Lookup {
         let count = AtomicU16::new(1);
         Lookup::new(move |_| {
@@ -104,7 +108,8 @@ mod tests {
         })
     }
 
-    /// An attempt whose handshake takes so long. Returns the port, or what the look-up says to the timeout.
+    /// Makes an attempt whose handshake takes `millis`. Returns the port, or the lookup's explanation for the
+    /// timeout.
     async fn attempt(lookup: &mut Lookup, millis: u64) -> Result<u16, Option<String>> {
         let connect = async {
             let addresses = lookup.resolve("node:1").await.unwrap();
@@ -125,6 +130,7 @@ mod tests {
                 }
                 assert!(start.elapsed() < Duration::from_millis(millis) + LIMIT, "{millis} ms");
             };
+
             assert_eq!(port, 1, "{millis} ms");
         }
     }
@@ -145,6 +151,7 @@ mod tests {
         assert_eq!(attempt(&mut fast, 0).await, Ok(1));
         assert_eq!(attempt(&mut fast, 9000).await, Err(None));
         assert_eq!(attempt(&mut fast, 0).await, Ok(3));
+
         let mut slow = answering_after(1500);
         assert!(attempt(&mut slow, 9000).await.unwrap_err().is_some());
         assert_eq!(attempt(&mut slow, 9000).await, Err(None));

@@ -1,7 +1,8 @@
-//! Estimates how long the bytes that a connection has written may still be on their way.
+//! Estimates how long the bytes written to a connection may still be in flight.
 //!
-//! Once the kernel has taken bytes, nothing shows that they move, and a ping waits behind them. gorums clients ping their
-//! servers, which is a sign of life, but gRPC clients do not. So their pings get time for the bytes that are ahead.
+//! Once the kernel has accepted data, its progress is invisible, and a ping queues behind it. gorums clients
+//! ping their servers, which shows that they are alive, but plain gRPC clients do not. The ping timeout for
+//! gRPC clients is therefore extended to cover the data ahead of the ping.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,16 +12,18 @@ use tokio_util::io::InspectWriter;
 
 use crate::transport::BoxedIo;
 
-/// The slowest link that is waited for, in bytes per second. It is that of a modem.
+/// The slowest supported link, in bytes per second. This is about the speed of a modem.
 const MIN_RATE: u64 = 4 << 10;
-/// The most bytes that are waited for: twice what the kernel keeps unsent. Beyond these, the progress of writes is a sign of life.
+/// The most bytes to allow time for: twice the kernel's limit on unsent data. With more data than that, the
+/// progress of writes shows that the peer is alive.
 const MAX_BUFFERED: u64 = 512 << 10;
 
 #[derive(Default)]
 pub(in crate::transport) struct Delivery {
     written: Arc<AtomicU64>,
-    /// The bytes that were written before the last ping, and before the last one that was answered.
+    /// The number of bytes written before the last ping.
     before_ping: u64,
+    /// The number of bytes written before the last ping that was answered.
     confirmed: u64,
 }
 
@@ -40,7 +43,7 @@ impl Delivery {
         self.confirmed = self.before_ping;
     }
 
-    /// The time that the unconfirmed bytes take on the slowest link, in whole seconds.
+    /// Returns how long the unconfirmed bytes would take on the slowest link, in whole seconds.
     pub(super) fn longest_time(&self) -> Duration {
         Duration::from_secs((self.written.load(Relaxed) - self.confirmed).min(MAX_BUFFERED) / MIN_RATE)
     }

@@ -1,38 +1,42 @@
-//! How often a server may be pinged.
+//! Limits how often a server is pinged.
 //!
-//! Servers of gRPC end the connections of clients that ping too often ("gRPC Proposal A8: Client-side Keepalive"). Unless they
-//! are told otherwise, they have a strike for each ping that comes within five minutes of the one before, forget all strikes
-//! when they send something, and bear two. Servers of ours take any number of pings, and announce themselves with their first
-//! headers. A Go server announces nothing, and sends its headers only with its first message.
+//! gRPC servers disconnect clients that ping too often ("gRPC Proposal A8: Client-side Keepalive"). By
+//! default, they count a strike for each ping within five minutes of the previous one, tolerate two strikes,
+//! and reset the count whenever they send something.
+//!
+//! Rust servers accept any number of pings, and identify themselves in their first headers. A Go server does
+//! not identify itself, and sends its headers only with its first message.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Five minutes, and some for pings that are held up on their way.
+/// gRPC's minimum of five minutes between pings, plus a margin for pings that are delayed in transit.
 const MIN_TIME: Duration = Duration::from_secs(310);
 
 /// The activity on a stream, or on all streams of a connection, which decides whether a ping is allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traffic {
-    /// The peer has announced that it is one of ours.
+    /// Whether the peer has identified itself as a Rust node.
     pub(crate) announced: bool,
-    /// No proxy is in between, so the peer itself gets the pings.
+    /// Whether there is no proxy in between, so that pings reach the peer itself.
     pub(crate) is_direct: bool,
-    /// How often something was sent, and received.
+    /// The number of sends so far.
     pub(crate) sent: u64,
+    /// The number of receives so far.
     pub(crate) received: u64,
 }
 
-/// Decides whether a server may be pinged, so that it has one strike at the most, or two if a ping and a message cross.
+/// Decides whether a server may be pinged. The client incurs at most one strike, or two if a ping and a
+/// message cross in transit.
 #[derive(Clone, Debug)]
 pub(crate) struct PingPolicy {
-    /// Pings that are so far apart are no strikes.
+    /// The minimum time between pings that avoids a strike.
     min_time: Duration,
-    /// Peers that have announced themselves are pinged as often as is wanted, even through a proxy.
+    /// Whether a peer that has identified itself may be pinged freely, even through a proxy.
     trusts: bool,
     last: Option<Instant>,
-    /// What had happened when the last ping was sent.
+    /// The traffic at the time of the last ping.
     traffic: Traffic,
     has_strike: bool,
 }
@@ -44,15 +48,15 @@ impl Default for PingPolicy {
 }
 
 impl PingPolicy {
-    /// For the next connection to a server that has ended one because of too many pings. It is another one than usual, or
-    /// there is a proxy in front of it.
+    /// Backs off after a server has closed a connection because of too many pings. Either the server has a
+    /// stricter policy than usual, or a proxy is in front of it.
     pub(crate) fn complained(&mut self) {
         self.min_time = self.min_time.saturating_mul(2);
         self.trusts = false;
     }
 
-    /// Whether a ping may be sent now, which is then done. One that may count as a strike is kept for when the peer was sent
-    /// something and has said nothing since.
+    /// Returns whether a ping may be sent now, and if so, records it as sent. A ping that risks a strike is
+    /// allowed only if the peer has not responded to data that was sent to it.
     pub(crate) fn allows(&mut self, now: Instant, traffic: Traffic) -> bool {
         let heard = traffic.received > self.traffic.received;
         let asked = traffic.sent > self.traffic.sent;
@@ -61,6 +65,7 @@ impl PingPolicy {
             || traffic.announced && (self.trusts || traffic.is_direct)
             || self.last.is_none_or(|last| now.duration_since(last) >= self.min_time);
         let allowed = is_free || asked && !self.has_strike;
+
         if allowed {
             self.has_strike |= !is_free;
             (self.last, self.traffic) = (Some(now), traffic);
@@ -77,7 +82,7 @@ mod tests {
         Traffic { announced: false, is_direct: false, sent, received }
     }
 
-    /// Asks every ten seconds, and gives the seconds at which a ping was sent.
+    /// Tries to ping every ten seconds, and returns the times, in seconds, at which a ping was allowed.
     fn pings(policy: &mut PingPolicy, until: u64, traffic: impl Fn(u64) -> Traffic) -> Vec<u64> {
         let start = Instant::now();
         let ticks = (0..=until).step_by(10);
@@ -99,6 +104,7 @@ mod tests {
     fn what_was_sent_and_not_answered_is_worth_one() {
         let requests = |at| traffic(at / 100, 0);
         assert_eq!(pings(&mut PingPolicy::default(), 800, requests), [0, 100, 410, 720]);
+
         let answered = |at| traffic(at / 100, at / 400);
         assert_eq!(pings(&mut PingPolicy::default(), 800, answered), [0, 100, 400, 500, 800]);
     }
@@ -108,12 +114,13 @@ mod tests {
         let ours = |at| Traffic { announced: at >= 20, ..Traffic::default() };
         let mut policy = PingPolicy::default();
         assert_eq!(pings(&mut policy, 50, ours), [0, 20, 30, 40, 50]);
+
         let mut policy = PingPolicy::default();
         policy.complained();
         assert_eq!(pings(&mut policy, 700, ours), [0, 620]);
     }
 
-    /// G12: it was a proxy or another server that complained.
+    /// G12: Rust servers do not limit pings, so the complaint must have come from a proxy or another server.
     #[test]
     fn a_past_complaint_does_not_apply_to_a_direct_connection_to_a_server_of_ours() {
         let mut policy = PingPolicy::default();

@@ -1,11 +1,13 @@
-//! The traffic of the streams of order keys. They run in tasks of their own, but a server's policy for pings concerns the whole connection.
+//! Traffic counters for the streams of order keys. These streams run in their own tasks, but a server's ping
+//! policy applies to the whole connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::policy::Traffic;
 
-/// How often something was sent and received on the streams of a connection other than its main one. Clones share the counts.
+/// Counts the sends and receives on all of a connection's streams except the main one. Clones share the
+/// counts.
 #[derive(Clone, Default)]
 pub(crate) struct SharedTraffic(Arc<Counts>);
 
@@ -24,7 +26,7 @@ impl SharedTraffic {
         self.0.received.fetch_add(1, Relaxed);
     }
 
-    /// The traffic of the whole connection, given that of its main stream.
+    /// Returns the traffic of the whole connection, given the main stream's traffic.
     pub(super) fn added_to(&self, main: Traffic) -> Traffic {
         let (sent, received) = (self.0.sent.load(Relaxed), self.0.received.load(Relaxed));
         Traffic { sent: main.sent + sent, received: main.received + received, ..main }

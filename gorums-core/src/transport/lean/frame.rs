@@ -1,35 +1,37 @@
-//! The bytes of lean frames. Pure.
+//! The wire format of lean frames. This module does no I/O.
 //!
-//! They extend HTTP/2 (RFC 9113, section 5.5) by a setting and two types of frames. Other peers ignore the setting, and
-//! proxies do not pass it on.
+//! Lean frames extend HTTP/2 (RFC 9113, section 5.5) with one setting and two frame types. Other peers ignore
+//! the setting, and proxies do not forward it.
 
-/// The length of what a client of HTTP/2 sends in front of its first frame.
+/// The length of the preface that an HTTP/2 client sends before its first frame.
 pub(crate) const PREFACE: usize = 24;
-/// The length of the head of a frame.
+/// The length of a frame header.
 pub(crate) const HEAD: usize = 9;
 
-/// The type of a frame with data of a node stream.
+/// The frame type that carries a node stream's data.
 pub(super) const DATA: u8 = 0xf6;
-/// The type of a frame that lets the peer send more data. It has the number of bytes, in 32 bits, big-endian.
+/// The frame type that lets the peer send more data. Its payload is a byte count, as a 32-bit big-endian
+/// integer.
 pub(super) const CREDIT: u8 = 0xf7;
-/// The types of HTTP/2 that matter here.
+/// The standard HTTP/2 frame types that the socket inspects.
 pub(super) const HEADERS: u8 = 0x01;
 const SETTINGS: u8 = 0x04;
 
-/// The setting that announces lean frames, and its value. It is the first setting of the first frame.
+/// The id and value of the setting that announces lean frames. It must be the first setting in the first
+/// frame.
 pub(crate) const SETTING: [u8; 6] = *b"\xf6\x07gor1";
 
-/// The head of a frame, without its flags.
+/// A frame header, without the flags.
 #[derive(Clone, Copy)]
 pub(crate) struct Head {
-    /// The length of the content.
+    /// The length of the payload.
     pub(crate) len: usize,
     pub(super) kind: u8,
     pub(super) stream: u32,
 }
 
 impl Head {
-    /// The head at the start of `bytes`, if all of it is there.
+    /// Parses the header at the start of `bytes`, or returns `None` if the header is incomplete.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let &[high, middle, low, kind, _flags, stream @ ..] = bytes.first_chunk::<HEAD>()?;
         Some(Self {
@@ -39,7 +41,7 @@ impl Head {
         })
     }
 
-    /// The head at the start of `bytes`, if all of its frame is there.
+    /// Parses the header at the start of `bytes`, or returns `None` if the frame is incomplete.
     pub(super) fn of_whole_frame(bytes: &[u8]) -> Option<Self> {
         Self::parse(bytes).filter(|head| bytes.len() >= HEAD + head.len)
     }
@@ -51,7 +53,7 @@ impl Head {
     }
 }
 
-/// Whether the first frame of a peer announces lean frames; `None` until enough of it is there.
+/// Returns whether a peer's first frame announces lean frames, or `None` if more bytes are needed to tell.
 pub(super) fn announces(first: &[u8]) -> Option<bool> {
     let head = Head::parse(first)?;
     Some(head.kind == SETTINGS && head.len >= SETTING.len() && *first[HEAD..].first_chunk()? == SETTING)

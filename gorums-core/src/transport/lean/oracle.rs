@@ -1,14 +1,15 @@
-//! What the parser has to make of any input. For the property tests and the fuzz target.
+//! A reference implementation of the parser, used by the property tests and the fuzz target.
 
 use super::parser::{Frame, Parser, READ};
 
-/// Small, so that short inputs reach the limit.
+/// The maximum frame length, kept small so that short inputs can reach it.
 pub(super) const MAX: usize = 300;
 
 /// The frames, with adjacent bytes for `h2` joined, and whether an error followed.
 type Parsed = (Vec<Frame>, bool);
 
-/// Panics unless the parser agrees with the format, in bounded memory, when it gets `input` in pieces of these lengths.
+/// Feeds `input` to the parser in pieces of the lengths in `cuts`. Panics if the result differs from the
+/// reference, or if the parser's buffer grows too large.
 pub(super) fn check(input: &[u8], cuts: &[u8], preface: usize, offers: bool) {
     assert_eq!(parse(input, cuts, Parser::new(preface, offers)), expected(input, preface, offers));
 }
@@ -23,6 +24,7 @@ fn parse(mut input: &[u8], cuts: &[u8], mut parser: Parser<MAX>) -> Parsed {
         let (piece, rest) = input.split_at(cut.min(input.len()));
         buffer.extend_from_slice(piece);
         input = rest;
+
         while let Some(next) = parser.next_frame().transpose() {
             let Ok(frame) = next else {
                 assert_eq!(parser.next_frame(), next.map(Some), "an error is final");
@@ -35,12 +37,14 @@ fn parse(mut input: &[u8], cuts: &[u8], mut parser: Parser<MAX>) -> Parsed {
     (frames, false)
 }
 
-/// The format of `docs/design.md`, read in one go, and without the parser's constants.
+/// Parses the whole input in one pass, following the format in `docs/design.md`. This deliberately avoids the
+/// parser's constants.
 fn expected(input: &[u8], preface: usize, offers: bool) -> Parsed {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |number, &byte| number << 8 | u32::from(byte));
     let (preface, mut rest) = input.split_at(preface.min(input.len()));
     let mut frames = Vec::new();
     push(&mut frames, Frame::Http2(preface.into()));
+
     let has_no_setting = rest.len() >= 9 && (rest[3] != 4 || number(&rest[..3]) < 6);
     if !offers || has_no_setting || rest.get(9..15).is_some_and(|setting| setting != b"\xf6\x07gor1") {
         push(&mut frames, Frame::Http2(rest.into()));
@@ -49,11 +53,13 @@ fn expected(input: &[u8], preface: usize, offers: bool) -> Parsed {
     if rest.len() < 15 {
         return (frames, false);
     }
+
     while rest.len() >= 9 {
         let (len, kind, stream) = (number(&rest[..3]) as usize, rest[3], number(&rest[5..9]));
         if len > MAX {
             return (frames, true);
         }
+
         let Some(whole) = rest.split_off(..9 + len) else { break };
         let frame = match kind {
             0xf6 => Frame::Data { stream, content: whole[9..].into() },

@@ -1,4 +1,4 @@
-//! Splits what a peer sends into lean frames and bytes for `h2`. Pure.
+//! Splits a peer's input into lean frames and bytes for `h2`. This module does no I/O.
 
 use std::mem;
 
@@ -6,28 +6,30 @@ use bytes::{Buf, BytesMut};
 
 use super::frame::{self, CREDIT, DATA, HEAD, HEADERS, Head};
 
-/// The room that the read buffer of a busy connection has beyond the current frame, so that one read takes many short frames.
+/// The spare capacity beyond the current frame in a busy connection's read buffer. It lets one read fetch
+/// many short frames.
 pub(super) const READ: usize = 4 << 10;
-/// The same room for a new connection: enough for settings, headers and pings. It grows when frames arrive
-/// together, so a connection with one call at a time keeps a small buffer.
+/// The spare capacity for a new connection, which is enough for settings, headers and pings. It grows only
+/// when frames arrive together, so a connection with one call at a time keeps a small buffer.
 const INITIAL_READ: usize = 512;
 
-/// The parser of one direction of a connection, whose frames have up to `MAX` bytes of content.
+/// Parses one direction of a connection, whose frames carry up to `MAX` bytes of payload.
 ///
-/// Append bytes to its [buffer](Self::buffer), then take [frames](Self::next_frame) until there is none.
+/// Append bytes to the [buffer](Self::buffer), then call [`next_frame`](Self::next_frame) until it returns
+/// `None`.
 pub(super) struct Parser<const MAX: usize> {
-    /// Bytes that are no whole frame yet.
+    /// Input that does not form a complete frame yet.
     input: BytesMut,
-    /// How much of the client's preface is yet to come.
+    /// How many bytes of the client's preface have yet to arrive.
     preface: usize,
     lean: Option<bool>,
-    /// The length of the last frame: the next one is likely to be as long.
+    /// The length of the last frame, used to predict the length of the next.
     last: usize,
-    /// The room to allocate beyond the current frame, from [`INITIAL_READ`] up to [`READ`].
+    /// The capacity to allocate beyond the current frame, from [`INITIAL_READ`] up to [`READ`].
     read_ahead: usize,
 }
 
-/// A part of the input.
+/// A parsed unit of input.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     Data {
@@ -38,7 +40,7 @@ pub(super) enum Frame {
         stream: u32,
         bytes: u32,
     },
-    /// A frame of headers, for `h2`. Data of this stream may follow.
+    /// A HEADERS frame for `h2`. Data frames for this stream may follow.
     Headers {
         stream: u32,
         frame: BytesMut,
@@ -48,7 +50,8 @@ pub(super) enum Frame {
 }
 
 impl<const MAX: usize> Parser<MAX> {
-    /// The first frame follows `preface` bytes. Unless this end `offers` lean frames, everything is for `h2`.
+    /// Creates a parser that expects `preface` bytes before the first frame. Unless this end `offers` lean
+    /// frames, all input goes to `h2`.
     pub(super) fn new(preface: usize, offers: bool) -> Self {
         Self {
             input: BytesMut::with_capacity(preface),
@@ -59,13 +62,13 @@ impl<const MAX: usize> Parser<MAX> {
         }
     }
 
-    /// Whether lean frames are used; `None` before the first frame.
+    /// Returns whether lean frames are in use, or `None` before the first frame.
     pub(super) fn is_lean(&self) -> Option<bool> {
         self.lean
     }
 
-    /// Where to append input. It has room for the rest of the current frame. The preface is read alone, so that the
-    /// keepalive, which starts after it, sees the first frame arrive.
+    /// Returns the input buffer, with room for the rest of the current frame. The preface is read on its own
+    /// so that the keepalive, which starts after the preface, sees the first frame arrive.
     pub(super) fn buffer(&mut self) -> &mut BytesMut {
         let missing = Head::parse(&self.input).map(|head| (HEAD + head.len).saturating_sub(self.input.len()));
         let wanted = missing.map_or(self.last, |missing| missing.min(MAX)) + 2 * HEAD;
@@ -75,11 +78,11 @@ impl<const MAX: usize> Parser<MAX> {
         &mut self.input
     }
 
-    /// Goes back to the start of the buffer, if no frame in it is in use any more. A connection with one call at a time then
-    /// always reads into the same memory, and allocates none.
+    /// Rewinds to the start of the buffer, if none of its frames are still in use. A connection with one call
+    /// at a time then always reads into the same memory, and never allocates.
     pub(super) fn rewind(&mut self) {
         if self.input.is_empty() {
-            // Asking for more than the room that is left reclaims the part in front of it.
+            // Requesting more than the remaining capacity reclaims the consumed space at the front.
             let _ = self.input.try_reclaim(self.input.capacity() + 1);
         }
     }
@@ -91,7 +94,8 @@ impl<const MAX: usize> Parser<MAX> {
         }
     }
 
-    /// `None` if more input is needed. An error says what the peer has sent, and is final.
+    /// Returns the next frame, or `None` if more input is needed. An error describes the peer's invalid
+    /// input, and is permanent.
     #[inline]
     pub(super) fn next_frame(&mut self) -> Result<Option<Frame>, &'static str> {
         if self.lean != Some(true) {
@@ -100,12 +104,14 @@ impl<const MAX: usize> Parser<MAX> {
                 return Ok((!unframed.is_empty()).then_some(Frame::Http2(unframed)));
             }
         }
+
         let Some(Head { len, kind, stream }) = Head::parse(&self.input) else { return Ok(None) };
         if len > MAX {
             return Err("a frame that is too long");
         }
         let Some(content) = self.input.get(HEAD..HEAD + len) else { return Ok(None) };
         self.last = len;
+
         Ok(Some(match kind {
             DATA => {
                 self.read_ahead = READ.min(self.read_ahead + self.input.len() - HEAD - len);
@@ -122,7 +128,8 @@ impl<const MAX: usize> Parser<MAX> {
         }))
     }
 
-    /// Takes the preface, or all input of a peer without lean frames. The first frame tells which kind of peer it is.
+    /// Takes the preface, or all input from a peer that does not use lean frames. The first frame determines
+    /// whether the peer uses them.
     #[cold]
     fn unframed(&mut self) -> BytesMut {
         if self.preface > 0 {
@@ -130,6 +137,7 @@ impl<const MAX: usize> Parser<MAX> {
             self.preface -= len;
             return self.input.split_to(len);
         }
+
         self.lean = self.lean.or_else(|| frame::announces(&self.input));
         if self.lean == Some(false) { mem::take(&mut self.input) } else { BytesMut::new() }
     }

@@ -1,7 +1,8 @@
-//! What a [socket](super::Socket) has read and has to write, and for whom.
+//! The read and write state of a [socket](super::Socket).
 //!
-//! All of it is bounded, whatever the peer does. Received data is within the window of its stream. Beyond a frame's worth
-//! of unwritten bytes, each stream has at most one frame of data and one of credit waiting, and `h2` one write.
+//! Memory use is bounded, whatever the peer does. Received data is limited by its stream's window. Once a
+//! frame's worth of output is buffered, each stream can add at most one data frame and one credit frame, and
+//! `h2` one write.
 
 pub(super) mod http2;
 
@@ -27,48 +28,53 @@ use crate::transport::hop::HopReader;
 use crate::transport::{BoxedIo, MAX_FRAME};
 
 const FRAME: usize = MAX_FRAME as usize;
-/// Up to this length, copying a frame costs less than writing its head and its data from two places.
+/// Up to this length, copying a frame is cheaper than a vectored write of its header and data.
 const SHORT: usize = 4 << 10;
-/// The same holds for a frame whose pieces are no longer than this, on average.
+/// Copying is also cheaper if a frame's pieces are at most this long on average.
 const SHORT_PIECE: usize = 1 << 10;
-/// Reads in one go, before the lock is released.
+/// The maximum number of reads before the lock is released.
 const MAX_READS: usize = 4;
-/// An end that only receives shows this often that it does: the ping of a sender may be stuck behind its data.
+/// How often an end that is only receiving shows that it is alive. The sender cannot rely on its ping, which
+/// may be stuck behind its data.
 const RECEIPTS: Duration = Duration::from_millis(500);
 
 pub(super) struct State {
     io: BoxedIo,
-    /// To be woken when the lock is released.
+    /// The tasks to wake when the lock is released.
     pub(super) woken: SmallVec<[Waker; 2]>,
     side: Side,
     parser: Parser<FRAME>,
     pub(super) hop_reader: HopReader,
-    /// What the byte stream wakes while lean frames are used.
+    /// The waker that is registered with the byte stream while lean frames are in use.
     waker: Waker,
-    /// Whole frames that the byte stream has not taken yet, and how many bytes it has taken from here.
+    /// Complete frames that have not been written to the byte stream yet.
     output: BytesMut,
+    /// The total number of bytes written from `output`.
     written: u64,
-    /// Nothing more is read. `h2` gets the error, if there is one.
+    /// Whether reading has stopped. The error, if any, is reported to `h2`.
     has_ended: bool,
     error: Option<io::Error>,
-    /// A write has failed, so nothing more is written. What the peer has sent before it left is still read.
+    /// Whether a write has failed. Nothing more is written, but data that the peer sent before disconnecting
+    /// is still read.
     is_broken: bool,
     http2: Http2,
     pub(super) streams: Streams,
-    /// Whether a stream may be waiting for the next write, to send data or credit. If not, writes need not look at the streams.
+    /// Whether a stream may be waiting for the next write in order to send data or credit. If not, writes
+    /// skip the scan of the streams.
     has_waiting_stream: bool,
-    /// The id of the last stream that was opened. Streams with higher ids have data, but are yet to be accepted.
+    /// The id of the last stream that was opened. Streams with higher ids have received data, but have not
+    /// been accepted yet.
     opened: u32,
-    /// The highest id in the headers that the client has sent. The data of a stream follows its headers.
+    /// The highest stream id for which the client has sent headers. A stream's data must follow its headers.
     begun: u32,
-    /// The shortest ping.
+    /// The shortest round-trip time of any ping.
     pub(super) round_trip: Option<Duration>,
     frame: FrameSize,
-    /// The value of `written` at the last read, and since when reads have found it so.
+    /// The value of `written` at the last read.
     silent: (u64, Option<Instant>),
 }
 
-/// For the connection.
+/// Methods that drive the connection.
 impl State {
     pub(super) fn new(io: BoxedIo, side: Side, offers: bool) -> Self {
         let preface = if side == Side::Client { 0 } else { PREFACE };
@@ -104,11 +110,13 @@ impl State {
         if !self.is_lean() {
             return;
         }
+
         self.write();
-        // The byte stream keeps one waker for writing, and `h2` may have lost its own.
+        // The byte stream stores only one write waker, so the one from `h2` may have been replaced.
         if let Some(writer) = self.http2.writer.take() {
             self.woken.push(writer);
         }
+
         self.parser.rewind();
         for _ in 0..MAX_READS {
             if self.has_ended || self.http2.received.len() >= FRAME || self.poll_read(cx).is_pending() {
@@ -118,7 +126,8 @@ impl State {
         self.woken.push(self.waker.clone());
     }
 
-    /// Takes the byte stream away. Streams can still take what they have received.
+    /// Removes the byte stream and returns it. Streams can still read the data that they have already
+    /// received.
     fn disconnect(&mut self) -> BoxedIo {
         self.has_ended = true;
         mem::replace(&mut self.io, Box::new(tokio::io::empty()))
@@ -130,7 +139,7 @@ impl State {
         self.woken.extend(self.http2.reader.take());
     }
 
-    /// Reads once, and passes on what has come.
+    /// Reads once from the byte stream, and dispatches the frames that have arrived.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let buffer = self.parser.buffer();
         match ready!(poll_read_buf(Pin::new(&mut self.io), cx, buffer)) {
@@ -148,12 +157,13 @@ impl State {
         Poll::Ready(())
     }
 
-    /// Sends a credit of nothing if this end has read for a while without writing.
+    /// Sends a zero credit as a sign of life, if this end has been reading for a while without writing.
     fn acknowledge(&mut self) {
         if self.silent.0 != self.written || !self.output.is_empty() || !self.is_lean() {
             self.silent = (self.written, None);
             return;
         }
+
         let now = Instant::now();
         if now - *self.silent.1.get_or_insert(now) >= RECEIPTS {
             put_credit(&mut self.output, 0, 0);
@@ -196,7 +206,8 @@ impl State {
                 return Err("data for more streams than it may open");
             }
         }
-        // The peer may not know yet that a stream has ended.
+
+        // Ignore frames for unknown streams, because the peer may not know yet that a stream has ended.
         let Some(stream) = self.streams.get_mut(id) else { return Ok(()) };
         if let Some(waker) = add(stream)? {
             self.woken.push(waker);
@@ -211,12 +222,13 @@ impl State {
         self.woken.extend(self.http2.reader.take());
     }
 
-    /// Writes what waits, as far as the byte stream takes it.
+    /// Writes as much buffered output as the byte stream accepts.
     fn write(&mut self) {
         let waker = mem::replace(&mut self.waker, Waker::noop().clone());
         self.is_broken = self.is_broken
             || matches!(self.poll_write(&mut Context::from_waker(&waker)), Poll::Ready(Err(_)));
         self.waker = waker;
+
         if self.is_broken {
             self.written += mem::take(&mut self.output).len() as u64;
             self.woken.extend(self.http2.writer.take());
@@ -229,12 +241,14 @@ impl State {
             if len == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+
             self.output.advance(len);
             self.written += len as u64;
             if self.output.is_empty() && self.output.try_reclaim(4 * SHORT) {
-                // An idle connection does not keep so much memory.
+                // Free a large buffer, so that an idle connection does not hold on to it.
                 self.output = BytesMut::new();
             }
+
             self.woken.extend(self.http2.writer.take());
             if mem::take(&mut self.has_waiting_stream) {
                 for stream in self.streams.iter_mut() {
@@ -244,17 +258,20 @@ impl State {
                 }
             }
         }
+
         Pin::new(&mut self.io).poll_flush(cx)
     }
 }
 
-/// For the node streams.
+/// Methods used by node streams.
 impl State {
     pub(super) fn open(&mut self, id: u32) {
-        // Streams are accepted in order, so `h2` has refused those in between.
+        // Streams are accepted in order, so `h2` must have rejected any ids in between.
         self.streams.remove_between(self.opened, id);
         self.opened = self.opened.max(id);
-        // Otherwise, a peer that does not read could have a frame added for each stream that it opens and resets.
+
+        // Treat the buffered output as this stream's own. Otherwise, a peer that does not read could add one
+        // frame to the buffer for each stream that it opens and resets.
         self.streams.get_or_insert(id).sent_at = self.written + self.output.len() as u64;
     }
 
@@ -289,6 +306,7 @@ impl State {
         let Some(stream) = self.streams.get_mut(id) else { return Poll::Pending };
         let has_turn = self.output.len() < self.frame.bytes || stream.sent_at <= self.written;
         let is_open = id <= self.begun && !self.has_ended && !self.is_broken;
+
         if is_open && has_turn && stream.credit > above {
             Poll::Ready((stream.credit, self.frame.bytes))
         } else {
@@ -297,7 +315,8 @@ impl State {
         }
     }
 
-    /// Of a long frame, only what the byte stream does not take at once is copied.
+    /// Sends `pieces` as one data frame. For a long frame, only the part that cannot be written immediately
+    /// is copied.
     pub(super) fn send(&mut self, id: u32, pieces: &[impl AsRef<[u8]>]) {
         let Some(stream) = self.streams.get_mut(id) else { return };
         let len: usize = pieces.iter().map(|piece| piece.as_ref().len()).sum();
@@ -305,6 +324,7 @@ impl State {
         if len >= self.frame.bytes {
             self.frame.sent(Instant::now());
         }
+
         let head = Head { len, kind: DATA, stream: id }.to_bytes();
         let is_long = len > SHORT.max(SHORT_PIECE * pieces.len());
         if is_long && !self.is_broken && self.output.is_empty() && self.io.is_write_vectored() {
@@ -313,8 +333,9 @@ impl State {
             for piece in pieces {
                 frame.push(IoSlice::new(piece.as_ref()));
             }
+
             let mut rest = &mut frame[..];
-            // TLS takes only a few records at a time.
+            // Keep writing, because TLS accepts only a few records at a time.
             while !rest.is_empty() && !self.is_broken {
                 match Pin::new(&mut self.io).poll_write_vectored(&mut Context::from_waker(&self.waker), rest)
                 {
@@ -323,6 +344,7 @@ impl State {
                     Poll::Pending => break,
                 }
             }
+
             for piece in rest {
                 self.output.extend_from_slice(piece);
             }
@@ -332,6 +354,7 @@ impl State {
                 self.output.extend_from_slice(piece.as_ref());
             }
         }
+
         if !self.output.is_empty() {
             stream.sent_at = self.written + self.output.len() as u64;
         }

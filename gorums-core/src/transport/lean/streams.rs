@@ -14,15 +14,16 @@ use super::tuning::WindowSize;
 use crate::transport::STREAM_WINDOW;
 
 const WINDOW: usize = STREAM_WINDOW as usize;
-/// With this many unread frames of a stream, further ones are copied: each frame keeps all that was read with it.
+/// The maximum number of unread frames that a stream keeps separately. Further frames are copied, because
+/// each frame keeps its whole read buffer alive.
 const MAX_UNREAD: usize = 16;
 
-/// The streams of a connection, sorted by their ids. Most connections have one, which needs no memory of its own.
+/// A connection's streams, sorted by id. Most connections have only one, which is stored inline.
 #[derive(Default)]
 pub(super) struct Streams(SmallVec<[Stream; 1]>);
 
 impl Streams {
-    /// The index of a stream, or else where it belongs.
+    /// Returns the index of a stream, or the index at which to insert it.
     fn find(&self, id: u32) -> Result<usize, usize> {
         self.0.binary_search_by_key(&id, |stream| stream.id)
     }
@@ -48,7 +49,7 @@ impl Streams {
         self.0.iter_mut()
     }
 
-    /// How many streams have a higher id than this one.
+    /// Returns the number of streams with an id above `id`.
     pub(super) fn count_above(&self, id: u32) -> usize {
         self.0.len() - self.0.partition_point(|stream| stream.id <= id)
     }
@@ -59,12 +60,12 @@ impl Streams {
         }
     }
 
-    /// Removes the streams whose ids lie strictly between these two.
+    /// Removes the streams whose ids lie strictly between `low` and `high`.
     pub(super) fn remove_between(&mut self, low: u32, high: u32) {
         self.0.retain(|stream| stream.id <= low || stream.id >= high);
     }
 
-    /// Frees the room of streams that have ended.
+    /// Frees the capacity left by streams that have ended.
     pub(super) fn trim(&mut self) {
         self.0.shrink_to_fit();
     }
@@ -74,21 +75,23 @@ impl Streams {
 pub(super) struct Stream {
     id: u32,
     pub(super) received: VecDeque<BytesMut>,
-    /// How many bytes the peer may send, and how many more it is yet to be told of.
+    /// How many bytes the peer may still send.
     window: usize,
+    /// How many bytes have been consumed but not yet returned to the peer as credit.
     pub(super) released: usize,
     pub(super) size: WindowSize,
     /// How many bytes this end may send.
     pub(super) credit: usize,
-    /// The values of [`State::written`] at which its data and its credit for the peer are written.
+    /// The value that the socket's `written` counter will have once this stream's data has been written.
     pub(super) sent_at: u64,
+    /// The value that the socket's `written` counter will have once this stream's last credit has been written.
     granted_at: u64,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
 }
 
 impl Stream {
-    /// Returns whom to wake.
+    /// Queues received data, and returns the reader to wake.
     #[inline]
     pub(super) fn add_data(&mut self, data: BytesMut) -> Result<Option<Waker>, &'static str> {
         self.window = self.window.checked_sub(data.len()).ok_or("more data than it was allowed to")?;
@@ -99,18 +102,20 @@ impl Stream {
         Ok(self.reader.take())
     }
 
-    /// Returns whom to wake.
+    /// Adds send credit, and returns the writer to wake.
     pub(super) fn add_credit(&mut self, bytes: u32) -> Option<Waker> {
         self.credit = self.credit.saturating_add(bytes as usize);
         self.writer.take()
     }
 
-    /// Whether the released bytes are half of what the peer may still send, or a third of a first window.
+    /// Returns whether the released bytes exceed half of the peer's remaining window, or a third of the
+    /// initial window.
     pub(super) fn owes_credit(&self) -> bool {
         self.released > (self.window / 2).min(WINDOW / 3)
     }
 
-    /// Sends the credit that it owes, unless its last credit is still unwritten. True if it did.
+    /// Queues the credit owed to the peer, unless the previous credit has not been written yet. Returns
+    /// whether a frame was queued.
     #[inline]
     pub(super) fn grant(
         &mut self,

@@ -18,7 +18,7 @@ const SERVER: Side = Side::Server { max_streams: 2 };
 const FRAME: usize = MAX_FRAME as usize;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
-/// Of the paused clock, which moves only when nothing else does.
+/// A delay on the paused clock, which advances only when all tasks are idle.
 const A_WHILE: Duration = Duration::from_secs(1);
 
 fn frame(kind: u8, stream: u32, content: &[u8]) -> Vec<u8> {
@@ -41,10 +41,12 @@ async fn expect(io: &mut (impl AsyncRead + Unpin), bytes: &[u8]) {
     assert_eq!(read, bytes);
 }
 
-/// A server, its byte stream for `h2`, and a client that has announced lean frames and begun three streams.
+/// Returns a server socket, its byte stream for `h2`, and a client that has announced lean frames and started
+/// three streams.
 async fn greeted() -> (Socket, BoxedIo, DuplexStream) {
     let (mut peer, io) = duplex(4096);
     let (socket, mut http2) = running(io, SERVER);
+
     let hello = [PREFACE, &frame(SETTINGS, 0, &SETTING), &frame(HEADERS, 5, &[])].concat();
     peer.write_all(&hello).await.unwrap();
     expect(&mut http2, &hello).await;
@@ -69,13 +71,16 @@ async fn receive(stream: &LeanStream, len: usize) -> Vec<u8> {
     all
 }
 
-/// Sends data in both directions, between frames that `h2` writes in pieces, through a pipe of this capacity.
+/// Sends `len` bytes in both directions through a pipe of the given capacity, interleaved with `h2` frames
+/// that are written in pieces.
 async fn exchange(capacity: usize, piece: usize, len: usize) {
     let data: Vec<_> = (0..len).map(|index| (index % 251) as u8).collect();
     let pings = [frame(HEADERS, 1, &[]), frame(PING, 0, b"12345678").repeat(20)].concat();
+
     let end = async |io, side, own: &[u8], peers: &[u8]| {
         let (socket, http2) = running(io, side);
         let (stream, (mut reader, mut writer)) = (socket.stream(1), tokio::io::split(http2));
+
         let write = async {
             writer.write_all(&[own, &frame(SETTINGS, 0, &[])].concat()).await.unwrap();
             for piece in pings.chunks(piece) {
@@ -83,19 +88,22 @@ async fn exchange(capacity: usize, piece: usize, len: usize) {
                 writer.flush().await.unwrap();
             }
         };
+
         let read = async {
             expect(&mut reader, &[peers, &frame(SETTINGS, 0, &SETTING)].concat()).await;
             tokio::join!(receive(&stream, len), send(&stream, &data), expect(&mut reader, &pings)).0
         };
+
         assert!(tokio::join!(write, read).1 == data);
         (reader, writer)
     };
+
     let (near, far) = duplex(capacity);
     let both = async { tokio::join!(end(near, Side::Client, PREFACE, &[]), end(far, SERVER, &[], PREFACE)) };
     timeout(A_WHILE, both).await.expect("stalled");
 }
 
-/// Frames of all types, a few of them around the limit of their length.
+/// Generates frames of all types, including a few near the length limit.
 fn any_frame() -> impl Strategy<Value = Vec<u8>> {
     let of = |kinds: &[u8], len| (select(kinds.to_vec()), any::<u32>(), vec(any::<u8>(), len));
     let parts = prop_oneof![
@@ -133,6 +141,7 @@ proptest! {
         for (place, byte) in damage {
             *place.get_mut(&mut input) = byte;
         }
+
         for end in 0..=input.len() {
             oracle::check(&input[..end], &cuts, preface.len(), true);
         }
@@ -166,8 +175,10 @@ async fn h2_gets_everything_from_a_peer_with_other_settings() {
 #[tokio::test(start_paused = true)]
 async fn data_waits_until_its_stream_is_accepted_or_refused() {
     let (socket, _http2, mut peer) = greeted().await;
+
     peer.write_all(&[frame(DATA, 1, b"refused"), frame(DATA, 3, b"x").repeat(100)].concat()).await.unwrap();
     sleep(A_WHILE).await;
+
     assert_eq!(receive(&socket.stream(3), 100).now_or_never().unwrap(), [b'x'; 100]);
     assert_eq!(receive(&socket.stream(1), 1).now_or_never(), None);
 }
@@ -183,6 +194,7 @@ async fn a_peer_that_breaks_a_limit_loses_its_connection() {
     ] {
         let (_, mut http2, mut peer) = greeted().await;
         peer.write_all(&bytes).await.unwrap();
+
         let error = timeout(A_WHILE, http2.read_u8()).await.expect(reason).unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
     }
@@ -192,11 +204,14 @@ async fn a_peer_that_breaks_a_limit_loses_its_connection() {
 async fn little_is_kept_for_a_peer_that_does_not_read() {
     let (socket, mut http2, mut peer) = greeted().await;
     let (stream, data) = (socket.stream(1), vec![0; FRAME]);
+
     let frames = |stream: &LeanStream| (0..9).map_while(|_| send(stream, &data).now_or_never()).count();
     assert_eq!((frames(&stream), frames(&socket.stream(3))), (1, 0));
+
     let ping = frame(PING, 0, b"12345678");
     assert_eq!((0..9).map_while(|_| http2.write(&ping).now_or_never()).count(), 1);
-    // Nor is more read than `h2` takes.
+
+    // Input is bounded too: the socket stops reading when `h2` does.
     assert!(timeout(A_WHILE, peer.write_all(&ping.repeat(FRAME / 8))).await.is_err());
 }
 
@@ -206,8 +221,10 @@ async fn what_a_peer_sent_before_it_left_is_read_although_a_write_fails() {
     let stream = socket.stream(1);
     peer.write_all(&frame(DATA, 1, b"last")).await.unwrap();
     drop(peer);
+
     send(&stream, b"too late").await;
     assert_eq!(send(&stream, b"stays in the queue").now_or_never(), None);
+
     assert_eq!(http2.read(&mut [0]).await.unwrap(), 0);
     assert_eq!(receive(&stream, 4).now_or_never().unwrap(), b"last");
 }
@@ -220,6 +237,7 @@ async fn frames_that_come_one_at_a_time_are_read_into_the_same_memory() {
         peer.write_all(&frame(DATA, 1, &[7; 50])).await.unwrap();
         addresses.push(poll_fn(|cx| stream.poll_receive(cx)).await.as_ptr());
     }
+
     assert_eq!(addresses, [addresses[0]; 50]);
 }
 
@@ -239,6 +257,7 @@ fn the_read_buffer_grows_only_if_frames_arrive_together() {
         }
         largest
     };
+
     assert!(largest_buffer(1) < parser::READ / 2, "{}", largest_buffer(1));
     assert!(largest_buffer(4) >= parser::READ, "{}", largest_buffer(4));
 }

@@ -1,4 +1,4 @@
-//! TLS of a client.
+//! Client-side TLS.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -277,17 +277,20 @@ impl ClientTls {
         let name = match (self.server_name.clone().map_or_else(|| parse_name(host(address)), Ok), &self.mode)
         {
             (Ok(name), _) => name,
-            // A key needs no name, and rustls sends none for an IP address.
+            // The name is not checked in these modes. Use an IP address as a placeholder, for which rustls
+            // sends no SNI.
             (Err(_), Mode::Pinned { .. }) => Ipv4Addr::UNSPECIFIED.into(),
             (Err(_), Mode::Certificates(_)) if self.names.skip_hostname_check => Ipv4Addr::UNSPECIFIED.into(),
             (Err(error), _) => return Err(error.into()),
         };
+
         let stream = TlsConnector::from(self.config(node)).connect(name, io).await;
         let stream = stream.map_err(|error| failure(&error, &CLIENT))?;
         let session = stream.get_ref().1;
         if session.alpn_protocol() != Some(ALPN) {
             return Err(wrong_protocol(&CLIENT));
         }
+
         let shown = shown(session.peer_certificates().unwrap_or_default());
         let certificates = Some(match &self.mode {
             // The verifier has already checked that `identify` returns this node.
@@ -299,6 +302,7 @@ impl ClientTls {
                 found => return Err(TransportError::WrongNode { expected: node, found }),
             },
         });
+
         Ok(Secured { io: activity::explained(stream, |error| explained(error, &CLIENT)), certificates })
     }
 }
@@ -312,8 +316,9 @@ fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
     let Material { ca, identity } = material;
     let trust = Arc::new(Trust::new(ca, Ok)?);
     let (chain, own) = identity.as_ref().map(|identity| identity.load(Usage::Client)).transpose()?.unzip();
+
     let bad = |reason| TlsError::BadCertificate { from: ca.to_string(), reason };
-    // Each connection replaces this verifier by one for its node.
+    // This verifier is a placeholder. Each connection replaces it with one for the node being dialled.
     let verifier = WebPkiServerVerifier::builder_with_provider(trust.all.clone(), provider()).build();
     let verifier = verifier.map_err(|error| bad(error.to_string()))?;
     let config = new_config(verifier, own).map_err(|error| bad(error.to_string()))?;
@@ -332,7 +337,7 @@ fn new_config(
     }))
 }
 
-/// Allows only HTTP/2, and no resumption.
+/// Restricts `config` to HTTP/2 and disables session resumption.
 fn restrict(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
@@ -344,7 +349,7 @@ fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {
     ServerName::try_from(name.to_owned()).map_err(|_| TlsError::ServerName { name: name.to_owned() })
 }
 
-/// The host of an address of the form `host:port`.
+/// Returns the host part of a `host:port` address.
 fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
@@ -362,6 +367,7 @@ mod tests {
             assert_eq!(host(address), expected);
             assert!(parse_name(host(address)).is_ok(), "{address}");
         }
+
         for bad in ["", "a b", "host:80", "-"] {
             assert!(matches!(parse_name(bad), Err(TlsError::ServerName { .. })), "{bad:?}");
         }

@@ -1,5 +1,5 @@
-//! The little of X.509 (RFC 5280) that rustls does not offer. The certificates of peers are parsed by webpki, not here.
-//! A library for this would be a dependency of everybody who uses TLS.
+//! The few parts of X.509 (RFC 5280) that rustls does not provide. Peer certificates are parsed by webpki,
+//! not here. Using a library instead would add a dependency for everyone who enables TLS.
 
 use tokio_rustls::rustls::SignatureScheme;
 use tokio_rustls::rustls::pki_types::{AlgorithmIdentifier, alg_id};
@@ -15,10 +15,11 @@ const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
-/// The tags of two optional fields of a certificate.
+/// The tags of two optional certificate fields.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
-/// Set in the first byte of a length if its other bits count the bytes of the length.
+/// Set in the first byte of a long-form length, whose remaining bits give the number of length bytes that
+/// follow.
 const LONG_FORM: u8 = 0x80;
 
 /// The object identifiers 2.5.4.3 and 2.5.29.19.
@@ -32,14 +33,14 @@ const SIGNATURES: [(SignatureScheme, AlgorithmIdentifier); 4] = [
     (SignatureScheme::RSA_PKCS1_SHA256, alg_id::RSA_PKCS1_SHA256),
 ];
 
-/// What a PEM block or a DER object holds.
+/// The kind of object in a PEM block or DER file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Certificate,
     /// A certificate that may be followed by OpenSSL's trust settings.
     TrustedCertificate,
     PublicKey,
-    /// A public key without the name of its algorithm (PKCS #1).
+    /// An RSA public key without an algorithm identifier (PKCS #1).
     RsaPublicKey,
     PrivateKey,
     EncryptedKey,
@@ -49,35 +50,39 @@ pub(super) enum Kind {
     Other,
 }
 
-/// Splits a file into DER objects, and recognizes each by the tags of its fields. `None` if the file holds anything else.
+/// Splits a file into DER objects, and identifies each one by the tags of its fields. Returns `None` if the
+/// file contains anything else.
 pub(super) fn split_objects(file: &[u8]) -> Option<Vec<(Kind, Vec<u8>)>> {
     let kind = |content| match values(content).collect::<Vec<_>>()[..] {
         [(SEQUENCE, _), (SEQUENCE, _), (BIT_STRING, _)] => Kind::Certificate,
         [(SEQUENCE, _), (BIT_STRING, _)] => Kind::PublicKey,
         [(SEQUENCE, _), (OCTET_STRING, _)] => Kind::EncryptedKey,
         [(INTEGER, _), (INTEGER, _)] => Kind::RsaPublicKey,
-        // These start with their version.
+        // Private keys and PKCS #12 archives start with a version number.
         [(INTEGER, [0 | 1]), ..] => Kind::PrivateKey,
         [(INTEGER, [3]), ..] => Kind::Pkcs12,
         [(OID, _), ..] => Kind::Pkcs7,
         _ => Kind::Other,
     };
+
     let objects: Vec<_> = values(file).map(|(_, content)| (kind(content), sequence(&[content]))).collect();
     objects.iter().flat_map(|(_, der)| der).eq(file).then_some(objects)
 }
 
-/// Whether this is one object, with no bytes missing or left over.
+/// Returns whether `der` is exactly one object, with no missing or trailing bytes.
 pub(super) fn is_complete(der: &[u8]) -> bool {
     split_objects(der).is_some_and(|objects| objects.len() == 1)
 }
 
-/// Whether a certificate may sign others. Version 1 has no way to say so, and only old CAs use it.
+/// Returns whether a certificate may sign others. A version 1 certificate cannot express this and is assumed
+/// to be a CA, since only old CAs use that version.
 pub(super) fn is_ca(certificate: &[u8]) -> bool {
     let flag = || {
         let fields = find(SEQUENCE, find(SEQUENCE, certificate)?)?;
         if find(VERSION, fields).is_none() {
             return Some(true);
         }
+
         let (_, constraints) = values(find(SEQUENCE, find(EXTENSIONS, fields)?)?)
             .find(|(_, extension)| find(OID, extension) == Some(BASIC_CONSTRAINTS))?;
         Some(find(BOOLEAN, find(SEQUENCE, find(OCTET_STRING, constraints)?)?)? != [0])
@@ -85,22 +90,24 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
     flag().unwrap_or(false)
 }
 
-/// Makes a certificate that only carries a key: it names no host or node, and never expires.
+/// Creates a self-signed certificate that only carries a key. It names no host or node, and never expires.
 pub(super) fn self_signed(key: &dyn SigningKey) -> Option<Vec<u8>> {
     let (signer, algorithm) = SIGNATURES
         .iter()
         .find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[*scheme])?, algorithm)))?;
+
     let algorithm = encode(SEQUENCE, algorithm);
     let name = sequence(&[&encode(OID, COMMON_NAME), &encode(UTF8_STRING, b"gorums")]);
     let name = sequence(&[&encode(SET, &name)]);
     let validity =
         sequence(&[&encode(UTC_TIME, b"700101000000Z"), &encode(GENERALIZED_TIME, b"99991231235959Z")]);
     let (version_3, serial) = (encode(VERSION, &encode(INTEGER, &[2])), encode(INTEGER, &[1]));
+
     let fields = sequence(&[&version_3, &serial, &algorithm, &name, &validity, &name, &key.public_key()?]);
     Some(sequence(&[&fields, &algorithm, &bit_string(&signer.sign(&fields).ok()?)]))
 }
 
-/// Wraps the secret of an Ed25519 key in PKCS #8 (RFC 8410).
+/// Wraps an Ed25519 seed in PKCS #8 (RFC 8410).
 pub(super) fn ed25519_pkcs8(seed: &[u8; 32]) -> Vec<u8> {
     let secret = encode(OCTET_STRING, &encode(OCTET_STRING, seed));
     sequence(&[&encode(INTEGER, &[0]), &encode(SEQUENCE, &alg_id::ED25519), &secret])
@@ -111,20 +118,20 @@ pub(super) fn spki(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
     sequence(&[&encode(SEQUENCE, algorithm), &bit_string(key)])
 }
 
-/// Splits a `SubjectPublicKeyInfo` into its algorithm and its key. Takes only the canonical encoding, because keys are
-/// compared as bytes.
+/// Splits a `SubjectPublicKeyInfo` into its algorithm and key. Accepts only the canonical encoding, because
+/// keys are compared as bytes.
 pub(super) fn split_spki(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let fields = find(SEQUENCE, der)?;
     let (algorithm, key) = (find(SEQUENCE, fields)?, find(BIT_STRING, fields)?.get(1..)?);
     (spki(algorithm, key) == der).then_some((algorithm, key))
 }
 
-/// The content of the first value with this tag.
+/// Returns the content of the first value with the given tag.
 fn find(tag: u8, der: &[u8]) -> Option<&[u8]> {
     values(der).find_map(|(found, content)| (found == tag).then_some(content))
 }
 
-/// The tags and contents of consecutive values, up to the first that is damaged.
+/// Iterates over the tags and contents of consecutive values, stopping at the first malformed one.
 fn values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (&[tag, first], mut rest) = der.split_first_chunk()?;
@@ -136,6 +143,7 @@ fn values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
                 .iter()
                 .try_fold(0_usize, |len, digit| Some(len.checked_mul(256)? + usize::from(*digit)))?;
         }
+
         let content;
         (content, der) = rest.split_at_checked(len)?;
         Some((tag, content))
@@ -147,6 +155,7 @@ fn encode(tag: u8, content: &[u8]) -> Vec<u8> {
     if len < usize::from(LONG_FORM) {
         return [&[tag, len as u8], content].concat();
     }
+
     let digits = &len.to_be_bytes()[len.leading_zeros() as usize / 8..];
     [&[tag, LONG_FORM | digits.len() as u8], digits, content].concat()
 }
@@ -155,7 +164,7 @@ pub(super) fn sequence(values: &[&[u8]]) -> Vec<u8> {
     encode(SEQUENCE, &values.concat())
 }
 
-/// The leading zero says that all bits of the last byte are used.
+/// Encodes a bit string. The leading zero means that the last byte has no unused bits.
 fn bit_string(bytes: &[u8]) -> Vec<u8> {
     encode(BIT_STRING, &[&[0], bytes].concat())
 }

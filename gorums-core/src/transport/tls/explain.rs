@@ -1,4 +1,4 @@
-//! Explains TLS errors in plain words, and says what to do about them.
+//! Turns TLS errors into readable messages that suggest a fix.
 
 use std::io;
 
@@ -7,18 +7,18 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 use crate::transport::TransportError;
 use crate::transport::tls::remedy;
 
-/// What the errors of one end of a connection call the two ends.
+/// The terms that one end of a connection uses in its error messages.
 pub(super) struct Role {
     own: &'static str,
     peer: &'static str,
-    /// The setting with the CA that this end trusts.
+    /// The setting that holds the CA that this end trusts.
     trust: &'static str,
 }
 
 pub(super) const CLIENT: Role = Role { own: "client", peer: "server", trust: "`ClientTls`" };
 pub(super) const SERVER: Role = Role { own: "server", peer: "client", trust: "`ServerTls::client_ca_pem`" };
 
-/// Why a handshake failed.
+/// Builds the error for a failed handshake.
 pub(super) fn failure(error: &io::Error, role: &Role) -> TransportError {
     let what = rustls_explanation(error, role).unwrap_or_else(|| {
         format!("the {} ended the connection during the TLS handshake ({error}); does it use TLS?", role.peer)
@@ -26,13 +26,13 @@ pub(super) fn failure(error: &io::Error, role: &Role) -> TransportError {
     TransportError::Io(io::Error::new(error.kind(), what))
 }
 
-/// The peer speaks TLS, but not HTTP/2 over it.
+/// Builds the error for a peer that completed the handshake without negotiating HTTP/2.
 pub(super) fn wrong_protocol(role: &Role) -> TransportError {
     let what = format!("TLS: the {} has not agreed on HTTP/2 (ALPN \"h2\"); is it a gorums node?", role.peer);
     TransportError::Io(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
-/// `None` if the error is not one of rustls.
+/// Explains a rustls error, or returns `None` if the error did not come from rustls.
 fn rustls_explanation(error: &io::Error, role: &Role) -> Option<String> {
     Some(format!("TLS: {}", explain(error.get_ref()?.downcast_ref()?, role)))
 }
@@ -107,8 +107,8 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
     }
 }
 
-/// Explains an error of a TLS stream. If the server refuses the certificate of a client, the client learns it only here,
-/// after the handshake.
+/// Explains an error on an established TLS stream. If the server rejects a client's certificate, the client
+/// only finds out here, after the handshake.
 pub(super) fn explained(error: io::Error, role: &Role) -> io::Error {
     match rustls_explanation(&error, role) {
         Some(what) => io::Error::new(error.kind(), what),

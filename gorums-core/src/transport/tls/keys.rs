@@ -1,4 +1,4 @@
-//! Private and public keys, for nodes that are known by their keys.
+//! Private and public keys, for nodes that are identified by their keys.
 
 use std::fmt;
 use std::path::Path;
@@ -11,9 +11,9 @@ use crate::transport::tls::der::Kind;
 use crate::transport::tls::material::{Contents, Source};
 use crate::transport::tls::{TlsError, der};
 
-/// The source that errors name for a key that was given as bytes.
+/// How errors refer to a key that was passed as bytes.
 const BYTES: &str = "the given bytes";
-/// How many bytes of a key are displayed: all of an Ed25519 key.
+/// How many bytes of a key are displayed. This is enough for a whole Ed25519 key.
 const DISPLAYED: usize = 32;
 
 /// The private key that authenticates a process: Ed25519, ECDSA on P-256 or P-384, or RSA. Cheap to clone.
@@ -21,7 +21,8 @@ const DISPLAYED: usize = 32;
 /// `Debug` shows only the public key.
 #[derive(Clone)]
 pub struct PrivateKey {
-    /// Shows this key in handshakes, in a self-signed certificate. Unlike a raw key, that works with any TLS library.
+    /// Presents this key during handshakes, in a self-signed certificate. Unlike a raw key, a certificate
+    /// works with any TLS library.
     pub(super) resolver: Arc<SingleCertAndKey>,
     public: PublicKey,
 }
@@ -53,6 +54,7 @@ impl PrivateKey {
                 contents.bad_key("it is neither PEM nor DER; for 32 raw bytes, use `PrivateKey::ed25519`")
             );
         }
+
         let key = contents.private_key()?;
         let (public, certificate) = der::self_signed(&*key)
             .and_then(|certificate| Some((PublicKey::of_certificate(&certificate)?, certificate)))
@@ -86,12 +88,14 @@ impl PublicKey {
         Self(der::spki(&alg_id::ED25519, &bytes).into())
     }
 
-    /// The key as a `SubjectPublicKeyInfo` in DER, which [`from_bytes`](Self::from_bytes) reads.
+    /// Returns the key as a DER-encoded `SubjectPublicKeyInfo`, which [`from_bytes`](Self::from_bytes)
+    /// accepts.
     pub fn as_der(&self) -> &[u8] {
         &self.0
     }
 
-    /// The key in a certificate or a raw key, in DER. This must not read PEM: a peer could hide that in its certificate.
+    /// Extracts the key from a DER-encoded certificate or raw key. This must not accept PEM, because a peer
+    /// could embed a PEM block in its certificate.
     pub(crate) fn from_der(der: &[u8]) -> Option<Self> {
         Some(Self::of_certificate(der).unwrap_or_else(|| Self(der.into())))
             .filter(|key| key.parts().is_some())
@@ -107,13 +111,14 @@ impl PublicKey {
         let key = if contents.has(Kind::PublicKey) {
             contents.first_key(Kind::PublicKey)?.map(<[u8]>::to_vec)
         } else if let Some(certificate) = contents.certificates().next().transpose()? {
-            // As a trust anchor, webpki also reads a certificate of version 1. Some tools label a bare key as a certificate.
+            // Parse it as a trust anchor, so that webpki accepts version 1 certificates too. If that fails,
+            // it may be a bare key, which some tools label as a certificate.
             Some(webpki::anchor_from_trusted_cert(&certificate).map_or_else(
                 |_| certificate.to_vec(),
                 |anchor| der::sequence(&[&anchor.subject_public_key_info]),
             ))
         } else {
-            // Programs in Go often give this label to a whole `SubjectPublicKeyInfo`.
+            // Go programs often use the `RSA PUBLIC KEY` label for a complete `SubjectPublicKeyInfo`.
             contents.first_key(Kind::RsaPublicKey)?.filter(|key| der::is_complete(key)).map(|key| {
                 match der::split_spki(key) {
                     Some(_) => key.to_vec(),
@@ -121,11 +126,12 @@ impl PublicKey {
                 }
             })
         };
+
         key.and_then(|key| Self::from_der(&key))
             .ok_or_else(|| TlsError::NoPublicKey { from: contents.from.clone() })
     }
 
-    /// The name of the algorithm and the bare key; `None` if no handshake could prove such a key.
+    /// Returns the algorithm name and the raw key, or `None` if the key cannot be used in a handshake.
     fn parts(&self) -> Option<(&'static str, &[u8])> {
         let (algorithm, key) = der::split_spki(&self.0)?;
         let name = match key.len() {

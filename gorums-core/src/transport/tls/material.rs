@@ -12,7 +12,7 @@ use crate::transport::tls::der::Kind;
 use crate::transport::tls::pem::{self, Block};
 use crate::transport::tls::{PublicKey, TlsError, der, provider, remedy};
 
-/// Where PEM comes from.
+/// A source of PEM or DER data.
 #[derive(Clone)]
 pub(super) enum Source {
     File(PathBuf),
@@ -52,6 +52,7 @@ impl Source {
                  enforce the list with `from_rustls`"
             );
         }
+
         let found = contents.certificates().collect::<Result<Vec<_>, _>>()?;
         if found.is_empty() { Err(TlsError::NoCertificate { from: self.to_string() }) } else { Ok(found) }
     }
@@ -72,7 +73,7 @@ impl fmt::Debug for Source {
     }
 }
 
-/// The keys and certificates of a source. A damaged block is an error only for a reader that would have used it.
+/// The keys and certificates in a source. A damaged block causes an error only if it would have been used.
 pub(super) struct Contents {
     /// The name of the source in errors.
     pub(super) from: String,
@@ -122,11 +123,12 @@ impl Contents {
         }
     }
 
-    /// The first key of this kind, in DER. Warns if a different one follows.
+    /// Returns the first key of the given kind, in DER. Logs a warning if a different key follows it.
     pub(super) fn first_key(&self, kind: Kind) -> Result<Option<&[u8]>, TlsError> {
         let mut keys = self.blocks.iter().filter(|block| block.kind.is_none_or(|found| found == kind));
         let Some(first) = keys.next() else { return Ok(None) };
         let der = self.der(first)?;
+
         if keys.any(|other| other.der.is_ok() && other.der != first.der) {
             tracing::warn!(
                 from = self.from,
@@ -148,7 +150,7 @@ impl Contents {
     }
 }
 
-/// The identity of this end: its own certificate, those of intermediate CAs, and its key.
+/// This end's identity: its certificate, any intermediate CA certificates, and its key.
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
     pub(super) certificates: Source,
@@ -169,10 +171,11 @@ impl Identity {
         self.certificates.is_file() || self.key.is_file()
     }
 
-    /// Returns the certificates, and the resolver with which rustls shows them.
+    /// Loads the certificate chain, and the resolver that rustls uses to present it.
     pub(super) fn load(&self, usage: Usage) -> Result<(Chain, Arc<SingleCertAndKey>), TlsError> {
         let certificates = self.certificates.certificates()?;
         let certified = CertifiedKey::new(certificates.clone(), self.key.contents()?.private_key()?);
+
         let from = self.certificates.to_string();
         let reason = match certified.keys_match() {
             Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => {
@@ -187,7 +190,8 @@ impl Identity {
     }
 }
 
-/// The certificates that this end shows: its own, then those of CAs. Never empty.
+/// The certificates that this end presents: the leaf, followed by any CA certificates. The chain is never
+/// empty.
 #[derive(Clone)]
 pub(super) struct Chain {
     pub(super) certificates: Vec<CertificateDer<'static>>,
@@ -195,7 +199,7 @@ pub(super) struct Chain {
     pub(super) usage: Usage,
 }
 
-/// Which end shows a certificate.
+/// Which end of a connection presents a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Usage {
     Client,

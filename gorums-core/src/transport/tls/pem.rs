@@ -1,7 +1,9 @@
-//! Finds the keys and certificates in a file: PEM (RFC 7468) as editors and shells save it, or DER.
+//! Finds the keys and certificates in a PEM (RFC 7468) or DER file, tolerating the changes that editors and
+//! shells make to PEM.
 //!
-//! The parser of rustls skips a block whose marker does not start a line. That would drop a CA, or pin the wrong key. So
-//! this module finds the blocks and the remains of damaged ones, and leaves only their base64 to rustls.
+//! The rustls parser skips a block whose marker is not at the start of a line, which could silently drop a CA
+//! or pin the wrong key. This module therefore finds the blocks itself, including damaged ones, and uses
+//! rustls only to decode the base64.
 
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -12,24 +14,27 @@ const DASHES: &str = "-----";
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const COMMENT_SIGNS: [char; 3] = ['#', ';', '/'];
-/// A run of this many base64 characters is data, not prose. The smallest block, an Ed25519 public key, has 59.
+/// A run of this many base64 characters is treated as data rather than text. The smallest block, an Ed25519
+/// public key, has 59.
 const MIN_DATA_LEN: usize = 48;
-/// How each attribute of a name starts in DER. It reveals a binary certificate among text.
+/// The DER prefix of each attribute in a distinguished name. It is used to detect a binary certificate mixed
+/// with text.
 const NAME_IN_DER: &str = "\x06\x03\x55\x04";
 
 /// One key or certificate.
 pub(super) struct Block {
-    /// `None` if the block is too damaged to tell.
+    /// The kind of block, or `None` if the block is too damaged to identify.
     pub(super) kind: Option<Kind>,
-    /// The content, or a description of the damage, which quotes nothing from the file.
+    /// The content, or a description of the damage. The description never quotes the file.
     pub(super) der: Result<Vec<u8>, String>,
 }
 
-/// All blocks of a file in their order, except those that are commented out.
+/// Returns all blocks in a file, in order, except those that are commented out.
 pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
     if let Some(objects) = der::split_objects(file) {
         return objects.into_iter().map(|(kind, der)| Block { kind: Some(kind), der: Ok(der) }).collect();
     }
+
     let mut scanner = Scanner::default();
     for line in plain_text(file).split(['\n', '\r']) {
         scanner.read_line(line);
@@ -38,9 +43,10 @@ pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
     scanner.blocks
 }
 
-/// Removes byte order marks, invisible characters, escaped line ends, and the zero bytes of UTF-16.
+/// Removes byte order marks, invisible characters, escaped line endings, and the zero bytes in UTF-16.
 ///
-/// Only ASCII matters in PEM. So this needs no decoder, and works on joined files that have different encodings.
+/// PEM only uses ASCII, so no real decoder is needed. This also handles concatenated files with different
+/// encodings.
 fn plain_text(file: &[u8]) -> String {
     let bytes: Vec<_> = file.iter().copied().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)).collect();
     let text = String::from_utf8_lossy(&bytes).replace(['\u{feff}', '\u{200b}', '\x1a'], "");
@@ -55,14 +61,15 @@ struct Scanner {
     gap: Gap,
 }
 
-/// A block whose END marker is still to come.
+/// A block whose END marker has not been read yet.
 struct OpenBlock {
     kind: Kind,
     first_line: usize,
     base64: String,
 }
 
-/// What was read since the last block. It tells whether an END marker is the end of a lost block.
+/// The kind of text read since the last block. This determines whether a stray END marker belongs to a
+/// damaged block.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Gap {
     Empty,
@@ -80,6 +87,7 @@ impl Scanner {
             if rest.is_empty() {
                 return;
             }
+
             if let Some(open) = &mut self.open {
                 let (base64, marker) = rest.split_at(rest.find(DASHES).unwrap_or(rest.len()));
                 open.base64.push_str(base64);
@@ -95,7 +103,7 @@ impl Scanner {
         }
     }
 
-    /// Ends the open block at a marker, and returns the text that is still to be read.
+    /// Ends the open block at a marker, and returns the remaining text.
     fn end_block<'a>(&mut self, text: &'a str) -> &'a str {
         if let Some((kind, after)) = split_marker(text, END)
             && let Some(open) = self.open.take_if(|open| open.kind == kind)
@@ -103,6 +111,7 @@ impl Scanner {
             self.blocks.push(open.decode());
             return after;
         }
+
         self.abandon_block();
         text
     }
@@ -127,7 +136,7 @@ impl Scanner {
         };
     }
 
-    /// Skips text between blocks, and records the remains of any block in it.
+    /// Skips text between blocks, and records any fragments of damaged blocks in it.
     fn skip_text(&mut self, text: &str) {
         if text.starts_with(BEGIN) || (text.len() > DASHES.len() && BEGIN.starts_with(text)) {
             self.record_damage(None, "has an incomplete BEGIN marker; copy the block again");
@@ -135,10 +144,12 @@ impl Scanner {
             let damage = "has DER that is cut short or mixed with text; convert the original with `openssl x509 -in OLD -out NEW`";
             self.record_damage(Some(Kind::Certificate), damage);
         }
+
         let mut runs = text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '+' | '/'));
         if runs.any(|run| run.len() >= MIN_DATA_LEN) {
             self.gap = self.gap.max(Gap::Data);
         }
+
         if self.gap == Gap::Data || (self.gap == Gap::Prose && text.starts_with(END)) {
             // The dashes may be damaged too, for example by a word processor.
             for after in text.split("END ").skip(1) {
@@ -148,6 +159,7 @@ impl Scanner {
                 self.record_damage(label.map(kind_of_label), damage);
             }
         }
+
         self.gap = if text.contains(END) { Gap::Prose } else { self.gap.max(Gap::Prose) };
     }
 
@@ -159,11 +171,14 @@ impl Scanner {
 impl OpenBlock {
     fn decode(self) -> Block {
         let Self { kind, first_line, base64 } = self;
-        // OpenSSL's traditional format marks encryption by a header (RFC 1421), not by the label.
+        // OpenSSL's traditional format indicates encryption with a header (RFC 1421) rather than in the
+        // label.
         if kind == Kind::PrivateKey && base64.starts_with("Proc-Type:") {
             return Block { kind: Some(Kind::EncryptedKey), der: Ok(Vec::new()) };
         }
-        // Under this label, rustls decodes in constant time. Its errors are dropped, because they may quote a key.
+
+        // rustls decodes private keys in constant time, so use that label for every block. Its errors are
+        // discarded because they may quote a key.
         let tidy = format!("{BEGIN}PRIVATE KEY{DASHES}\n{base64}\n{END}PRIVATE KEY{DASHES}");
         let der = PrivatePkcs8KeyDer::from_pem_slice(tidy.as_bytes())
             .map(|decoded| decoded.secret_pkcs8_der().to_vec())
@@ -174,7 +189,7 @@ impl OpenBlock {
     }
 }
 
-/// If `text` starts with a whole marker, returns the kind that its label names, and the text after it.
+/// If `text` starts with a complete marker, returns the kind of block and the text after the marker.
 fn split_marker<'a>(text: &'a str, start: &str) -> Option<(Kind, &'a str)> {
     let (label, after) = text.strip_prefix(start)?.split_once(DASHES)?;
     Some((kind_of_label(label), after))
@@ -189,7 +204,8 @@ fn kind_of_label(label: &str) -> Kind {
         "PKCS7" => Kind::Pkcs7,
         "X509 CRL" => Kind::RevocationList,
         label if label.ends_with("ENCRYPTED PRIVATE KEY") => Kind::EncryptedKey,
-        // Tools name the algorithm each in its own way, such as `ECDSA` by Go. The key itself names it, too.
+        // Ignore the algorithm in the label, which varies between tools (Go writes `ECDSA`). The key itself
+        // identifies its algorithm.
         label if label.ends_with("PRIVATE KEY") => Kind::PrivateKey,
         _ => Kind::Other,
     }

@@ -1,7 +1,8 @@
-//! Handshakes in which only the key of a certificate counts.
+//! Handshakes with pinned keys, in which only a certificate's key matters.
 //!
-//! A client checks the key of its server in the handshake. A server only has its client prove that it owns a key, and looks
-//! that key up for each stream. So it can tell the client which key it has expected, and a host can do its handshakes.
+//! A client checks the server's key during the handshake. A server only requires the client to prove that it
+//! owns a key, and looks that key up for each stream. This lets the server tell the client which key it
+//! expected, and lets a host server perform the handshake.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::transport::Io;
 use crate::transport::tls::verify::AnyKey;
 use crate::transport::tls::{PrivateKey, server};
 
-/// The limits on the handshakes for a host, which are the defaults of a gorums server.
+/// Limits on the handshakes performed for a host server. They match the defaults of a gorums server.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_HANDSHAKES: usize = 16_384;
 
@@ -45,6 +46,7 @@ impl PrivateKey {
                 Ok(accepted.inspect_err(|error| tracing::debug!(%error, "a TLS handshake failed")).ok())
             }
         };
+
         let secured = incoming.map_ok(handshake).try_buffer_unordered(MAX_HANDSHAKES);
         secured.filter_map(|secured| std::future::ready(secured.transpose()))
     }

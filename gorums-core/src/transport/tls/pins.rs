@@ -1,4 +1,4 @@
-//! Which public key belongs to which node.
+//! The mapping between nodes and their pinned public keys.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct PinnedKeys(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     keys: Arc<KeyMap>,
-    /// For each node that has proved its key, the signal that ends its streams.
+    /// For each node that has authenticated with its key, the signal that ends its streams.
     proven: BTreeMap<NodeId, Revocation>,
     /// For each stream of a client whose key is not pinned, the signal that makes it reconnect.
     unpinned: Vec<(PublicKey, Revocation)>,
@@ -69,7 +69,7 @@ impl PinnedKeys {
         self.0.lock().keys.key(NodeId::new(node.number())?).cloned()
     }
 
-    /// The node that has this key.
+    /// Returns the node that this key is pinned for.
     pub fn node_id(&self, key: &PublicKey) -> Option<NodeId> {
         self.0.lock().keys.node_id(key)
     }
@@ -77,40 +77,47 @@ impl PinnedKeys {
     pub(crate) fn set(&self, keys: &Arc<KeyMap>) {
         let (mut state, mut revoked) = (self.0.lock(), Vec::new());
         let old = std::mem::replace(&mut state.keys, keys.clone());
+
         state.proven.retain(|&node, revocation| {
             let Err(reason) = keys.check(node, old.key(node)) else { return true };
             revoked.push((revocation.clone(), reason));
             false
         });
+
         state.unpinned.retain(|(key, revocation)| {
             let Some(node) = keys.node_id(key) else { return revocation.is_shared() };
             let reason = format!("the key {key} is now pinned for node {node}; connect again");
             revoked.push((revocation.clone(), Status::unavailable(reason)));
             false
         });
+
         drop(state);
         for (revocation, reason) in revoked {
             revocation.revoke(reason);
         }
     }
 
-    /// Returns the node that has this key, if any, and the signal for when that changes.
+    /// Returns the node that `key` is pinned for, if any, and a signal that fires when this changes.
     pub(crate) fn identify(&self, key: &PublicKey) -> (Option<NodeId>, Revocation) {
         let State { keys, proven, unpinned } = &mut *self.0.lock();
         if let Some(node) = keys.node_id(key) {
             return (Some(node), proven.entry(node).or_default().clone());
         }
-        // Ended streams are removed before the list grows. The spare room keeps such passes rare.
+
+        // Remove the entries of closed streams before growing the list. Reserving extra capacity keeps these
+        // scans rare.
         if unpinned.len() == unpinned.capacity() {
             unpinned.retain(|(_, revocation)| revocation.is_shared());
             unpinned.reserve_exact(unpinned.len());
         }
+
         let revocation = Revocation::default();
         unpinned.push((key.clone(), revocation.clone()));
         (None, revocation)
     }
 
-    /// Checks that a peer has shown the key of `node`. Returns the signal for when that key is no longer pinned.
+    /// Checks that a peer has presented the key pinned for `node`. Returns a signal that fires when that key
+    /// is unpinned.
     pub(crate) fn verify(&self, node: NodeId, shown: Option<&PublicKey>) -> Result<Revocation, Status> {
         let mut state = self.0.lock();
         state.keys.check(node, shown)?;
@@ -158,6 +165,7 @@ impl KeyMap {
         if expected.is_some() && expected == shown {
             return Ok(());
         }
+
         let shown = shown.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
         Err(Status::permission_denied(match expected {
             Some(key) => format!(

@@ -1,10 +1,10 @@
-//! Which names a client requires in a server's certificate.
+//! The names that a client requires in a server's certificate.
 
 use crate::id::NodeId;
 use crate::transport::PeerCertificates;
 use crate::transport::tls::Identify;
 
-/// How a client recognizes the node that it has dialled, once the certificate chain is verified.
+/// How a client recognizes the node that it dialled, once the certificate chain is verified.
 #[derive(Clone, Default)]
 pub(super) struct NamePolicy {
     pub(super) identify: Option<Identify>,
@@ -13,7 +13,7 @@ pub(super) struct NamePolicy {
 }
 
 impl NamePolicy {
-    /// Checks that the certificates may belong to `node`, and returns the reason if not.
+    /// Checks that the certificates are acceptable for `node`, and returns the reason if they are not.
     pub(super) fn check_node(&self, node: NodeId, shown: &PeerCertificates) -> Result<(), String> {
         if let Some(identify) = &self.identify {
             let found = match identify(shown) {
@@ -26,11 +26,13 @@ impl NamePolicy {
                  node's address and the names in its certificate: {shown}"
             ));
         }
+
         // Without the hostname check, only the id distinguishes the node from anyone else under the same CA.
         let needs_id = self.require_node_id || self.skip_hostname_check || shown.is_of_node();
         if !needs_id || shown.node_ids().contains(&node) {
             return Ok(());
         }
+
         let advice = if shown.has_spiffe_id() {
             "map SPIFFE IDs to node ids with `ClientTls::identify`"
         } else {

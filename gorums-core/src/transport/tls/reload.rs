@@ -7,13 +7,14 @@ use crate::transport::tls::TlsError;
 use crate::transport::tls::material::Chain;
 use crate::util::sync::Mutex;
 
-/// Builds a configuration, and returns the certificates that it shows, too.
+/// Builds a configuration, and also returns the certificate chain that it presents.
 type Build<M, T> = fn(&M) -> Result<(T, Option<Chain>), TlsError>;
 
 /// Certificates and keys, and the configuration that was built from them for new connections.
 pub(super) struct Reloadable<M, T> {
     build: Build<M, T>,
-    /// The certificates that are shown. Held while a new configuration is built, so that the last change wins.
+    /// The chain that this end presents. The lock is held while a new configuration is built, so that the
+    /// last change wins.
     changing: Mutex<Option<Chain>>,
     current: Mutex<(M, Arc<T>)>,
 }
@@ -35,7 +36,8 @@ impl<M: Clone, T> Reloadable<M, T> {
     /// Reads the files again. Whether or not that succeeds, warns if the certificate that ends up in use is invalid.
     pub(super) fn reload(&self) -> Result<(), TlsError> {
         let result = self.change(|_| ());
-        // Cloned, so that the subscriber does not run under the lock.
+
+        // Clone the chain, so that the tracing subscriber does not run under the lock.
         let in_use = self.changing.lock().clone();
         if let Some(chain) = in_use {
             chain.warn_if_invalid();
@@ -43,15 +45,17 @@ impl<M: Clone, T> Reloadable<M, T> {
         result
     }
 
-    /// Changes the material, and builds the configuration again. If that fails, everything stays as it was.
+    /// Changes the material and rebuilds the configuration. On failure, nothing is changed.
     pub(super) fn change(&self, change: impl FnOnce(&mut M)) -> Result<(), TlsError> {
         let mut shown = self.changing.lock();
         let mut material = self.material();
         change(&mut material);
+
         let (made, chain) = (self.build)(&material)?;
         if let (Some(old), Some(new)) = (&*shown, &chain) {
             new.check_succeeds(old)?;
         }
+
         *shown = chain;
         *self.current.lock() = (material, Arc::new(made));
         Ok(())

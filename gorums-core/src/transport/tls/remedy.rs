@@ -1,4 +1,5 @@
-//! Why a key or certificate cannot be used, and how to get one that can. The tests run the commands in these texts.
+//! Messages that explain why a key or certificate is unusable, and how to fix it. The tests run the commands
+//! in these messages.
 
 use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, alg_id};
@@ -21,7 +22,7 @@ pub(super) const ISSUER_IS_NO_CA: &str = "the certificate of its issuer does not
     a CA, issue its certificate again with the same key, for a root with `openssl x509 -in OLD -key KEY -days 3650 -out NEW \
     -extfile <(echo basicConstraints=critical,CA:TRUE)`";
 
-/// The object identifiers of common algorithms and curves that ring lacks, in DER.
+/// The DER object identifiers of common algorithms and curves that ring does not support.
 const UNSUPPORTED: [(&str, &[u8]); 6] = [
     ("secp256k1", b"\x06\x05\x2b\x81\x04\x00\x0a"),
     ("P-521", b"\x06\x05\x2b\x81\x04\x00\x23"),
@@ -32,10 +33,10 @@ const UNSUPPORTED: [(&str, &[u8]); 6] = [
 ];
 const P256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
 const P384: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x22";
-/// The object identifier with which the explicit parameters of a curve start.
+/// The object identifier at the start of a curve's explicit parameters.
 const PRIME_FIELD: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x01\x01";
 
-/// Explains a private key that rustls has refused. rustls gives the same reason for all of them.
+/// Explains why rustls rejected a private key, since rustls reports the same error for every cause.
 pub(super) fn for_private_key(key: &[u8]) -> String {
     let has = |part: &[u8]| key.windows(part.len()).any(|window| window == part);
     let convert = |cause: &str| {
@@ -48,6 +49,7 @@ pub(super) fn for_private_key(key: &[u8]) -> String {
             "{cause}; use Ed25519, P-256, P-384 or RSA, for example from `openssl ecparam -genkey -name prime256v1 -out NEW`"
         )
     };
+
     if key.starts_with(b"openssh-key") {
         replace("it is a key for OpenSSH")
     } else if !der::is_complete(key) {
@@ -67,7 +69,7 @@ pub(super) fn for_private_key(key: &[u8]) -> String {
     }
 }
 
-/// Explains why rustls has refused a certificate.
+/// Explains why rustls rejected a certificate.
 pub(super) fn for_certificate(error: &CertificateError) -> String {
     let advice = match error {
         CertificateError::Other(other) => {
@@ -100,7 +102,7 @@ pub(super) fn for_certificate(error: &CertificateError) -> String {
     format!("{error}; {advice}")
 }
 
-/// Explains the errors that rustls passes on from webpki, which prints only their names.
+/// Explains an error that rustls passes on from webpki, which only prints the error's name.
 pub(super) fn for_webpki_error(error: &Error) -> String {
     match error {
         Error::CaUsedAsEndEntity => {

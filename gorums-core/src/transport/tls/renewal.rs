@@ -1,6 +1,7 @@
-//! Whether a certificate in a file can take the place of the one in use.
+//! Checks whether a certificate loaded from a file can safely replace the one in use.
 //!
-//! This end does not know which CAs its peers trust, so it checks what holds with any CA.
+//! This end does not know which CAs its peers trust, so it only checks properties that do not depend on the
+//! CA.
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
@@ -9,17 +10,20 @@ use crate::transport::tls::material::{Chain, Usage};
 use crate::transport::tls::{TlsError, provider, remedy, shown};
 
 impl Chain {
-    /// Fails if `old` works, and this chain cannot take its place.
+    /// Fails if `old` is still valid and this chain cannot replace it.
     pub(super) fn check_succeeds(&self, old: &Self) -> Result<(), TlsError> {
-        // Files may be half-written, or meant for another node. Bytes are the choice of the program.
+        // Only files are checked, because they may be half-written or meant for another node. Bytes are
+        // passed deliberately by the application.
         if !self.from.is_file() {
             return Ok(());
         }
+
         let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
         let now = UnixTime::now();
         let Ok(old_leaf) = old.verify(now) else { return Ok(()) };
         let bad = |reason| TlsError::BadCertificate { from: self.from.to_string(), reason };
         let leaf = self.verify(now).map_err(bad)?;
+
         let Some(lost) = self.lost(&leaf, old, &old_leaf) else { return Ok(()) };
         Err(bad(format!(
             "unlike the certificate in use, it {lost}; if that is meant, restart, or pass it to `{replace}`"
@@ -37,12 +41,13 @@ impl Chain {
         }
     }
 
-    /// Returns the own certificate, or why every peer would refuse it.
+    /// Returns the leaf certificate, or the reason why every peer would reject it.
     fn verify(&self, now: UnixTime) -> Result<EndEntityCert<'_>, String> {
         let leaf = EndEntityCert::try_from(&self.certificates[0]).map_err(|error| explain("it", &error))?;
         let algorithms = provider().signature_verification_algorithms.all;
         let usage =
             if self.usage == Usage::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
+
         let verify = |anchors: &[TrustAnchor<'_>], issuers: &[CertificateDer<'_>]| match leaf
             .verify_for_usage(algorithms, anchors, issuers, now, usage, None, None)
         {
@@ -50,16 +55,18 @@ impl Chain {
             Err(error) => Err(error),
         };
         verify(&[], &[]).map_err(|error| explain("it", &error))?;
-        // One good issuer is enough, and peers may need nothing above it.
+
+        // One valid issuer is enough, and peers may not need the rest of the chain.
         let by_issuer = self.issuers(&leaf).map(|issuer| {
             verify(&[], std::slice::from_ref(issuer))?;
             verify(&[webpki::anchor_from_trusted_cert(issuer)?], &[])
         });
         by_issuer.reduce(Result::or).transpose().map_err(|error| explain("its intermediate CA", &error))?;
+
         Ok(leaf)
     }
 
-    /// The intermediate CAs that have the name of the issuer of `leaf`.
+    /// Returns the intermediate CAs whose subject matches the issuer of `leaf`.
     fn issuers(&self, leaf: &EndEntityCert<'_>) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.certificates[1..].iter().filter(|&ca| {
             EndEntityCert::try_from(ca)
@@ -67,7 +74,7 @@ impl Chain {
         })
     }
 
-    /// What peers rely on in `old`, and do not find here.
+    /// Describes anything that peers rely on in `old` and that this chain lacks.
     fn lost(&self, leaf: &EndEntityCert<'_>, old: &Self, old_leaf: &EndEntityCert<'_>) -> Option<String> {
         let [names, old_names] = [self, old].map(|chain| shown(&chain.certificates));
         if old.issuers(leaf).next().is_some() && self.issuers(leaf).next().is_none() {
@@ -85,11 +92,12 @@ impl Chain {
 }
 
 fn share_a_host(new: &EndEntityCert<'_>, old: &EndEntityCert<'_>) -> bool {
-    // A wildcard on either side.
+    // Either certificate may have a wildcard that covers a name in the other.
     let covers = |wide: &EndEntityCert<'_>, narrow: &EndEntityCert<'_>| {
         let mut names = narrow.valid_dns_names().filter_map(|name| ServerName::try_from(name).ok());
         names.any(|name| wide.verify_is_valid_for_subject_name(&name).is_ok())
     };
+
     let before = hosts(old);
     before.is_empty()
         || hosts(new).iter().any(|host| before.contains(host))
@@ -97,7 +105,8 @@ fn share_a_host(new: &EndEntityCert<'_>, old: &EndEntityCert<'_>) -> bool {
         || covers(old, new)
 }
 
-/// DNS names and IP addresses, as text. webpki lists the addresses only in the error about a wrong name.
+/// Returns the certificate's DNS names and IP addresses as text. webpki only lists the addresses in its name
+/// mismatch error, so this provokes one.
 fn hosts(leaf: &EndEntityCert<'_>) -> Vec<String> {
     match leaf.verify_is_valid_for_subject_name(&std::net::Ipv4Addr::BROADCAST.into()) {
         Err(Error::CertNotValidForName(names)) => {

@@ -1,4 +1,4 @@
-//! TLS of a server.
+//! Server-side TLS.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -169,12 +169,13 @@ impl ServerTls {
         Ok(setup)
     }
 
-    /// The server's own key and the pinned ones, if it pins keys.
+    /// Returns the server's own key and the pinned keys, if the server uses pinned keys.
     pub(crate) fn pins(&self) -> Option<(&PublicKey, &PinnedKeys)> {
         if let Mode::Pinned { own, keys, .. } = &self.mode { Some((own, keys)) } else { None }
     }
 
-    /// Whether a client may choose not to show a certificate. With a CA for clients it has to, and without one it cannot.
+    /// Returns whether presenting a certificate is up to the client. In certificate mode it is not: a client
+    /// must present one if a client CA is set, and cannot otherwise.
     pub(crate) fn has_optional_certificates(&self) -> bool {
         !matches!(self.mode, Mode::Certificates(_))
     }
@@ -190,15 +191,18 @@ impl ServerTls {
         });
         let stream = acceptor.accept(io).into_fallible().await;
         let stream = stream.map_err(|(error, io)| Unsecured { error: failure(&error, &SERVER), io })?;
+
         let session = stream.get_ref().1;
         if session.alpn_protocol() != Some(ALPN) {
             return Err(Unsecured { error: wrong_protocol(&SERVER), io: Box::new(stream) });
         }
+
         let certificates = session.peer_certificates().map(shown);
         let certificates = certificates.map(|shown| match &self.identify {
             Some(identify) => shown.identified(identify(&shown)),
             None => shown,
         });
+
         Ok(Secured { io: activity::explained(stream, |error| explained(error, &SERVER)), certificates })
     }
 }
@@ -219,8 +223,8 @@ pub(super) fn new_config(verifier: Arc<dyn ClientCertVerifier>, own: Arc<SingleC
     restrict(builder.expect(NEEDS_TLS13).with_client_cert_verifier(verifier).with_cert_resolver(own))
 }
 
-/// Allows only HTTP/2, and no resumption. A resumed session skips the verifier, and so would admit a certificate that is no
-/// longer trusted.
+/// Restricts `config` to HTTP/2 and disables session resumption. A resumed session skips the verifier, so it
+/// could admit a certificate that is no longer trusted.
 fn restrict(mut config: ServerConfig) -> ServerConfig {
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -230,7 +234,7 @@ fn restrict(mut config: ServerConfig) -> ServerConfig {
     config
 }
 
-/// Neither issues nor accepts session tickets.
+/// A ticketer that neither issues nor accepts session tickets.
 #[derive(Debug)]
 struct NoTickets;
 

@@ -1,4 +1,5 @@
-//! The certificates that the user trusts. rustls would let each of them sign others, even one that says it is no CA.
+//! The certificates that the user trusts. By itself, rustls would let any of them sign other certificates,
+//! even one that is not a CA.
 
 use std::sync::Arc;
 
@@ -9,14 +10,14 @@ use tokio_rustls::rustls::{CertificateError, Error, OtherError, RootCertStore};
 use crate::transport::tls::material::Source;
 use crate::transport::tls::{TlsError, der, remedy};
 
-/// Verifiers under which a certificate that is no CA vouches only for itself.
+/// A pair of verifiers which ensures that a non-CA certificate vouches only for itself.
 #[derive(Debug)]
 pub(super) struct Trust<V: ?Sized> {
-    /// The trusted certificates that are no CAs.
+    /// The trusted certificates that are not CAs.
     leaves: Vec<CertificateDer<'static>>,
-    /// Has all trusted certificates as its roots, and verifies only the `leaves`.
+    /// The verifier for the `leaves`. Its roots are all the trusted certificates.
     pub(super) all: Arc<V>,
-    /// Has the CAs as its roots, if there are any, and verifies all other certificates.
+    /// The verifier for all other certificates. Its roots are the trusted CAs, if there are any.
     authorities: Option<Arc<V>>,
 }
 
@@ -36,6 +37,7 @@ impl<V: ?Sized> Trust<V> {
             }
             build(Arc::new(roots)).map_err(|error| bad(error.to_string()))
         };
+
         let certificates = source.certificates()?;
         let all = verifier(&certificates)?;
         let (authorities, leaves): (Vec<_>, _) = certificates.into_iter().partition(|der| der::is_ca(der));
@@ -43,7 +45,7 @@ impl<V: ?Sized> Trust<V> {
         Ok(Self { leaves, all, authorities })
     }
 
-    /// Runs `check` with the verifier that is responsible for a certificate.
+    /// Runs `check` with the appropriate verifier for `end_entity`.
     pub(super) fn verify<T>(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -52,10 +54,11 @@ impl<V: ?Sized> Trust<V> {
         if self.leaves.iter().any(|leaf| leaf == end_entity) {
             return check(&self.all);
         }
+
         let verified =
             self.authorities.as_deref().map_or(Err(CertificateError::UnknownIssuer.into()), &check);
         if verified.is_err() && !self.leaves.is_empty() && check(&self.all).is_ok() {
-            // The user has listed the issuer, so "unknown issuer" would hide the cause.
+            // The issuer is trusted but is not a CA, so an "unknown issuer" error would be misleading.
             return Err(
                 CertificateError::Other(OtherError(Arc::new(webpki::Error::EndEntityUsedAsCa))).into()
             );

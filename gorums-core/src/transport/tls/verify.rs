@@ -1,4 +1,4 @@
-//! The verifiers with which rustls checks the peer in a handshake.
+//! The verifiers that rustls uses to check the peer during a handshake.
 
 use std::io;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ macro_rules! verify_signatures {
 
 /// Checks that a server is the node that was dialled.
 ///
-/// As this is a step of the handshake, a wrong server learns of it, and does not get to see this end's
+/// The check is part of the handshake, so a wrong server is notified of the failure and never sees this end's
 /// certificate.
 #[derive(Debug)]
 pub(super) enum NodeVerifier {
@@ -70,6 +70,7 @@ impl ServerCertVerifier for NodeVerifier {
                     verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, algorithms)?;
                     if names.skip_hostname_check { Ok(()) } else { verify_server_name(&leaf, server_name) }
                 })?;
+
                 let chain = [std::slice::from_ref(end_entity), intermediates].concat();
                 match names.check_node(*node, &shown(&chain)) {
                     Ok(()) => return Ok(ServerCertVerified::assertion()),
@@ -83,6 +84,7 @@ impl ServerCertVerifier for NodeVerifier {
                 }
             }
         };
+
         Err(CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into())
     }
 
@@ -106,7 +108,7 @@ impl ClientCertVerifier for Trust<dyn ClientCertVerifier> {
     verify_signatures!();
 }
 
-/// Accepts a client that shows no key, or owns the key that it shows.
+/// Accepts any client that either presents no key or proves that it owns the key it presents.
 #[derive(Debug)]
 pub(super) struct AnyKey;
 

@@ -1,4 +1,5 @@
-//! The side of a socket that `h2` reads and writes. Unless lean frames are used, `h2` gets the byte stream itself.
+//! The side of a socket that `h2` reads and writes. If lean frames are not in use, `h2`'s I/O passes straight
+//! through to the byte stream.
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -12,7 +13,7 @@ use super::{FRAME, State, park};
 use crate::transport::lean::frame::{HEAD, HEADERS, Head, PREFACE, SETTING};
 use crate::transport::lean::{Side, Socket};
 
-/// The socket as `h2` sees it: without lean frames.
+/// The socket as `h2` sees it, with lean frames filtered out.
 pub(in crate::transport::lean) struct Http2Io(pub(in crate::transport::lean) Socket);
 
 impl AsyncRead for Http2Io {
@@ -57,15 +58,15 @@ impl Drop for Http2Io {
     }
 }
 
-/// The bytes from and for `h2`.
+/// The buffers between the socket and `h2`.
 #[derive(Default)]
 pub(super) struct Http2 {
     pub(super) received: BytesMut,
-    /// Written, and no whole frame yet.
+    /// Output from `h2` that does not form a complete frame yet.
     partial: BytesMut,
-    /// Its first frame, which gets the setting, is yet to be written.
+    /// Whether `h2` has yet to write its first frame, into which the lean frames setting is inserted.
     announces: bool,
-    /// The value of [`State::written`] at which its frames are written.
+    /// The value that [`State::written`] will have once all of `h2`'s frames have been written.
     sent_at: u64,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
@@ -85,7 +86,7 @@ impl State {
                 None => {
                     ready!(self.poll_read(cx));
                     if self.is_lean() {
-                        // From now on, `poll` reads.
+                        // From now on, `State::poll` does the reading.
                         self.woken.push(self.waker.clone());
                     }
                 }
@@ -98,7 +99,9 @@ impl State {
                 Some(true) => return park(&mut self.http2.reader, cx),
             }
         }
+
         let received = &mut self.http2.received;
+        // `State::poll` stops reading while this buffer is full, so wake it up.
         if received.len() >= FRAME {
             self.woken.push(self.waker.clone());
         }
@@ -110,39 +113,46 @@ impl State {
         if self.http2.sent_at > self.written {
             ready!(self.poll_flush_http2(cx))?;
         }
+
         let Http2 { partial, announces, sent_at, .. } = &mut self.http2;
         if self.parser.is_lean() == Some(false) && !*announces && partial.is_empty() {
             return Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
         }
+
         for buf in bufs {
             partial.extend_from_slice(buf);
         }
+
         let mut start = if *announces && self.side == Side::Client { PREFACE } else { 0 };
         while let Some(head) = partial.get(start..).and_then(Head::of_whole_frame) {
             let mut frame = partial.split_to(start + HEAD + head.len);
             if mem::take(announces) {
+                // Copy any preface, then insert the announcement as the frame's first setting.
                 self.output.extend_from_slice(&frame.split_to(mem::take(&mut start)));
                 self.output.extend_from_slice(&Head { len: SETTING.len() + head.len, ..head }.to_bytes());
                 self.output.extend_from_slice(&SETTING);
                 frame.advance(HEAD);
             }
             self.output.extend_from_slice(&frame);
+
             if head.kind == HEADERS && head.stream > self.begun {
                 self.begun = head.stream;
                 self.woken.extend(self.streams.get_mut(head.stream).and_then(|stream| stream.writer.take()));
             }
             *sent_at = self.written + self.output.len() as u64;
         }
+
         Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()))
     }
 
     fn poll_flush_http2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_lean() {
-            // Lean frames may come into use while it waits.
+            // Lean frames may come into use while this flush is pending.
             self.http2.writer = None;
             let flushed = self.poll_write(cx);
             return if flushed.is_ready() { flushed } else { park(&mut self.http2.writer, cx) };
         }
+
         self.write();
         if self.http2.sent_at <= self.written {
             Poll::Ready(Ok(()))
