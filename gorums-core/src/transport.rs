@@ -144,12 +144,12 @@ impl Streams {
             headers.contains_key(wire::ORDER_KEY).then(|| self.traffic_of_order_keys.clone());
         *request.headers_mut() = headers;
 
-        let announced = request.headers_mut();
-        headers::prepare(announced)?;
-        announced.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        announced.insert(http::header::TE, HeaderValue::from_static("trailers"));
-        announced.entry(http::header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
-        announced.insert(wire::FEATURES, HeaderValue::from_static(OFFERED_FEATURES));
+        let request_headers = request.headers_mut();
+        headers::prepare(request_headers)?;
+        request_headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        request_headers.insert(http::header::TE, HeaderValue::from_static("trailers"));
+        request_headers.entry(http::header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
+        request_headers.insert(wire::FEATURES, HeaderValue::from_static(OFFERED_FEATURES));
 
         let (response, sink) = self.requests.send_request(request, false)?;
         let lean = self.socket.stream(sink.stream_id().as_u32());
@@ -243,7 +243,7 @@ pub(crate) fn lists(headers: &HeaderMap, name: impl http::header::AsHeaderName, 
 /// If the server also serves plain gRPC clients, `grpc_keepalive` holds their ping interval and timeout. The
 /// peer is treated as a plain gRPC client until [`treat_as_node`](ServerConnection::treat_as_node) is called.
 pub(crate) async fn accept(
-    io: BoxedIo,
+    mut io: BoxedIo,
     activity: Activity,
     max_streams: u32,
     options: &TransportOptions,
@@ -252,7 +252,8 @@ pub(crate) async fn accept(
     // Waiting requests can fill the window of every stream, and a full stream must not block the others.
     let window = STREAM_WINDOW.saturating_mul(max_streams).clamp(CONNECTION_WINDOW, i32::MAX as u32);
 
-    let (mut io, mut builder, mut grpc_client) = (io, h2::server::Builder::new(), None);
+    let mut builder = h2::server::Builder::new();
+    let mut grpc_client = None;
     if let Some(times) = grpc_keepalive.filter(|_| cfg!(feature = "grpc")) {
         builder
             .max_pending_accept_reset_streams(MAX_UNSEEN_RESETS)

@@ -38,7 +38,7 @@ struct Watched<T> {
     /// Whether the last write returned `Pending`.
     full: bool,
     /// Whether the first byte has yet to arrive, and must be checked for an unexpected TLS record.
-    unheard: bool,
+    checks_for_tls: bool,
     explain: fn(io::Error) -> io::Error,
 }
 
@@ -61,7 +61,7 @@ const TLS_RECORDS: [u8; 2] = [0x16, 0x15];
 
 impl<T: Io> Watched<T> {
     fn new(io: T, plain: bool, explain: fn(io::Error) -> io::Error) -> Self {
-        Self { io, activity: Activity::default(), full: false, unheard: plain, explain }
+        Self { io, activity: Activity::default(), full: false, checks_for_tls: plain, explain }
     }
 
     fn written(&mut self, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
@@ -86,10 +86,10 @@ impl<T: Io> AsyncRead for Watched<T> {
         let received = &buf.filled()[before..];
         self.activity.add(received.len());
 
-        if self.unheard
+        if self.checks_for_tls
             && let Some(first) = received.first()
         {
-            self.unheard = false;
+            self.checks_for_tls = false;
             if TLS_RECORDS.contains(first) {
                 return Poll::Ready(Err(speaks_tls()));
             }
@@ -100,8 +100,8 @@ impl<T: Io> AsyncRead for Watched<T> {
 }
 
 fn speaks_tls() -> io::Error {
-    let what = "the peer speaks TLS and this end does not: set `.tls(..)` at both ends, or at none";
-    io::Error::new(io::ErrorKind::InvalidData, what)
+    let message = "the peer speaks TLS and this end does not: set `.tls(..)` at both ends, or at none";
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 impl<T: Io> AsyncWrite for Watched<T> {

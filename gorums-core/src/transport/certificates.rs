@@ -29,10 +29,10 @@ const NODE_URI: &str = "gorums://node/";
 /// });
 /// ```
 #[derive(Clone, PartialEq, Eq)]
-pub struct PeerCertificates(Arc<Shown>);
+pub struct PeerCertificates(Arc<Identity>);
 
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Shown {
+struct Identity {
     chain: Vec<Vec<u8>>,
     dns_names: Vec<String>,
     uris: Vec<String>,
@@ -43,19 +43,19 @@ impl PeerCertificates {
     #[cfg(feature = "_tls")]
     pub(crate) fn new(chain: Vec<Vec<u8>>, dns_names: Vec<String>, uris: Vec<String>) -> Self {
         let node_ids = uris.iter().filter_map(|uri| named_node(uri)).collect();
-        Self(Arc::new(Shown { chain, dns_names, uris, node_ids }))
+        Self(Arc::new(Identity { chain, dns_names, uris, node_ids }))
     }
 
     /// Returns a copy in which `node` replaces the ids taken from the URIs.
     #[cfg(feature = "_tls")]
     pub(crate) fn identified(&self, node: Option<NodeId>) -> Self {
-        Self(Arc::new(Shown { node_ids: node.as_slice().to_vec(), ..Shown::clone(&self.0) }))
+        Self(Arc::new(Identity { node_ids: node.as_slice().to_vec(), ..Identity::clone(&self.0) }))
     }
 
     /// Creates the identity of a peer that a custom transport has verified. `None` means that the peer is not
     /// a node.
     pub(crate) fn verified(node: Option<NodeId>) -> Self {
-        Self(Arc::new(Shown { node_ids: node.as_slice().to_vec(), ..Shown::default() }))
+        Self(Arc::new(Identity { node_ids: node.as_slice().to_vec(), ..Identity::default() }))
     }
 
     /// Returns only the leaf certificate, whose key is pinned for `node`. The names are dropped because the
@@ -63,7 +63,7 @@ impl PeerCertificates {
     #[cfg(feature = "_tls")]
     pub(crate) fn pinned(&self, node: Option<NodeId>) -> Self {
         let chain = self.0.chain.iter().take(1).cloned().collect();
-        Self(Arc::new(Shown { chain, node_ids: node.as_slice().to_vec(), ..Shown::default() }))
+        Self(Arc::new(Identity { chain, node_ids: node.as_slice().to_vec(), ..Identity::default() }))
     }
 
     /// Returns the peer's public key, or `None` if it presented neither a certificate nor a raw key.
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_of_uris() {
+    fn parses_node_ids_from_uris() {
         for (uri, node, of_node) in [
             ("gorums://node/1", Some(1), true),
             ("gorums://node/4294967295", Some(u32::MAX), true),
@@ -158,9 +158,9 @@ mod tests {
             ("gorums://nöde/1", None, false),
             ("spiffe://node/1", None, false),
         ] {
-            let shown = PeerCertificates::new(vec![], vec![], vec![uri.to_owned()]);
-            assert_eq!(shown.node_ids(), node.and_then(NodeId::new).as_slice(), "{uri}");
-            assert_eq!(shown.is_of_node(), of_node, "{uri}");
+            let peer = PeerCertificates::new(vec![], vec![], vec![uri.to_owned()]);
+            assert_eq!(peer.node_ids(), node.and_then(NodeId::new).as_slice(), "{uri}");
+            assert_eq!(peer.is_of_node(), of_node, "{uri}");
         }
     }
 }

@@ -193,7 +193,8 @@ async fn connect_to_any(
     addresses: &[SocketAddr],
     suspects: &[SocketAddr],
 ) -> io::Result<(SocketAddr, TcpStream)> {
-    let (mut addresses, mut attempts) = (addresses.iter().copied().peekable(), Vec::new());
+    let mut addresses = addresses.iter().copied().peekable();
+    let mut attempts = Vec::new();
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
 
     loop {
@@ -206,7 +207,7 @@ async fn connect_to_any(
 
         let is_suspect_next = addresses.peek().is_some_and(|next| suspects.contains(next));
         let head_start = if is_suspect_next { HEAD_START_OVER_SUSPECT } else { HEAD_START };
-        let first_to_end = poll_fn(|cx| {
+        let first_to_finish = poll_fn(|cx| {
             for index in 0..attempts.len() {
                 if let Poll::Ready(result) = attempts[index].1.as_mut().poll(cx) {
                     return Poll::Ready((attempts.remove(index).0, result));
@@ -215,7 +216,7 @@ async fn connect_to_any(
             Poll::Pending
         });
 
-        match timeout(head_start, first_to_end).await {
+        match timeout(head_start, first_to_finish).await {
             Ok((address, Ok(stream))) => return Ok((address, stream)),
             Ok((_, Err(error))) => failure = error,
             Err(_) => {}
@@ -270,7 +271,8 @@ const PROBES: u32 = 3;
 fn notice_dead_host(stream: &TcpStream, interval: Duration, timeout: Duration) -> io::Result<()> {
     // Clamp the durations to the range that kernels accept.
     let seconds = |duration: Duration| Duration::from_secs(duration.as_secs().clamp(1, 32_767));
-    let (idle, pause) = (seconds(interval), seconds(timeout / PROBES));
+    let idle = seconds(interval);
+    let pause = seconds(timeout / PROBES);
     let socket = SockRef::from(stream);
 
     // TCP keepalive probes the host while no data is in flight.
@@ -301,9 +303,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_that_works_is_found_behind_others() {
-        let live = TcpListener::bind("127.0.0.1:0").unwrap();
-        let live = live.local_addr().map(|address| (live, address)).unwrap();
+    async fn finds_working_address_after_unreachable_ones() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let live = listener.local_addr().unwrap();
 
         // A socket that is not listening refuses connections. One with a full backlog leaves them hanging,
         // like a firewall.
@@ -316,17 +318,17 @@ mod tests {
         let connect = || std::net::TcpStream::connect_timeout(&silent, Duration::from_millis(50)).ok();
         let _full: Vec<_> = std::iter::from_fn(connect).collect();
 
-        let addresses = [refused, silent, live.1];
+        let addresses = [refused, silent, live];
         let (_, stream) =
             timeout(Duration::from_secs(2), connect_to_any(&addresses, &[])).await.unwrap().unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), live.1);
+        assert_eq!(stream.peer_addr().unwrap(), live);
 
         let error = connect_to_any(&[refused], &[]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[tokio::test]
-    async fn a_connection_to_itself_is_refused_and_frees_its_port() {
+    async fn self_connection_is_rejected_and_frees_its_port() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let own = socket.local_addr().unwrap();
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_take_turns_until_one_leads_to_the_node() {
+    async fn rotates_addresses_until_node_is_confirmed() {
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let lookup = Lookup::new(move |_| Box::pin(async move { Ok(addresses.to_vec()) }));
@@ -355,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kernel_takes_as_long_as_the_pings() {
+    async fn tcp_keepalive_matches_ping_settings() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let second = Duration::from_secs(1);
@@ -369,13 +371,13 @@ mod tests {
             notice_dead_host(&stream, interval, timeout).unwrap();
 
             let socket = SockRef::from(&stream);
-            let set = [
+            let actual = [
                 Some(socket.tcp_keepalive_time().unwrap()),
                 Some(socket.tcp_keepalive_interval().unwrap()),
                 socket.tcp_user_timeout().unwrap(),
             ];
             let (idle, pause, limit) = expected;
-            assert_eq!(set, [idle, pause, limit].map(|seconds| Some(seconds * second)), "{interval:?}");
+            assert_eq!(actual, [idle, pause, limit].map(|seconds| Some(seconds * second)), "{interval:?}");
             assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);
         }
     }

@@ -34,7 +34,7 @@ pub(crate) struct Duplex {
     is_end_watched: bool,
     hop: Hop,
     /// Send capacity that has been reserved but not used.
-    asked: usize,
+    reserved: usize,
     max_frame: usize,
     /// The largest credit that the peer has granted so far.
     window: usize,
@@ -92,7 +92,7 @@ impl Duplex {
             hop: lean.as_ref().map(|lean| lean.socket.hop()).unwrap_or_default(),
             lean,
             is_end_watched: false,
-            asked: 0,
+            reserved: 0,
             max_frame: MAX_FRAME as usize,
             window: 0,
             has_grown: false,
@@ -131,15 +131,16 @@ impl Duplex {
         wanted: usize,
     ) -> Poll<Result<usize, TransportError>> {
         if let Some(lean) = &self.lean {
-            let room;
-            (room, self.max_frame) = ready!(lean.poll_room(above, cx));
+            let (room, max_frame) = ready!(lean.poll_room(above, cx));
+            self.max_frame = max_frame;
             if room > self.window {
-                (self.window, self.has_grown) = (room, true);
+                self.window = room;
+                self.has_grown = true;
             }
             return Poll::Ready(Ok(room.min(wanted)));
         }
 
-        self.asked = wanted;
+        self.reserved = wanted;
         self.sink.poll_room(cx, above, wanted)
     }
 
@@ -155,7 +156,7 @@ impl Duplex {
 
     /// Releases any send capacity that was reserved but not used.
     pub(crate) fn give_room_back(&mut self) {
-        if std::mem::take(&mut self.asked) > 0 {
+        if std::mem::take(&mut self.reserved) > 0 {
             self.sink.give_room_back();
         }
     }
@@ -183,7 +184,7 @@ impl Duplex {
         self.shared_traffic.iter().for_each(SharedTraffic::record_sent);
         for run in pieces.chunk_by(|first, second| first.len().max(second.len()) < OWN_FRAME) {
             let data = if let [only] = run { only.clone() } else { run.concat().into() };
-            self.asked = self.asked.saturating_sub(data.len());
+            self.reserved = self.reserved.saturating_sub(data.len());
             self.sink.send(data)?;
         }
         Ok(())
@@ -281,12 +282,12 @@ impl Duplex {
                 self.poll_headers(cx).map_ok(|headers| headers.map(Received::Headers))
             }
             Source::Open(body) => {
-                let lean = |cx: &mut Context<'_>| self.lean.as_ref().map(|lean| lean.poll_receive(cx));
-                let data = match lean(cx) {
+                let poll_lean = |cx: &mut Context<'_>| self.lean.as_ref().map(|lean| lean.poll_receive(cx));
+                let data = match poll_lean(cx) {
                     Some(Poll::Ready(data)) => Some(data),
                     _ if self.is_end_watched => return Poll::Pending,
                     // Poll for lean frames again, because some may have arrived just ahead of the end of the stream.
-                    _ => match (ready!(body.poll_data(cx)), lean(cx)) {
+                    _ => match (ready!(body.poll_data(cx)), poll_lean(cx)) {
                         (Some(Ok(data)), Some(_)) if !data.is_empty() => {
                             return Poll::Ready(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into()));
                         }

@@ -123,7 +123,8 @@ impl TransportError {
 
     /// Returns whether the node rejected the stream because of the caller's credentials.
     pub(crate) fn rejects_credentials(&self) -> bool {
-        matches!(self, Self::Status(ended) if ended.is_refusal && matches!(ended.status.code(), Code::Unauthenticated | Code::PermissionDenied))
+        let Self::Status(ended) = self else { return false };
+        ended.is_refusal && matches!(ended.status.code(), Code::Unauthenticated | Code::PermissionDenied)
     }
 
     /// Returns whether `source` is an `Unavailable` status, or a proxy's HTTP status that gRPC maps to that
@@ -146,7 +147,7 @@ impl TransportError {
     /// Returns whether the peer definitely accepted none of the requests that were sent.
     pub(crate) fn took_nothing(&self) -> bool {
         match self {
-            Self::NotGorums(status) => is_about_head(*status),
+            Self::NotGorums(status) => is_header_rejection(*status),
             Self::Status(ended) => ended.is_refusal,
             _ => false,
         }
@@ -182,7 +183,7 @@ fn hint(status: http::StatusCode) -> &'static str {
 
 /// Returns whether `status` means that a request was rejected based on its headers, before its body was
 /// forwarded. Other statuses may come from a proxy that gave up waiting for the node.
-fn is_about_head(status: http::StatusCode) -> bool {
+fn is_header_rejection(status: http::StatusCode) -> bool {
     use http::StatusCode as Http;
     matches!(
         status,

@@ -13,5 +13,6 @@ pub(crate) struct ForbiddenKey(&'static str);
 /// Removes `content-length`, because a stream has no known length, and rejects keys that HTTP/2 forbids.
 pub(crate) fn prepare(metadata: &mut HeaderMap) -> Result<(), ForbiddenKey> {
     metadata.remove(CONTENT_LENGTH);
-    FORBIDDEN.into_iter().find(|key| metadata.contains_key(*key)).map_or(Ok(()), |key| Err(ForbiddenKey(key)))
+    let forbidden = FORBIDDEN.into_iter().find(|key| metadata.contains_key(*key));
+    forbidden.map_or(Ok(()), |key| Err(ForbiddenKey(key)))
 }

@@ -41,10 +41,10 @@ impl Hop {
     /// proxies, does not limit streams. tonic does not limit them either, but always sends a window size and
     /// a header limit.
     pub(crate) fn is_go_node(&self) -> bool {
-        let states = |id| self.setting(id).is_some();
+        let is_set = |id| self.setting(id).is_some();
         self.setting(MAX_FRAME_SIZE) == Some(16_384)
-            && !states(MAX_CONCURRENT_STREAMS)
-            && !(states(INITIAL_WINDOW_SIZE) && states(MAX_HEADER_LIST_SIZE))
+            && !is_set(MAX_CONCURRENT_STREAMS)
+            && !(is_set(INITIAL_WINDOW_SIZE) && is_set(MAX_HEADER_LIST_SIZE))
     }
 
     /// Returns whether the hop grants each stream the same window as a Rust node.

@@ -78,9 +78,11 @@ impl Keepalive {
     /// Sets the ping interval and timeout. With `delivery`, the timeout is extended for data still in flight.
     pub(super) fn set_peer(&mut self, times: (Duration, Duration), delivery: Option<Delivery>) {
         let is_changed = times != (self.interval, self.timeout);
-        ((self.interval, self.timeout), self.delivery) = (times, delivery);
+        (self.interval, self.timeout) = times;
+        self.delivery = delivery;
         if is_changed {
-            self.timer.set(sleep(if self.ping_sent_at.is_some() { self.timeout } else { Duration::ZERO }));
+            let delay = if self.ping_sent_at.is_some() { self.timeout } else { Duration::ZERO };
+            self.timer.set(sleep(delay));
         }
     }
 
@@ -126,9 +128,8 @@ impl Keepalive {
                 self.timer.set(sleep(self.interval / CHECKS_PER_INTERVAL));
                 continue;
             } else if !self.may_ping() {
-                self.timer.set(sleep(
-                    (self.interval / CHECKS_PER_INTERVAL * (CHECKS_PER_INTERVAL - 1)).max(RECHECK_DELAY),
-                ));
+                let delay = self.interval / CHECKS_PER_INTERVAL * (CHECKS_PER_INTERVAL - 1);
+                self.timer.set(sleep(delay.max(RECHECK_DELAY)));
                 continue;
             } else if let Err(error) = self.ping_pong.send_ping(Ping::opaque()) {
                 return Poll::Ready(error.into());

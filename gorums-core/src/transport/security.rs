@@ -62,11 +62,12 @@ impl ClientSecurity {
     pub(crate) fn watch_key(
         &self,
         node: NodeId,
-        shown: Option<&PeerCertificates>,
+        presented: Option<&PeerCertificates>,
     ) -> Result<Option<Revocation>, tonic::Status> {
         #[cfg(feature = "_tls")]
         if let Some(pins) = self.pins() {
-            return pins.verify(node, shown.and_then(PeerCertificates::public_key).as_ref()).map(Some);
+            let key = presented.and_then(PeerCertificates::public_key);
+            return pins.verify(node, key.as_ref()).map(Some);
         }
         Ok(None)
     }

@@ -21,12 +21,14 @@ pub(crate) fn grpc_response() -> Response<()> {
 
 /// Adds a status to `headers`. If the peer would reject it as too large, it is truncated and marked as such.
 pub(crate) fn write_status(status: &Status, hop: &Hop, headers: &mut HeaderMap) {
-    write_status_within(status, if hop.is_rust_node() { MAX_DIRECT } else { MAX_PROXIED }, headers);
+    let limit = if hop.is_rust_node() { MAX_DIRECT } else { MAX_PROXIED };
+    write_status_within(status, limit, headers);
 }
 
 /// Adds a status to `headers`, using at most `limit` bytes. Returns whether the whole status was added.
 pub(crate) fn write_status_within(status: &Status, limit: usize, headers: &mut HeaderMap) -> bool {
-    let (mut status, mut is_whole) = (status.clone(), true);
+    let mut status = status.clone();
+    let mut is_whole = true;
     if let Err(error) = super::headers::prepare(status.metadata_mut().as_mut()) {
         let text = format!("{} [metadata left out: {error}]", status.message());
         status = Status::with_details(status.code(), text, status.details().to_vec().into());

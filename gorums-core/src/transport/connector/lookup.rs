@@ -78,9 +78,9 @@ impl Lookup {
                 since.elapsed()
             )),
             State::Answered { addresses, waited } if *waited > limit / 4 => {
-                let part = format!("the DNS look-up took {waited:.1?} of that");
+                let reason = format!("the DNS look-up took {waited:.1?} of that");
                 self.state = State::Kept(std::mem::take(addresses));
-                Some(part)
+                Some(reason)
             }
             _ => None,
         }
@@ -120,9 +120,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_look_up_leads_to_a_connection_however_long_it_takes() {
+    async fn slow_lookup_is_reused_until_an_attempt_connects() {
         for millis in (0..9000).step_by(50) {
-            let (mut lookup, start) = (answering_after(millis), Instant::now());
+            let mut lookup = answering_after(millis);
+            let start = Instant::now();
             let port = loop {
                 match attempt(&mut lookup, 300).await {
                     Ok(port) => break port,
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_error_says_how_long_the_look_up_has_run() {
+    async fn timeout_error_reports_lookup_duration() {
         let mut lookup = answering_after(5000);
         for seconds in [2, 4] {
             let reason =
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_had_its_chance_is_looked_up_again() {
+    async fn resolves_again_after_address_had_a_full_attempt() {
         let mut fast = answering_after(10);
         assert_eq!(attempt(&mut fast, 0).await, Ok(1));
         assert_eq!(attempt(&mut fast, 9000).await, Err(None));
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_names_the_look_up_and_keeps_its_kind() {
+    async fn lookup_error_names_the_host_and_keeps_its_kind() {
         let mut lookup =
             Lookup::new(|_| async { Err(io::Error::new(io::ErrorKind::NotFound, "unknown")) }.boxed());
         for _ in 0..2 {

@@ -45,6 +45,7 @@ impl Delivery {
 
     /// Returns how long the unconfirmed bytes would take on the slowest link, in whole seconds.
     pub(super) fn longest_time(&self) -> Duration {
-        Duration::from_secs((self.written.load(Relaxed) - self.confirmed).min(MAX_BUFFERED) / MIN_RATE)
+        let unconfirmed = self.written.load(Relaxed) - self.confirmed;
+        Duration::from_secs(unconfirmed.min(MAX_BUFFERED) / MIN_RATE)
     }
 }

@@ -58,17 +58,19 @@ impl PingPolicy {
     /// Returns whether a ping may be sent now, and if so, records it as sent. A ping that risks a strike is
     /// allowed only if the peer has not responded to data that was sent to it.
     pub(crate) fn allows(&mut self, now: Instant, traffic: Traffic) -> bool {
-        let heard = traffic.received > self.traffic.received;
-        let asked = traffic.sent > self.traffic.sent;
-        self.has_strike &= !heard;
-        let is_free = heard
+        let has_received = traffic.received > self.traffic.received;
+        let has_sent = traffic.sent > self.traffic.sent;
+        self.has_strike &= !has_received;
+
+        let is_free = has_received
             || traffic.announced && (self.trusts || traffic.is_direct)
             || self.last.is_none_or(|last| now.duration_since(last) >= self.min_time);
-        let allowed = is_free || asked && !self.has_strike;
+        let allowed = is_free || has_sent && !self.has_strike;
 
         if allowed {
             self.has_strike |= !is_free;
-            (self.last, self.traffic) = (Some(now), traffic);
+            self.last = Some(now);
+            self.traffic = traffic;
         }
         allowed
     }
@@ -90,18 +92,18 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_pinged_as_often_as_every_server_tolerates() {
+    fn silent_server_is_pinged_at_grpc_default_limit() {
         assert_eq!(pings(&mut PingPolicy::default(), 1000, |_| traffic(0, 0)), [0, 310, 620, 930]);
     }
 
     #[test]
-    fn a_message_of_the_server_is_worth_a_ping() {
+    fn message_from_server_allows_one_ping() {
         let messages = |at| traffic(0, if at < 100 { 0 } else { (at - 100) / 30 + 1 }.min(3));
         assert_eq!(pings(&mut PingPolicy::default(), 500, messages), [0, 100, 130, 160, 470]);
     }
 
     #[test]
-    fn what_was_sent_and_not_answered_is_worth_one() {
+    fn unanswered_request_allows_one_ping() {
         let requests = |at| traffic(at / 100, 0);
         assert_eq!(pings(&mut PingPolicy::default(), 800, requests), [0, 100, 410, 720]);
 
@@ -110,19 +112,19 @@ mod tests {
     }
 
     #[test]
-    fn a_server_of_ours_is_pinged_at_the_interval_unless_it_complains() {
-        let ours = |at| Traffic { announced: at >= 20, ..Traffic::default() };
+    fn rust_server_is_pinged_freely_unless_it_complains() {
+        let announced = |at| Traffic { announced: at >= 20, ..Traffic::default() };
         let mut policy = PingPolicy::default();
-        assert_eq!(pings(&mut policy, 50, ours), [0, 20, 30, 40, 50]);
+        assert_eq!(pings(&mut policy, 50, announced), [0, 20, 30, 40, 50]);
 
         let mut policy = PingPolicy::default();
         policy.complained();
-        assert_eq!(pings(&mut policy, 700, ours), [0, 620]);
+        assert_eq!(pings(&mut policy, 700, announced), [0, 620]);
     }
 
     /// G12: Rust servers do not limit pings, so the complaint must have come from a proxy or another server.
     #[test]
-    fn a_past_complaint_does_not_apply_to_a_direct_connection_to_a_server_of_ours() {
+    fn past_complaint_does_not_limit_direct_connection_to_rust_server() {
         let mut policy = PingPolicy::default();
         policy.complained();
         let direct = |_| Traffic { announced: true, is_direct: true, ..Traffic::default() };

@@ -28,7 +28,8 @@ impl SharedTraffic {
 
     /// Returns the traffic of the whole connection, given the main stream's traffic.
     pub(super) fn added_to(&self, main: Traffic) -> Traffic {
-        let (sent, received) = (self.0.sent.load(Relaxed), self.0.received.load(Relaxed));
+        let sent = self.0.sent.load(Relaxed);
+        let received = self.0.received.load(Relaxed);
         Traffic { sent: main.sent + sent, received: main.received + received, ..main }
     }
 }

@@ -47,8 +47,8 @@ impl Head {
     }
 
     pub(super) fn to_bytes(self) -> [u8; HEAD] {
-        let ([_, high, middle, low], [a, b, c, d]) =
-            ((self.len as u32).to_be_bytes(), self.stream.to_be_bytes());
+        let [_, high, middle, low] = (self.len as u32).to_be_bytes();
+        let [a, b, c, d] = self.stream.to_be_bytes();
         [high, middle, low, self.kind, 0, a, b, c, d]
     }
 }

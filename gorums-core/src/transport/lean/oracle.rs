@@ -15,11 +15,14 @@ pub(super) fn check(input: &[u8], cuts: &[u8], preface: usize, offers: bool) {
 }
 
 fn parse(mut input: &[u8], cuts: &[u8], mut parser: Parser<MAX>) -> Parsed {
-    let (mut frames, mut cuts) = (Vec::new(), cuts.iter().cycle());
+    let mut frames = Vec::new();
+    let mut cuts = cuts.iter().cycle();
     while !input.is_empty() {
         let buffer = parser.buffer();
         let room = buffer.capacity() - buffer.len();
-        assert!(room > 0 && buffer.len() < 9 + MAX && buffer.capacity() <= 4 * (MAX + READ));
+        assert!(room > 0);
+        assert!(buffer.len() < 9 + MAX);
+        assert!(buffer.capacity() <= 4 * (MAX + READ));
         let cut = cuts.next().map_or(room, |&cut| usize::from(cut).clamp(1, room));
         let (piece, rest) = input.split_at(cut.min(input.len()));
         buffer.extend_from_slice(piece);
@@ -55,7 +58,9 @@ fn expected(input: &[u8], preface: usize, offers: bool) -> Parsed {
     }
 
     while rest.len() >= 9 {
-        let (len, kind, stream) = (number(&rest[..3]) as usize, rest[3], number(&rest[5..9]));
+        let len = number(&rest[..3]) as usize;
+        let kind = rest[3];
+        let stream = number(&rest[5..9]);
         if len > MAX {
             return (frames, true);
         }

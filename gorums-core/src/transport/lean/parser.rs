@@ -90,7 +90,9 @@ impl<const MAX: usize> Parser<MAX> {
     /// Frees the buffer, unless it holds the beginning of a frame.
     pub(super) fn trim(&mut self) {
         if self.input.is_empty() && self.preface == 0 {
-            (self.input, self.last, self.read_ahead) = (BytesMut::new(), 0, INITIAL_READ);
+            self.input = BytesMut::new();
+            self.last = 0;
+            self.read_ahead = INITIAL_READ;
         }
     }
 

@@ -71,7 +71,9 @@ pub(super) struct State {
     pub(super) round_trip: Option<Duration>,
     frame: FrameSize,
     /// The value of `written` at the last read.
-    silent: (u64, Option<Instant>),
+    written_at_last_read: u64,
+    /// When this end started reading without writing anything.
+    silent_since: Option<Instant>,
 }
 
 /// Methods that drive the connection.
@@ -97,7 +99,8 @@ impl State {
             begun: 0,
             round_trip: None,
             frame: FrameSize::default(),
-            silent: (0, None),
+            written_at_last_read: 0,
+            silent_since: None,
         }
     }
 
@@ -159,13 +162,14 @@ impl State {
 
     /// Sends a zero credit as a sign of life, if this end has been reading for a while without writing.
     fn acknowledge(&mut self) {
-        if self.silent.0 != self.written || !self.output.is_empty() || !self.is_lean() {
-            self.silent = (self.written, None);
+        if self.written_at_last_read != self.written || !self.output.is_empty() || !self.is_lean() {
+            self.written_at_last_read = self.written;
+            self.silent_since = None;
             return;
         }
 
         let now = Instant::now();
-        if now - *self.silent.1.get_or_insert(now) >= RECEIPTS {
+        if now - *self.silent_since.get_or_insert(now) >= RECEIPTS {
             put_credit(&mut self.output, 0, 0);
             self.write();
         }

@@ -19,13 +19,13 @@ const FRAME: usize = MAX_FRAME as usize;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 /// A delay on the paused clock, which advances only when all tasks are idle.
-const A_WHILE: Duration = Duration::from_secs(1);
+const DELAY: Duration = Duration::from_secs(1);
 
 fn frame(kind: u8, stream: u32, content: &[u8]) -> Vec<u8> {
     [&Head { len: content.len(), kind, stream }.to_bytes(), content].concat()
 }
 
-fn running(io: DuplexStream, side: Side) -> (Socket, BoxedIo) {
+fn spawn_socket(io: DuplexStream, side: Side) -> (Socket, BoxedIo) {
     let (socket, http2) = Socket::new(Box::new(io), side, true);
     let polled = socket.clone();
     tokio::spawn(poll_fn(move |cx| {
@@ -37,15 +37,15 @@ fn running(io: DuplexStream, side: Side) -> (Socket, BoxedIo) {
 
 async fn expect(io: &mut (impl AsyncRead + Unpin), bytes: &[u8]) {
     let mut read = vec![0; bytes.len()];
-    timeout(A_WHILE, io.read_exact(&mut read)).await.unwrap().unwrap();
+    timeout(DELAY, io.read_exact(&mut read)).await.unwrap().unwrap();
     assert_eq!(read, bytes);
 }
 
 /// Returns a server socket, its byte stream for `h2`, and a client that has announced lean frames and started
 /// three streams.
-async fn greeted() -> (Socket, BoxedIo, DuplexStream) {
+async fn connected_server() -> (Socket, BoxedIo, DuplexStream) {
     let (mut peer, io) = duplex(4096);
-    let (socket, mut http2) = running(io, SERVER);
+    let (socket, mut http2) = spawn_socket(io, SERVER);
 
     let hello = [PREFACE, &frame(SETTINGS, 0, &SETTING), &frame(HEADERS, 5, &[])].concat();
     peer.write_all(&hello).await.unwrap();
@@ -77,12 +77,13 @@ async fn exchange(capacity: usize, piece: usize, len: usize) {
     let data: Vec<_> = (0..len).map(|index| (index % 251) as u8).collect();
     let pings = [frame(HEADERS, 1, &[]), frame(PING, 0, b"12345678").repeat(20)].concat();
 
-    let end = async |io, side, own: &[u8], peers: &[u8]| {
-        let (socket, http2) = running(io, side);
-        let (stream, (mut reader, mut writer)) = (socket.stream(1), tokio::io::split(http2));
+    let run_end = async |io, side, own_preface: &[u8], peer_preface: &[u8]| {
+        let (socket, http2) = spawn_socket(io, side);
+        let stream = socket.stream(1);
+        let (mut reader, mut writer) = tokio::io::split(http2);
 
         let write = async {
-            writer.write_all(&[own, &frame(SETTINGS, 0, &[])].concat()).await.unwrap();
+            writer.write_all(&[own_preface, &frame(SETTINGS, 0, &[])].concat()).await.unwrap();
             for piece in pings.chunks(piece) {
                 writer.write_all(piece).await.unwrap();
                 writer.flush().await.unwrap();
@@ -90,7 +91,7 @@ async fn exchange(capacity: usize, piece: usize, len: usize) {
         };
 
         let read = async {
-            expect(&mut reader, &[peers, &frame(SETTINGS, 0, &SETTING)].concat()).await;
+            expect(&mut reader, &[peer_preface, &frame(SETTINGS, 0, &SETTING)].concat()).await;
             tokio::join!(receive(&stream, len), send(&stream, &data), expect(&mut reader, &pings)).0
         };
 
@@ -99,8 +100,9 @@ async fn exchange(capacity: usize, piece: usize, len: usize) {
     };
 
     let (near, far) = duplex(capacity);
-    let both = async { tokio::join!(end(near, Side::Client, PREFACE, &[]), end(far, SERVER, &[], PREFACE)) };
-    timeout(A_WHILE, both).await.expect("stalled");
+    let both =
+        async { tokio::join!(run_end(near, Side::Client, PREFACE, &[]), run_end(far, SERVER, &[], PREFACE)) };
+    timeout(DELAY, both).await.expect("stalled");
 }
 
 /// Generates frames of all types, including a few near the length limit.
@@ -119,7 +121,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn frames_are_parsed_however_they_are_cut(
+    fn parses_frames_split_at_any_boundary(
         preface in select(vec![PREFACE, &[]]),
         frames in vec(any_frame(), 0..30),
         cuts in vec(0..60_u8, 0..5),
@@ -131,7 +133,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_input_is_parsed_wherever_it_ends(
+    fn parses_corrupted_input_truncated_at_any_point(
         preface in select(vec![PREFACE, &[]]),
         frames in vec(any_frame(), 0..4),
         damage in vec(any::<(Index, u8)>(), 1..3),
@@ -148,22 +150,22 @@ proptest! {
     }
 
     #[test]
-    fn bytes_arrive_however_they_are_cut(capacity in 1..300_usize, piece in 1..40_usize, len in 1..9000_usize) {
+    fn data_arrives_intact_for_any_write_size(capacity in 1..300_usize, piece in 1..40_usize, len in 1..9000_usize) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(exchange(capacity, piece, len));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn credit_comes_back_while_both_directions_are_full() {
+async fn credit_is_returned_while_both_directions_are_full() {
     exchange(10_000, 7, 3 * STREAM_WINDOW as usize).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn h2_gets_everything_from_a_peer_with_other_settings() {
+async fn h2_gets_all_input_from_peer_without_lean_frames() {
     for settings in [&b""[..], b"\0\x05\0\0\x40\0", b"\xf6\x07gor2"] {
         let (mut peer, io) = duplex(4096);
-        let (socket, mut http2) = running(io, Side::Client);
+        let (socket, mut http2) = spawn_socket(io, Side::Client);
         for bytes in [frame(SETTINGS, 0, settings), frame(DATA, 1, b"x")] {
             peer.write_all(&bytes).await.unwrap();
             expect(&mut http2, &bytes).await;
@@ -173,18 +175,18 @@ async fn h2_gets_everything_from_a_peer_with_other_settings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn data_waits_until_its_stream_is_accepted_or_refused() {
-    let (socket, _http2, mut peer) = greeted().await;
+async fn buffers_data_until_stream_is_accepted_or_rejected() {
+    let (socket, _http2, mut peer) = connected_server().await;
 
     peer.write_all(&[frame(DATA, 1, b"refused"), frame(DATA, 3, b"x").repeat(100)].concat()).await.unwrap();
-    sleep(A_WHILE).await;
+    sleep(DELAY).await;
 
     assert_eq!(receive(&socket.stream(3), 100).now_or_never().unwrap(), [b'x'; 100]);
     assert_eq!(receive(&socket.stream(1), 1).now_or_never(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_breaks_a_limit_loses_its_connection() {
+async fn protocol_violation_closes_connection() {
     let window = frame(DATA, 1, &vec![0; FRAME]).repeat(STREAM_WINDOW as usize / FRAME);
     for (bytes, reason) in [
         ([window, frame(DATA, 1, b"x")].concat(), "more data than"),
@@ -192,32 +194,34 @@ async fn a_peer_that_breaks_a_limit_loses_its_connection() {
         (frame(CREDIT, 1, b"x"), "wrong length"),
         ([1, 3, 5].map(|stream| frame(DATA, stream, b"x")).concat(), "more streams than"),
     ] {
-        let (_, mut http2, mut peer) = greeted().await;
+        let (_, mut http2, mut peer) = connected_server().await;
         peer.write_all(&bytes).await.unwrap();
 
-        let error = timeout(A_WHILE, http2.read_u8()).await.expect(reason).unwrap_err();
+        let error = timeout(DELAY, http2.read_u8()).await.expect(reason).unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn little_is_kept_for_a_peer_that_does_not_read() {
-    let (socket, mut http2, mut peer) = greeted().await;
-    let (stream, data) = (socket.stream(1), vec![0; FRAME]);
+async fn buffering_is_bounded_when_peer_does_not_read() {
+    let (socket, mut http2, mut peer) = connected_server().await;
+    let stream = socket.stream(1);
+    let data = vec![0; FRAME];
 
     let frames = |stream: &LeanStream| (0..9).map_while(|_| send(stream, &data).now_or_never()).count();
-    assert_eq!((frames(&stream), frames(&socket.stream(3))), (1, 0));
+    assert_eq!(frames(&stream), 1);
+    assert_eq!(frames(&socket.stream(3)), 0);
 
     let ping = frame(PING, 0, b"12345678");
     assert_eq!((0..9).map_while(|_| http2.write(&ping).now_or_never()).count(), 1);
 
     // Input is bounded too: the socket stops reading when `h2` does.
-    assert!(timeout(A_WHILE, peer.write_all(&ping.repeat(FRAME / 8))).await.is_err());
+    assert!(timeout(DELAY, peer.write_all(&ping.repeat(FRAME / 8))).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_peer_sent_before_it_left_is_read_although_a_write_fails() {
-    let (socket, mut http2, mut peer) = greeted().await;
+async fn data_from_disconnected_peer_is_read_after_write_fails() {
+    let (socket, mut http2, mut peer) = connected_server().await;
     let stream = socket.stream(1);
     peer.write_all(&frame(DATA, 1, b"last")).await.unwrap();
     drop(peer);
@@ -230,9 +234,11 @@ async fn what_a_peer_sent_before_it_left_is_read_although_a_write_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_that_come_one_at_a_time_are_read_into_the_same_memory() {
-    let (socket, _http2, mut peer) = greeted().await;
-    let (stream, mut addresses) = (socket.stream(1), Vec::new());
+async fn frames_arriving_one_at_a_time_reuse_read_buffer() {
+    let (socket, _http2, mut peer) = connected_server().await;
+    let stream = socket.stream(1);
+
+    let mut addresses = Vec::new();
     for _ in 0..50 {
         peer.write_all(&frame(DATA, 1, &[7; 50])).await.unwrap();
         addresses.push(poll_fn(|cx| stream.poll_receive(cx)).await.as_ptr());
@@ -242,10 +248,11 @@ async fn frames_that_come_one_at_a_time_are_read_into_the_same_memory() {
 }
 
 #[test]
-fn the_read_buffer_grows_only_if_frames_arrive_together() {
-    let largest_buffer = |frames_in_a_read: usize| {
+fn read_buffer_grows_only_if_frames_arrive_together() {
+    let largest_buffer = |frames_per_read: usize| {
         let mut parser = parser::Parser::<FRAME>::new(0, true);
-        let (data, mut largest) = (frame(DATA, 1, &[7; 50]).repeat(frames_in_a_read), 0);
+        let data = frame(DATA, 1, &[7; 50]).repeat(frames_per_read);
+        let mut largest = 0;
         for mut arrived in std::iter::once(&frame(SETTINGS, 0, &SETTING)[..]).chain([&data[..]; 200]) {
             while !arrived.is_empty() {
                 let buffer = parser.buffer();

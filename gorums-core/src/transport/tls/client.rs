@@ -274,8 +274,8 @@ impl ClientTls {
         address: &str,
         node: NodeId,
     ) -> Result<Secured, TransportError> {
-        let name = match (self.server_name.clone().map_or_else(|| parse_name(host(address)), Ok), &self.mode)
-        {
+        let name = self.server_name.clone().map_or_else(|| parse_name(host(address)), Ok);
+        let name = match (name, &self.mode) {
             (Ok(name), _) => name,
             // The name is not checked in these modes. Use an IP address as a placeholder, for which rustls
             // sends no SNI.
@@ -291,14 +291,14 @@ impl ClientTls {
             return Err(wrong_protocol(&CLIENT));
         }
 
-        let shown = shown(session.peer_certificates().unwrap_or_default());
+        let peer = shown(session.peer_certificates().unwrap_or_default());
         let certificates = Some(match &self.mode {
             // The verifier has already checked that `identify` returns this node.
-            Mode::Certificates(_) if self.names.identify.is_some() => shown.identified(Some(node)),
-            Mode::Certificates(_) => shown,
-            Mode::Pinned { .. } => shown.pinned(Some(node)),
-            Mode::Rustls(_, identify) => match self.names.identify.as_ref().unwrap_or(identify)(&shown) {
-                found if found == Some(node) => shown.identified(found),
+            Mode::Certificates(_) if self.names.identify.is_some() => peer.identified(Some(node)),
+            Mode::Certificates(_) => peer,
+            Mode::Pinned { .. } => peer.pinned(Some(node)),
+            Mode::Rustls(_, identify) => match self.names.identify.as_ref().unwrap_or(identify)(&peer) {
+                found if found == Some(node) => peer.identified(found),
                 found => return Err(TransportError::WrongNode { expected: node, found }),
             },
         });
@@ -360,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts() {
+    fn parses_server_name_from_address() {
         for (address, expected) in
             [("10.0.0.1:80", "10.0.0.1"), ("[::1]:80", "::1"), ("node.example.org:1", "node.example.org")]
         {

@@ -66,7 +66,8 @@ pub(super) fn split_objects(file: &[u8]) -> Option<Vec<(Kind, Vec<u8>)>> {
     };
 
     let objects: Vec<_> = values(file).map(|(_, content)| (kind(content), sequence(&[content]))).collect();
-    objects.iter().flat_map(|(_, der)| der).eq(file).then_some(objects)
+    let covers_whole_file = objects.iter().flat_map(|(_, der)| der).eq(file);
+    covers_whole_file.then_some(objects)
 }
 
 /// Returns whether `der` is exactly one object, with no missing or trailing bytes.
@@ -101,7 +102,8 @@ pub(super) fn self_signed(key: &dyn SigningKey) -> Option<Vec<u8>> {
     let name = sequence(&[&encode(SET, &name)]);
     let validity =
         sequence(&[&encode(UTC_TIME, b"700101000000Z"), &encode(GENERALIZED_TIME, b"99991231235959Z")]);
-    let (version_3, serial) = (encode(VERSION, &encode(INTEGER, &[2])), encode(INTEGER, &[1]));
+    let version_3 = encode(VERSION, &encode(INTEGER, &[2]));
+    let serial = encode(INTEGER, &[1]);
 
     let fields = sequence(&[&version_3, &serial, &algorithm, &name, &validity, &name, &key.public_key()?]);
     Some(sequence(&[&fields, &algorithm, &bit_string(&signer.sign(&fields).ok()?)]))
@@ -122,7 +124,8 @@ pub(super) fn spki(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
 /// keys are compared as bytes.
 pub(super) fn split_spki(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let fields = find(SEQUENCE, der)?;
-    let (algorithm, key) = (find(SEQUENCE, fields)?, find(BIT_STRING, fields)?.get(1..)?);
+    let algorithm = find(SEQUENCE, fields)?;
+    let key = find(BIT_STRING, fields)?.get(1..)?;
     (spki(algorithm, key) == der).then_some((algorithm, key))
 }
 

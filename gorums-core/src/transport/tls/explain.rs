@@ -20,16 +20,17 @@ pub(super) const SERVER: Role = Role { own: "server", peer: "client", trust: "`S
 
 /// Builds the error for a failed handshake.
 pub(super) fn failure(error: &io::Error, role: &Role) -> TransportError {
-    let what = rustls_explanation(error, role).unwrap_or_else(|| {
+    let message = rustls_explanation(error, role).unwrap_or_else(|| {
         format!("the {} ended the connection during the TLS handshake ({error}); does it use TLS?", role.peer)
     });
-    TransportError::Io(io::Error::new(error.kind(), what))
+    TransportError::Io(io::Error::new(error.kind(), message))
 }
 
 /// Builds the error for a peer that completed the handshake without negotiating HTTP/2.
 pub(super) fn wrong_protocol(role: &Role) -> TransportError {
-    let what = format!("TLS: the {} has not agreed on HTTP/2 (ALPN \"h2\"); is it a gorums node?", role.peer);
-    TransportError::Io(io::Error::new(io::ErrorKind::InvalidData, what))
+    let message =
+        format!("TLS: the {} has not agreed on HTTP/2 (ALPN \"h2\"); is it a gorums node?", role.peer);
+    TransportError::Io(io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
 /// Explains a rustls error, or returns `None` if the error did not come from rustls.
@@ -111,7 +112,7 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
 /// only finds out here, after the handshake.
 pub(super) fn explained(error: io::Error, role: &Role) -> io::Error {
     match rustls_explanation(&error, role) {
-        Some(what) => io::Error::new(error.kind(), what),
+        Some(message) => io::Error::new(error.kind(), message),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             io::Error::new(error.kind(), format!("the {} closed the TLS connection", role.peer))
         }

@@ -97,8 +97,8 @@ impl PublicKey {
     /// Extracts the key from a DER-encoded certificate or raw key. This must not accept PEM, because a peer
     /// could embed a PEM block in its certificate.
     pub(crate) fn from_der(der: &[u8]) -> Option<Self> {
-        Some(Self::of_certificate(der).unwrap_or_else(|| Self(der.into())))
-            .filter(|key| key.parts().is_some())
+        let key = Self::of_certificate(der).unwrap_or_else(|| Self(der.into()));
+        key.parts().is_some().then_some(key)
     }
 
     pub(super) fn of_certificate(certificate: &[u8]) -> Option<Self> {

@@ -94,7 +94,8 @@ impl Scanner {
                 rest = if marker.is_empty() { marker } else { self.end_block(marker) };
             } else if let Some((kind, after)) = split_marker(rest, BEGIN) {
                 self.open = Some(OpenBlock { kind, first_line: self.line, base64: String::new() });
-                (self.gap, rest) = (Gap::Empty, after);
+                self.gap = Gap::Empty;
+                rest = after;
             } else if rest.starts_with(COMMENT_SIGNS) {
                 return self.skip_comment(rest);
             } else {
@@ -179,8 +180,8 @@ impl OpenBlock {
 
         // rustls decodes private keys in constant time, so use that label for every block. Its errors are
         // discarded because they may quote a key.
-        let tidy = format!("{BEGIN}PRIVATE KEY{DASHES}\n{base64}\n{END}PRIVATE KEY{DASHES}");
-        let der = PrivatePkcs8KeyDer::from_pem_slice(tidy.as_bytes())
+        let normalized = format!("{BEGIN}PRIVATE KEY{DASHES}\n{base64}\n{END}PRIVATE KEY{DASHES}");
+        let der = PrivatePkcs8KeyDer::from_pem_slice(normalized.as_bytes())
             .map(|decoded| decoded.secret_pkcs8_der().to_vec())
             .map_err(|_| {
                 format!("its base64 is damaged in the block from line {first_line}; copy the block again")

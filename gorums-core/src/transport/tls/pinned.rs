@@ -42,7 +42,7 @@ impl PrivateKey {
         let handshake = move |io| {
             let accepting = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(io));
             async {
-                let accepted = accepting.await.unwrap_or_else(|late| Err(late.into()));
+                let accepted = accepting.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
                 Ok(accepted.inspect_err(|error| tracing::debug!(%error, "a TLS handshake failed")).ok())
             }
         };

@@ -60,7 +60,8 @@ impl PinnedKeys {
         &self,
         keys: impl IntoIterator<Item = (I, PublicKey)>,
     ) -> Result<(), TlsError> {
-        self.set(&Arc::new(KeyMap::new(keys).map_err(|reason| TlsError::BadPins { reason })?));
+        let keys = KeyMap::new(keys).map_err(|reason| TlsError::BadPins { reason })?;
+        self.set(&Arc::new(keys));
         Ok(())
     }
 
@@ -75,7 +76,8 @@ impl PinnedKeys {
     }
 
     pub(crate) fn set(&self, keys: &Arc<KeyMap>) {
-        let (mut state, mut revoked) = (self.0.lock(), Vec::new());
+        let mut state = self.0.lock();
+        let mut revoked = Vec::new();
         let old = std::mem::replace(&mut state.keys, keys.clone());
 
         state.proven.retain(|&node, revocation| {
@@ -118,9 +120,9 @@ impl PinnedKeys {
 
     /// Checks that a peer has presented the key pinned for `node`. Returns a signal that fires when that key
     /// is unpinned.
-    pub(crate) fn verify(&self, node: NodeId, shown: Option<&PublicKey>) -> Result<Revocation, Status> {
+    pub(crate) fn verify(&self, node: NodeId, presented: Option<&PublicKey>) -> Result<Revocation, Status> {
         let mut state = self.0.lock();
-        state.keys.check(node, shown)?;
+        state.keys.check(node, presented)?;
         Ok(state.proven.entry(node).or_default().clone())
     }
 }
@@ -160,19 +162,19 @@ impl KeyMap {
         self.by_key.get(key).copied()
     }
 
-    fn check(&self, node: NodeId, shown: Option<&PublicKey>) -> Result<(), Status> {
+    fn check(&self, node: NodeId, presented: Option<&PublicKey>) -> Result<(), Status> {
         let expected = self.key(node);
-        if expected.is_some() && expected == shown {
+        if expected.is_some() && expected == presented {
             return Ok(());
         }
 
-        let shown = shown.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
+        let actual = presented.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
         Err(Status::permission_denied(match expected {
             Some(key) => format!(
-                "expected the key {key} for node {node}, but got {shown}; check its key and its address"
+                "expected the key {key} for node {node}, but got {actual}; check its key and its address"
             ),
             None => {
-                format!("no key is pinned for node {node}, which has shown {shown}; is it in the committee?")
+                format!("no key is pinned for node {node}, which has shown {actual}; is it in the committee?")
             }
         }))
     }

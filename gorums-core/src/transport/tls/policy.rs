@@ -14,32 +14,32 @@ pub(super) struct NamePolicy {
 
 impl NamePolicy {
     /// Checks that the certificates are acceptable for `node`, and returns the reason if they are not.
-    pub(super) fn check_node(&self, node: NodeId, shown: &PeerCertificates) -> Result<(), String> {
+    pub(super) fn check_node(&self, node: NodeId, peer: &PeerCertificates) -> Result<(), String> {
         if let Some(identify) = &self.identify {
-            let found = match identify(shown) {
+            let found = match identify(peer) {
                 Some(found) if found == node => return Ok(()),
                 Some(other) => format!("node {other}"),
                 None => "no node".to_owned(),
             };
             return Err(format!(
                 "expected node {node}, but `ClientTls::identify` maps the server's certificate to {found}; check the \
-                 node's address and the names in its certificate: {shown}"
+                 node's address and the names in its certificate: {peer}"
             ));
         }
 
         // Without the hostname check, only the id distinguishes the node from anyone else under the same CA.
-        let needs_id = self.require_node_id || self.skip_hostname_check || shown.is_of_node();
-        if !needs_id || shown.node_ids().contains(&node) {
+        let needs_id = self.require_node_id || self.skip_hostname_check || peer.is_of_node();
+        if !needs_id || peer.node_ids().contains(&node) {
             return Ok(());
         }
 
-        let advice = if shown.has_spiffe_id() {
+        let advice = if peer.has_spiffe_id() {
             "map SPIFFE IDs to node ids with `ClientTls::identify`"
         } else {
             "is this the address of another node?"
         };
         Err(format!(
-            "the certificate of the server does not name node {node} by gorums://node/{node}, but has: {shown}; {advice}"
+            "the certificate of the server does not name node {node} by gorums://node/{node}, but has: {peer}; {advice}"
         ))
     }
 }

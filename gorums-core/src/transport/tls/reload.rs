@@ -21,8 +21,8 @@ pub(super) struct Reloadable<M, T> {
 
 impl<M: Clone, T> Reloadable<M, T> {
     pub(super) fn new(material: M, build: Build<M, T>) -> Result<Self, TlsError> {
-        let (made, chain) = build(&material)?;
-        Ok(Self { build, changing: Mutex::new(chain), current: Mutex::new((material, Arc::new(made))) })
+        let (config, chain) = build(&material)?;
+        Ok(Self { build, changing: Mutex::new(chain), current: Mutex::new((material, Arc::new(config))) })
     }
 
     pub(super) fn current(&self) -> Arc<T> {
@@ -47,17 +47,17 @@ impl<M: Clone, T> Reloadable<M, T> {
 
     /// Changes the material and rebuilds the configuration. On failure, nothing is changed.
     pub(super) fn change(&self, change: impl FnOnce(&mut M)) -> Result<(), TlsError> {
-        let mut shown = self.changing.lock();
+        let mut in_use = self.changing.lock();
         let mut material = self.material();
         change(&mut material);
 
-        let (made, chain) = (self.build)(&material)?;
-        if let (Some(old), Some(new)) = (&*shown, &chain) {
-            new.check_succeeds(old)?;
+        let (config, chain) = (self.build)(&material)?;
+        if let (Some(old), Some(new)) = (&*in_use, &chain) {
+            new.check_can_replace(old)?;
         }
 
-        *shown = chain;
-        *self.current.lock() = (material, Arc::new(made));
+        *in_use = chain;
+        *self.current.lock() = (material, Arc::new(config));
         Ok(())
     }
 }

@@ -11,20 +11,20 @@ use crate::transport::tls::{TlsError, provider, remedy, shown};
 
 impl Chain {
     /// Fails if `old` is still valid and this chain cannot replace it.
-    pub(super) fn check_succeeds(&self, old: &Self) -> Result<(), TlsError> {
+    pub(super) fn check_can_replace(&self, old: &Self) -> Result<(), TlsError> {
         // Only files are checked, because they may be half-written or meant for another node. Bytes are
         // passed deliberately by the application.
         if !self.from.is_file() {
             return Ok(());
         }
 
-        let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
         let now = UnixTime::now();
         let Ok(old_leaf) = old.verify(now) else { return Ok(()) };
         let bad = |reason| TlsError::BadCertificate { from: self.from.to_string(), reason };
         let leaf = self.verify(now).map_err(bad)?;
 
         let Some(lost) = self.lost(&leaf, old, &old_leaf) else { return Ok(()) };
+        let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
         Err(bad(format!(
             "unlike the certificate in use, it {lost}; if that is meant, restart, or pass it to `{replace}`"
         )))

@@ -198,9 +198,9 @@ impl ServerTls {
         }
 
         let certificates = session.peer_certificates().map(shown);
-        let certificates = certificates.map(|shown| match &self.identify {
-            Some(identify) => shown.identified(identify(&shown)),
-            None => shown,
+        let certificates = certificates.map(|peer| match &self.identify {
+            Some(identify) => peer.identified(identify(&peer)),
+            None => peer,
         });
 
         Ok(Secured { io: activity::explained(stream, |error| explained(error, &SERVER)), certificates })
