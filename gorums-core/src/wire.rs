@@ -115,32 +115,33 @@ pub const MAIN_STREAM: &str = "gorums-main-stream";
 /// The header with which a client opens an additional stream for requests with the given order key.
 pub const ORDER_KEY: &str = "gorums-order-key";
 
-/// The header in which gRPC names the algorithm that compresses the sender's messages.
+/// The gRPC header that names the compression algorithm used for the sender's messages.
 pub(crate) const ENCODING: &str = "grpc-encoding";
 
-/// The header in which gRPC lists the algorithms that the sender can read.
+/// The gRPC header that lists the compression algorithms that the sender can decode.
 pub(crate) const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
 /// The method name for a cancellation message.
 pub const CANCEL: &str = "gorums.Cancel";
 
-/// How the methods of all control messages begin.
+/// The method name prefix shared by all control messages.
 pub(crate) const CONTROL: &[u8] = b"gorums.";
 
-/// The length of the prefix of a gRPC message.
+/// The length of the gRPC message prefix.
 pub(crate) const PREFIX: usize = 5;
 
-/// How much longer a reply is than its payload, at the most.
+/// Returns the maximum number of bytes that the envelope adds to a reply's payload.
 pub(crate) const fn overhead(method: &str) -> usize {
     method.len() + 4 * 11
 }
 
-/// The algorithm with which a gRPC client that sends these headers may compress its messages.
+/// Returns the compression algorithm that a gRPC client declares in its headers, if any.
 pub(crate) fn compression(headers: &http::HeaderMap) -> Option<&http::HeaderValue> {
     headers.get(&header::ENCODING).filter(|encoding| *encoding != "identity")
 }
 
-/// The headers that are looked up for each plain gRPC call. A name in a string would be parsed each time.
+/// Pre-parsed names of the headers that are looked up on every plain gRPC call. A string name would be parsed
+/// on each lookup.
 pub(crate) mod header {
     use http::HeaderName;
 
@@ -152,7 +153,7 @@ pub(crate) mod header {
     pub(crate) static TIMEOUT: HeaderName = HeaderName::from_static(super::TIMEOUT);
 }
 
-/// The status of a request whose method is not known.
+/// Returns the error status for a request with an unknown method.
 pub(crate) fn no_handler(method: &str) -> tonic::Status {
     tonic::Status::unimplemented(format!("no handler registered for method {method}"))
 }

@@ -1,4 +1,4 @@
-//! One message: its fields, encoded and decoded.
+//! Encodes and decodes the envelope that wraps each message.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tonic::metadata::MetadataMap;
 
 use super::{PREFIX, RpcStatus, timeout};
 
+/// The first byte of each protobuf field, which combines its number and wire type.
 /// A message on a node stream, equivalent to `stream.Message` in Gorums for Go.
 ///
 /// Decoding is zero-copy: `method`, `payload` and the entries share the receive buffer.
@@ -71,18 +72,18 @@ impl Envelope {
         Ok(envelope)
     }
 
-    /// The method's name.
+    /// Returns the method name.
     pub fn method_name(&self) -> &str {
         std::str::from_utf8(&self.method).unwrap_or_default()
     }
 
-    /// The time remaining for this request, if the caller specified it.
+    /// Returns the time remaining for this request, if the caller specified it.
     pub fn timeout(&self) -> Option<Duration> {
         let entry = self.entry.iter().find(|entry| *entry.key == *timeout::TIMEOUT.as_bytes())?;
         timeout::parse(&entry.value)
     }
 
-    /// The request metadata, excluding the deadline and any entries that are invalid in HTTP.
+    /// Returns the request metadata, excluding the deadline and any entries that are invalid in HTTP.
     pub fn metadata(entries: &[Entry]) -> MetadataMap {
         let mut headers = HeaderMap::new();
         for Entry { key, value } in entries {
@@ -92,16 +93,16 @@ impl Envelope {
     }
 }
 
-/// Adds an entry of a message to the metadata, unless it is the deadline. Returns false if HTTP would not allow it.
+/// Adds an entry to `headers`, unless it is the timeout. Returns `false` if the entry is invalid in HTTP.
 pub(super) fn append(headers: &mut HeaderMap, key: &[u8], value: &[u8]) -> bool {
     let (Ok(name), Ok(value)) = (HeaderName::from_bytes(key), HeaderValue::from_bytes(value)) else {
         return false;
     };
-    // Appending fails at 32,768 entries, which nobody needs.
+    // Appending fails at 32,768 entries, which is far more than any real request has.
     name == timeout::TIMEOUT || headers.try_append(name, value).is_ok()
 }
 
-/// All of a message but its payload.
+/// Everything in a message except its payload.
 pub(crate) struct Outline<'a> {
     pub(crate) id: u64,
     pub(crate) method: &'a str,
@@ -124,7 +125,7 @@ impl<'a> Outline<'a> {
         Self { id, method, timeout: None, metadata: None }
     }
 
-    /// The length of the message with its prefix, around a payload of this length.
+    /// Returns the encoded length of the message, including its prefix and a payload of `payload_len` bytes.
     #[inline]
     pub(crate) fn encoded_len(&self, payload_len: usize) -> usize {
         let id = if self.id == 0 { 0 } else { 1 + encoded_len_varint(self.id) };
@@ -137,7 +138,7 @@ impl<'a> Outline<'a> {
     }
 }
 
-/// Appends a message with its prefix to `buf`. `payload` writes `payload_len` bytes.
+/// Appends a message with its prefix to `buf`. The `payload` callback must write exactly `payload_len` bytes.
 #[inline]
 pub(crate) fn encode(
     buf: &mut BytesMut,
@@ -161,16 +162,19 @@ pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &
     finish(buf, start);
 }
 
-/// Writes all of a message that is in front of the content of its last field, which has this key and length.
+/// Writes a message up to the content of its last field, whose key and length are given in `last`. Returns
+/// the offset at which the message starts.
 #[inline(always)]
 fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -> usize {
     let start = buf.len();
-    // The prefix gets its length at the end.
+
+    // Leave the prefix zeroed for now. `finish` fills in the length.
     if outline.id == 0 {
         buf.extend_from_slice(&[0; PREFIX]);
     } else {
         put_number(buf, [0, 0, 0, 0, 0, 0x08], outline.id);
     }
+
     put_field(buf, 0x12, outline.method.as_bytes());
     if let Some(timeout) = &outline.timeout {
         buf.extend_from_slice(&timeout_entry(timeout.as_bytes().len()));
@@ -182,20 +186,24 @@ fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -
     if let Some((key, len)) = last {
         put_number(buf, [key], len as u64);
     }
-    // Not before: so the buffer of a long message grows once, to its exact length.
+
+    // Reserve last, so that the buffer for a long message grows only once, to its exact length.
     buf.reserve(last.map_or(0, |(_, len)| len));
     start
 }
 
-/// Appends the head of a request that [`encode`] has written, with another timeout. Returns where the rest of the request
-/// begins, or `None` if it has no timeout.
+/// Appends the head of a request written by [`encode`] to `buf`, replacing its timeout. Returns the offset of
+/// the rest of the request, or `None` if it has no timeout.
 pub(crate) fn restamp(request: &[u8], timeout: Duration, buf: &mut BytesMut) -> Option<usize> {
+    // Skip the id and the method, which are copied unchanged.
     let mut rest = request.get(PREFIX..)?.strip_prefix(&[0x08])?;
     decode_varint(&mut rest).ok()?;
     rest = rest.strip_prefix(&[0x12])?;
     let method = decode_varint(&mut rest).ok()?;
     rest = rest.get(method as usize..)?;
     let front = &request[PREFIX..request.len() - rest.len()];
+
+    // Skip the old timeout.
     let digits = usize::from(*rest.get(17).filter(|digits| **digits <= 9)?);
     rest = rest.strip_prefix(&timeout_entry(digits))?.get(digits..)?;
     let timeout = timeout::format(timeout);
@@ -207,24 +215,29 @@ pub(crate) fn restamp(request: &[u8], timeout: Duration, buf: &mut BytesMut) -> 
     Some(request.len() - rest.len())
 }
 
-/// The entry of a deadline, up to its digits and their unit, which are so many.
+/// Returns the bytes of a timeout entry that precede its value. `digits` is the value's length, including the
+/// unit.
 fn timeout_entry(digits: usize) -> [u8; 18] {
     let mut entry = *b"\x22\x00\x0a\x0cgrpc-timeout\x12\x00";
+    // Fill in the lengths of the entry and of its value.
     (entry[1], entry[17]) = (16 + digits as u8, digits as u8);
     entry
 }
 
-/// Appends a few bytes, and a varint behind them.
+/// Appends the bytes in `front`, followed by `number` as a varint.
 #[inline(always)]
 fn put_number<const N: usize>(buf: &mut BytesMut, front: [u8; N], mut number: u64) {
     if let (&[key], ..0x80) = (&front[..], number) {
         return buf.extend_from_slice(&[key, number as u8]);
     }
+
     let start = buf.len();
-    // Room of a fixed length takes a few instructions, and any other length a call.
+    // Append a fixed-size block and truncate it later. A fixed-size copy takes a few instructions, whereas a
+    // variable-size one needs a function call.
     let mut room = [0; 16];
     room[..N].copy_from_slice(&front);
     buf.extend_from_slice(&room);
+
     let mut end = start + N;
     for byte in &mut buf[end..][..10] {
         end += 1;
@@ -253,7 +266,8 @@ fn put_entries(buf: &mut BytesMut, metadata: &HeaderMap) {
     }
 }
 
-/// The length of a field with its key and its length, around so many bytes; without any, there is no field.
+/// Returns the encoded length of a field with `bytes` bytes of content, including its key and length. An
+/// empty field is omitted.
 fn field_len(bytes: usize) -> usize {
     if bytes == 0 { 0 } else { 1 + prost::length_delimiter_len(bytes) + bytes }
 }

@@ -1,15 +1,16 @@
-//! The detail in which gorums says whether a request may have taken effect.
+//! The status detail that gorums uses to report whether a request may have taken effect.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::status::Any;
 
-/// The reason of a request that may have taken effect, whatever the code of its status.
+/// The reason that marks a request as possibly having taken effect, regardless of the status code.
 pub(crate) const MAY_HAVE_RUN: &str = "MAY_HAVE_TAKEN_EFFECT";
 
-/// The metadata key that stands for [`MAY_HAVE_RUN`] in a status whose details are the user's, and have to stay as they
-/// are. On the wire, the reason also follows as the last detail, for callers that do not know this key.
+/// The metadata key that replaces [`MAY_HAVE_RUN`] when a status has user-supplied details, which must not be
+/// modified. On the wire, the reason is also appended as the last detail, for callers that do not recognize
+/// this key.
 pub(crate) const AMBIGUOUS: &str = "gorums-ambiguous";
 
 const DOMAIN: &str = "gorums";
@@ -26,12 +27,12 @@ pub(crate) struct ErrorInfo {
 impl ErrorInfo {
     pub(crate) const TYPE: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 
-    /// The encoded detail with this reason.
+    /// Encodes a detail with the given reason.
     pub(crate) fn pack(reason: &str) -> Bytes {
         Any::pack(Self::TYPE, Self { reason: reason.to_owned(), domain: DOMAIN.to_owned() }.encode_to_vec())
     }
 
-    /// The reason in an encoded detail, if gorums has given it.
+    /// Returns the reason in an encoded detail, if it is an `ErrorInfo` from gorums.
     pub(crate) fn reason(detail: &Bytes) -> Option<String> {
         let any = Any::decode(detail.clone()).ok().filter(|any| any.type_url == Self::TYPE)?;
         Self::decode(any.value).ok().filter(|info| info.domain == DOMAIN).map(|info| info.reason)

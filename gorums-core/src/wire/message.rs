@@ -1,7 +1,8 @@
-//! One message as it came: where its parts are. Nothing is copied, and nothing is allocated for a usual one.
+//! A zero-copy view of a received message. Parsing a typical message does not allocate.
 //!
-//! Reads what [`Envelope`](super::Envelope) reads, and refuses what that refuses; the tests compare the two. A stream
-//! reads some hundred thousand messages a second, and most of the fields of most of them are looked at once, or never.
+//! This parser accepts and rejects the same input as [`Envelope`](super::Envelope), and the tests compare the
+//! two. It exists for speed: a stream reads hundreds of thousands of messages per second, and most fields are
+//! read once or not at all.
 
 mod usual;
 
@@ -18,10 +19,10 @@ use tonic::metadata::MetadataMap;
 use super::envelope::{self, DecodeError};
 use super::{RpcStatus, timeout};
 
-/// What an entry counts for beyond its bytes, as a header in HTTP/2 (RFC 9113, 6.5.2).
+/// The overhead added to the size of each metadata entry, as for HTTP/2 headers (RFC 9113, 6.5.2).
 const PER_ENTRY: usize = 32;
 
-/// The numbers of the fields.
+/// The protobuf field numbers.
 mod field {
     pub(super) const ID: u32 = 1;
     pub(super) const METHOD: u32 = 2;
@@ -32,10 +33,10 @@ mod field {
     pub(super) const VALUE: u32 = 2;
 }
 
-/// A message that was received. It borrows the received data, so only what is kept of it costs a reference count.
+/// A received message. It borrows the received data, so only the parts that are kept need a reference count.
 #[derive(Debug)]
 pub(crate) struct Message<'a> {
-    /// The received data of which `bytes` is a part.
+    /// The buffer that contains `bytes`.
     data: &'a Bytes,
     bytes: &'a [u8],
     id: u64,
@@ -43,20 +44,21 @@ pub(crate) struct Message<'a> {
     payload: &'a [u8],
     status_code: Option<i32>,
     timeout: Option<Duration>,
-    /// There are entries other than the timeout.
+    /// Whether the message has metadata entries other than the timeout.
     has_metadata: bool,
     metadata_size: usize,
 }
 
 impl<'a> Message<'a> {
-    /// Finds the parts of the message behind a prefix.
+    /// Parses a message, without its prefix.
     #[inline]
     pub(crate) fn parse(bytes: &'a Bytes) -> Result<Self, DecodeError> {
         let mut message = Self::unread(bytes, bytes);
         message.read().map(|()| message)
     }
 
-    /// A message that is a part of `data`, and has yet to be [read](Self::read).
+    /// Creates an unparsed message from `bytes`, which must lie within `data`. Call [`read`](Self::read) to
+    /// parse it.
     #[inline]
     pub(crate) fn unread(data: &'a Bytes, bytes: &'a [u8]) -> Self {
         Self {
@@ -72,7 +74,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// Finds the parts. Unlike [`parse`](Self::parse), this does not move the message.
+    /// Parses the message in place. Unlike [`parse`](Self::parse), this avoids moving the message.
     #[inline(always)]
     pub(crate) fn read(&mut self) -> Result<(), DecodeError> {
         if usual::read(self).is_none() {
@@ -81,8 +83,8 @@ impl<'a> Message<'a> {
         Ok(())
     }
 
-    /// The id in the head of a message, of which the rest is missing. It is the first field, unless the peer writes fields in
-    /// an order that no known encoder does.
+    /// Reads the id from the head of a truncated message. Every known encoder writes the id as the first
+    /// field.
     pub(crate) fn id_of_head(head: &[u8]) -> Option<u64> {
         let mut fields = Fields { rest: head };
         match fields.next() {
@@ -91,7 +93,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The method in the head of a message, if it follows the id and is there in full.
+    /// Reads the method from the head of a truncated message, if it directly follows the id and is complete.
     pub(crate) fn method_of_head(head: &[u8]) -> Option<&[u8]> {
         let mut fields = Fields { rest: head };
         let (tag, wire_type) = fields.next().ok()??;
@@ -104,36 +106,37 @@ impl<'a> Message<'a> {
         self.id
     }
 
-    /// The method's name.
+    /// Returns the method name.
     pub(crate) fn method(&self) -> &'a str {
         std::str::from_utf8(self.method_bytes()).unwrap_or_default()
     }
 
-    /// The method's name, which is known to be UTF-8.
+    /// Returns the method name as bytes, which are known to be valid UTF-8.
     pub(crate) fn method_bytes(&self) -> &'a [u8] {
         self.method
     }
 
-    /// The remaining time that the caller gives this request, if it says so.
+    /// Returns the time remaining for this request, if the caller specified it.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.timeout
     }
 
-    /// The deadline of a request that was `received` at this time.
+    /// Returns the request's deadline, given the time at which it was `received`.
     #[inline]
     pub(crate) fn deadline(&self, received: Instant) -> Option<Instant> {
         received.checked_add(self.timeout()?)
     }
 
-    /// What the metadata counts for, deadline included: its bytes, and 32 for each entry.
+    /// Returns the size of the metadata, including the timeout: its bytes, plus 32 per entry.
     pub(crate) fn metadata_size(&self) -> usize {
         self.metadata_size
     }
 
-    /// The status of an error reply, or of the end of a streaming call.
+    /// Returns the status of an error reply, or of the message that ends a streaming call.
     #[cold]
     pub(crate) fn status(&self) -> Option<RpcStatus> {
-        // Decoding the whole envelope would also allocate its entries, however many they are.
+        // Decode only the status. Decoding the whole envelope would also allocate an unbounded number of
+        // entries.
         let (mut fields, mut status) = (Fields { rest: self.bytes }, None::<RpcStatus>);
         while let Some((tag, wire_type)) = fields.next().ok()? {
             if tag == field::STATUS {
@@ -146,51 +149,54 @@ impl<'a> Message<'a> {
         status
     }
 
-    /// The code of the [status](Self::status), which costs nothing to read.
+    /// Returns the code of the [status](Self::status), without decoding the status again.
     #[inline]
     pub(crate) fn status_code(&self) -> Option<Code> {
         self.status_code.map(Code::from_i32)
     }
 
-    /// The request or the reply, encoded.
+    /// Returns the encoded request or reply.
     #[inline(always)]
     pub(crate) fn payload(&self) -> Bytes {
         if self.payload.is_empty() {
             return Bytes::new();
         }
-        // The same as `slice_ref`, which is not inlined and checks its bounds twice.
+
+        // This is equivalent to `slice_ref`, which is not inlined and checks its bounds twice.
         let mut payload = self.data.clone();
         payload.advance(self.payload.as_ptr().addr() - self.data.as_ptr().addr());
         payload.truncate(self.payload.len());
         payload
     }
 
-    /// The length on the wire, with the prefix.
+    /// Returns the message's length on the wire, including the prefix.
     pub(crate) fn size(&self) -> usize {
         super::PREFIX + self.bytes.len()
     }
 
-    /// All of the message, to be parsed again later.
+    /// Returns the whole message, so that it can be parsed again later.
     pub(crate) fn to_bytes(&self) -> Bytes {
         self.data.slice_ref(self.bytes)
     }
 
-    /// All of the message, if it has metadata other than a deadline.
+    /// Returns the whole message if it has any metadata besides the timeout.
     #[inline]
     pub(crate) fn with_metadata(&self) -> Option<Bytes> {
         self.has_metadata.then(|| self.to_bytes())
     }
 
-    /// The metadata in a message that was parsed before, without the deadline. Entries that HTTP would not allow are left out.
+    /// Extracts the metadata, except the timeout, from a message that has already been parsed. Entries that
+    /// are invalid in HTTP are omitted.
     pub(crate) fn metadata(bytes: &[u8]) -> MetadataMap {
         let mut metadata = MetadataMap::new();
         Self::read_metadata(bytes, &mut metadata);
         metadata
     }
 
-    /// Like [`metadata`](Self::metadata), but overwrites a map. The requests of a caller mostly have the same keys, which can then stay.
+    /// Like [`metadata`](Self::metadata), but overwrites an existing map. A caller's requests usually have
+    /// the same keys, which can then be reused.
     ///
-    /// Returns the keys of the entries that are left out.
+    /// Returns the keys of the omitted entries.
     pub(crate) fn read_metadata<'b>(bytes: &'b [u8], metadata: &mut MetadataMap) -> Vec<&'b [u8]> {
         let (headers, mut entries): (&mut HeaderMap, _) = (metadata.as_mut(), Entry::all_of(bytes));
         if !headers
@@ -200,6 +206,7 @@ impl<'a> Message<'a> {
             headers.clear();
             entries = Entry::all_of(bytes);
         }
+
         let mut left_out = Vec::new();
         for Entry { key, value } in entries {
             if !envelope::append(headers, key, value) {
@@ -209,11 +216,12 @@ impl<'a> Message<'a> {
         left_out
     }
 
-    /// Reads any message.
+    /// Parses any valid message. This is the slow path.
     fn parse_any(data: &'a Bytes, bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut message = Self::unread(data, bytes);
         let mut fields = Fields { rest: bytes };
         let mut has_timeout = false;
+
         while let Some((tag, wire_type)) = fields.next()? {
             match tag {
                 field::ID => {
@@ -224,7 +232,7 @@ impl<'a> Message<'a> {
                 field::PAYLOAD => message.payload = fields.content(tag, wire_type)?,
                 field::STATUS => {
                     let content = fields.content(tag, wire_type)?;
-                    // If the field is repeated, its parts are merged.
+                    // Protobuf merges repeated occurrences of a message field.
                     let code = message.status_code.unwrap_or_default();
                     let mut status = RpcStatus { code, ..RpcStatus::default() };
                     status.merge_bounded(data.slice_ref(content))?;
@@ -237,13 +245,14 @@ impl<'a> Message<'a> {
                     if entry.key != timeout::TIMEOUT.as_bytes() {
                         message.has_metadata = true;
                     } else if !std::mem::replace(&mut has_timeout, true) {
-                        // The first counts.
+                        // Only the first timeout entry is used.
                         message.timeout = timeout::parse(entry.value);
                     }
                 }
                 _ => fields.skip(tag, wire_type)?,
             }
         }
+
         if std::str::from_utf8(message.method).is_err() {
             return Err(DecodeError::Method);
         }
@@ -258,7 +267,7 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// The entries of a message, without its deadline.
+    /// Iterates over a message's entries, except the timeout.
     fn all_of(message: &'a [u8]) -> impl Iterator<Item = Self> {
         let mut fields = Fields { rest: message };
         let next = move || loop {
@@ -273,7 +282,8 @@ impl<'a> Entry<'a> {
         std::iter::from_fn(next).filter(|entry| entry.key != timeout::TIMEOUT.as_bytes())
     }
 
-    /// Gives a header the value of this entry. Returns false if it has another key, or HTTP would not allow the value.
+    /// Overwrites a header's value with this entry's value. Returns `false` if the keys differ, or if the
+    /// value is invalid in HTTP.
     fn overwrite(&self, key: &HeaderName, value: &mut HeaderValue) -> bool {
         value.set_sensitive(false);
         self.key == key.as_str().as_bytes()
@@ -301,16 +311,17 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// The fields of a protobuf message.
+/// A cursor over the fields of a protobuf message.
 struct Fields<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
-    /// The number and type of the next field, of which the content is to be taken then.
+    /// Reads the next field's number and wire type. The caller must then consume or skip its content.
     #[inline(always)]
     fn next(&mut self) -> Result<Option<(u32, WireType)>, Malformed> {
-        // As all fields have that are known.
+        // Fast path for a length-delimited field with a one-byte key, which covers all known fields except
+        // the id.
         if let [key @ 0x08..=0x7f, rest @ ..] = self.rest
             && key & 7 == WireType::LengthDelimited as u8
         {
@@ -325,7 +336,7 @@ impl<'a> Fields<'a> {
         decode_key(&mut self.rest)
     }
 
-    /// The content of a field that has a length.
+    /// Reads the content of a length-delimited field.
     #[inline(always)]
     fn content(&mut self, tag: u32, wire_type: WireType) -> Result<&'a [u8], Malformed> {
         if let [len @ 0..=0x7f, rest @ ..] = self.rest
@@ -343,7 +354,8 @@ impl<'a> Fields<'a> {
         let before = self.rest;
         self.skip(tag, wire_type)?;
         let end = before.len() - self.rest.len();
-        // It was read before.
+
+        // `skip` has already validated this length.
         let len = decode_varint(&mut &before[..])? as usize;
         Ok(&before[end - len..end])
     }

@@ -1,4 +1,4 @@
-//! Cuts gRPC messages out of the data of a stream.
+//! Splits a stream's data into gRPC messages.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -20,15 +20,17 @@ pub enum FrameError {
     },
 }
 
-/// How much is kept of a message that is too long.
+/// How many bytes of an oversized message are kept.
 const HEAD: usize = 64;
-/// A message that is longer than so many times the limit is no message: the stream is out of step, or its peer is.
+/// An oversized message is skipped only up to this multiple of the limit. A greater length suggests that the
+/// stream is corrupt or the peer is faulty.
 const SKIPPED: usize = 64;
-/// Room that is made for a message of which little has come.
+/// The minimum capacity allocated for a long message, even if little of it has arrived.
 const AT_ONCE: usize = 16 << 10;
 /// Room that is made for a message beyond that, as a multiple of what has come.
 const AHEAD: usize = 8;
-/// Room behind a message, so that its memory also fits a later one whose head is longer.
+/// Extra capacity after a message, so that the buffer can be reused for a later message with a slightly
+/// longer header.
 const SLACK: usize = 256;
 
 /// Splits a stream's data into messages, in order.
@@ -38,12 +40,12 @@ const SLACK: usize = 256;
 #[derive(Debug)]
 pub struct Messages {
     piece: Bytes,
-    /// The beginning of a message of which the rest is still to come.
+    /// The start of a message whose remainder has not arrived yet.
     partial: BytesMut,
     limit: usize,
-    /// Bytes of a message that is too long, which are still to be skipped.
+    /// How many bytes of an oversized message remain to be skipped.
     skip: usize,
-    /// Bytes that were skipped, and not told.
+    /// How many bytes have been skipped since the last call to `take_skipped`.
     skipped: usize,
 }
 
@@ -83,6 +85,7 @@ impl Messages {
             self.skip -= skipped;
             self.skipped += skipped;
         }
+
         match self.next_message() {
             Ok(message) => Ok(message.map(Cut::Message)),
             Err(FrameError::TooLong { len, limit }) if len / SKIPPED < limit => {
@@ -92,8 +95,9 @@ impl Messages {
         }
     }
 
-    /// Takes the next messages, as far as each lies whole in the data that was added last. `take` gets this data, and a
-    /// message in it, and says whether it takes more. Anything else is left to [`next_cut`](Self::next_cut).
+    /// Passes each message that lies entirely within the most recently added data to `take`. The callback
+    /// receives that data and the message, and returns whether to continue. Everything else is left for
+    /// [`next_cut`](Self::next_cut).
     #[inline]
     pub(crate) fn take_whole<E>(
         &mut self,
@@ -102,6 +106,7 @@ impl Messages {
         if self.skip > 0 || !self.partial.is_empty() {
             return Ok(());
         }
+
         let data = std::mem::take(&mut self.piece);
         let mut rest = &data[..];
         while let Ok(Some(len)) = self.message_len(rest)
@@ -112,11 +117,12 @@ impl Messages {
                 break;
             }
         }
+
         self.piece = data.slice_ref(rest);
         Ok(())
     }
 
-    /// The memory for data that was added, and not yet cut into messages.
+    /// Returns the memory held for data that has not been split into messages yet.
     pub(crate) fn buffered(&self) -> usize {
         self.piece.len() + self.partial.capacity()
     }
@@ -133,7 +139,7 @@ impl Messages {
         std::mem::take(&mut self.skipped)
     }
 
-    /// Takes the head of a message that is too long, once it has come.
+    /// Takes the head of an oversized message, once it has arrived.
     fn head(&mut self, len: usize) -> Option<Bytes> {
         let head = self.take_partial(PREFIX + len.min(HEAD))?;
         self.skip = len - head.len();
@@ -141,7 +147,7 @@ impl Messages {
         Some(head)
     }
 
-    /// The next message without its prefix, or `None` until more data is added.
+    /// Returns the next message without its prefix, or `None` if more data is needed.
     #[inline]
     pub fn next_message(&mut self) -> Result<Option<Bytes>, FrameError> {
         if self.partial.is_empty() {
@@ -156,6 +162,7 @@ impl Messages {
                 return Ok(None);
             }
         }
+
         self.put_together()
     }
 
@@ -166,19 +173,20 @@ impl Messages {
         Ok(self.message_len(&self.partial)?.and_then(|len| self.take_partial(len)))
     }
 
-    /// Takes the partial message, without its prefix, once `len` bytes of it have come.
+    /// Takes the partial message, without its prefix, once `len` bytes of it have arrived.
     fn take_partial(&mut self, len: usize) -> Option<Bytes> {
         self.fill_partial(len);
         if self.partial.len() < len {
             return None;
         }
+
         let mut message = self.partial.split().freeze();
         message.advance(PREFIX);
         Some(message)
     }
 
-    /// Moves data from the piece to the partial message until that has `len` bytes, as far as there are. A length that
-    /// was only announced is not believed: room is made for some times what has come.
+    /// Moves available data from `piece` to `partial` until `partial` has `len` bytes. The declared length is
+    /// not trusted, so the allocation is limited to a multiple of the bytes that have arrived.
     fn fill_partial(&mut self, len: usize) {
         let missing = len - self.partial.len();
         let part = self.piece.split_to(missing.min(self.piece.len()));
@@ -193,15 +201,17 @@ impl Messages {
         self.partial.extend_from_slice(&part);
     }
 
-    /// The length, with prefix, of the message that `data` begins with.
+    /// Returns the length, including the prefix, of the message at the start of `data`.
     #[inline]
     fn message_len(&self, data: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some((&[compressed, a, b, c, d], _)) = data.split_first_chunk::<PREFIX>() else {
             return Ok(None);
         };
+
         if compressed != 0 {
             return Err(FrameError::Compressed);
         }
+
         let len = u32::from_be_bytes([a, b, c, d]) as usize;
         if len > self.limit {
             return Err(FrameError::TooLong { len, limit: self.limit });
@@ -232,6 +242,7 @@ mod tests {
         let range = data.as_ptr_range();
         let mut messages = Messages::new(1_000);
         messages.add(data);
+
         let message = messages.next_message().unwrap().unwrap();
         assert!(range.contains(&message.as_ptr()));
     }
@@ -242,14 +253,17 @@ mod tests {
         for piece in [vec![0, 0, 0x40, 0, 0], vec![7; 100], vec![7; 1 << 20]] {
             messages.add(piece.into());
             assert_eq!(messages.next_message(), Ok(None));
+
             let (come, room) = (messages.partial.len(), messages.partial.capacity());
             assert!(room <= 2 * AT_ONCE + 2 * AHEAD * come, "room for {room} bytes after {come}");
         }
+
         messages.add(vec![7; 3 << 20].into());
         assert_eq!(messages.next_message().unwrap().unwrap().len(), 4 << 20);
     }
 
-    /// Where each message was put together. It is dropped before the next one comes.
+    /// Reassembles one message of each length, and returns their addresses. Each message is dropped before
+    /// the next one arrives.
     fn places(messages: &mut Messages, lens: &[usize]) -> Vec<*const u8> {
         let place = |len: &usize| {
             let mut whole = None;
@@ -267,9 +281,11 @@ mod tests {
     fn a_stream_keeps_the_memory_of_one_message() {
         const LEN: usize = 1 << 20;
         let mut messages = Messages::new(4 << 20);
+
         let places = places(&mut messages, &[LEN, LEN + 1, LEN / 8, LEN + 9, LEN]);
         assert_eq!(places, [places[0]; 5], "heads of other lengths need no other memory");
         self::places(&mut messages, &[LEN + LEN / 8]);
+
         assert!(!messages.partial.try_reclaim(LEN + LEN / 4));
     }
 
@@ -296,6 +312,7 @@ mod tests {
             let mut data = Bytes::from(stream(&sent));
             let mut messages = Messages::new(40);
             let mut received = Vec::new();
+
             for cut in cuts.iter().cycle() {
                 if data.is_empty() {
                     break;
@@ -305,10 +322,12 @@ mod tests {
                     received.push(message.to_vec());
                 }
             }
+
             prop_assert_eq!(received, sent);
         }
 
-        /// Zeros look like empty messages to a reader that is out of step.
+        /// The messages are filled with zeros, which a reader that has lost its position would parse as empty
+        /// messages.
         #[test]
         fn whole_messages_are_taken_between_those_that_are_cut_or_too_long(
             lens in prop::collection::vec(0..200_usize, 0..20),
@@ -331,6 +350,7 @@ mod tests {
                     }
                 }
             }
+
             prop_assert_eq!(received, lens);
         }
 

@@ -1,13 +1,15 @@
-//! The messages of the feature [`credit`](super::FEATURE_CREDIT): flow control for each call, and streams of requests.
+//! The control messages of the [`credit`](super::FEATURE_CREDIT) feature, which provides per-call flow
+//! control and request streams.
 //!
-//! A signal has the sequence number of its call, and the initiator bit of its *sender*. So it never looks like a reply.
+//! A signal carries its call's sequence number, but its *sender's* initiator bit, so it is never mistaken for
+//! a reply.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::{BACKLOG_CREDIT, Message, Outline, encode};
 
-/// The method of [`Signal::Data`].
+/// The method name for [`Signal::Data`].
 pub(crate) const DATA: &str = "gorums.Data";
 const DATA_END: &str = "gorums.DataEnd";
 const DATA_ABORT: &str = "gorums.DataAbort";
@@ -17,40 +19,42 @@ const DATA_STOP: &str = "gorums.DataStop";
 const CREDIT: &str = "gorums.Credit";
 const BLOCKED: &str = "gorums.Blocked";
 
-/// The credit with which a stream of replies starts. A stream of requests starts with none.
+/// The initial credit for a reply stream. A request stream starts with no credit.
 pub(crate) const REPLY_CREDIT: usize = 4 << 20;
 
-/// The credit with which each end starts to send requests, with the feature [`backlog`](super::FEATURE_BACKLOG).
+/// Each end's initial request credit under the [`backlog`](super::FEATURE_BACKLOG) feature.
 pub(crate) const REQUEST_CREDIT: usize = 4 << 20;
 
-/// The credit that a payload of this length takes. A sender may send while it has any credit left.
+/// Returns the credit consumed by a payload of `len` bytes. A sender may send as long as it has any credit
+/// left.
 pub(crate) const fn cost(len: usize) -> usize {
     len + 128
 }
 
 pub(crate) enum Signal {
-    /// From the caller: more credit for replies, as a varint.
+    /// Sent by the caller to grant more credit for replies, encoded as a varint.
     Credit(u64),
-    /// From the handler: a reply waits for credit.
+    /// Sent by the handler when a reply is waiting for credit.
     Blocked,
-    /// From the caller: the next request of an upload.
+    /// Sent by the caller with the next request of an upload.
     Data(Bytes),
-    /// From the caller: the upload is complete.
+    /// Sent by the caller when the upload is complete.
     DataEnd,
-    /// From the caller: it has nothing more of this upload. Without an end before, the upload is broken.
+    /// Sent by the caller when it has no more data for the upload. Unless `DataEnd` was sent first, the
+    /// upload is incomplete.
     DataAbort,
-    /// From the caller: a request waits for credit.
+    /// Sent by the caller when a request is waiting for credit.
     DataBlocked,
-    /// From the handler: more credit for requests, as a varint.
+    /// Sent by the handler to grant more credit for requests, encoded as a varint.
     DataCredit(u64),
-    /// From the handler: it reads no more requests.
+    /// Sent by the handler when it stops reading requests.
     DataStop,
-    /// From either end, for the whole stream: more credit for the requests of new calls, as a varint.
+    /// Sent by either end to grant stream-wide credit for the requests of new calls, encoded as a varint.
     BacklogCredit(u64),
 }
 
 impl Signal {
-    /// `None` for any other message. Credit that cannot be read counts as none.
+    /// Parses a signal, or returns `None` for any other message. A malformed credit is treated as zero.
     pub(crate) fn read(message: &Message<'_>) -> Option<Self> {
         let credit = || decode_varint(&mut message.payload()).unwrap_or(0);
         Some(match message.method() {
@@ -81,6 +85,7 @@ impl Signal {
             Self::DataStop => (DATA_STOP, None),
             Self::BacklogCredit(credit) => (BACKLOG_CREDIT, Some(credit)),
         };
+
         let write_credit = |buf: &mut _| credit.into_iter().for_each(|credit| encode_varint(credit, buf));
         encode(buf, &Outline::reply(id, method), credit.map_or(0, encoded_len_varint), write_credit);
     }

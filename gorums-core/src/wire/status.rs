@@ -1,7 +1,8 @@
-//! A status on the wire.
+//! The wire format of a status.
 //!
-//! tonic's details are any bytes, by convention an encoded `google.rpc.Status`. Those on the wire are a list of `Any`, and
-//! Go ends the stream at anything else. A Rust caller gets the handler's bytes back from each of these forms:
+//! In tonic, a status's details are arbitrary bytes, by convention an encoded `google.rpc.Status`. On the
+//! wire, they must be a list of `Any`, because Go ends the stream on anything else. The details are converted
+//! as follows, and a Rust caller always gets back the handler's original bytes:
 //!
 //! | tonic's details | on the wire |
 //! |---|---|
@@ -44,7 +45,7 @@ pub(crate) struct Any {
 }
 
 impl Any {
-    /// An encoded detail.
+    /// Encodes a detail with the given type URL and value.
     pub(crate) fn pack(type_url: &str, value: Vec<u8>) -> Bytes {
         Self { type_url: type_url.to_owned(), value: value.into() }.encode_to_vec().into()
     }
@@ -53,7 +54,7 @@ impl Any {
 /// An additional field of an [`Any`], which other implementations skip.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Original {
-    /// The details of the status, as its handler has given them.
+    /// The status details exactly as the handler provided them.
     #[prost(bytes = "bytes", tag = "1000")]
     bytes: Bytes,
 }
@@ -72,8 +73,8 @@ impl RpcStatus {
         Self::with_note(status, "")
     }
 
-    /// Like [`Message::merge`], but beyond [`MAX_DETAILS`], each detail replaces the one before it. So the last one stays, which
-    /// can mark an ambiguous error.
+    /// Like [`Message::merge`], but keeps at most [`MAX_DETAILS`] details. Beyond that limit, each detail
+    /// replaces the previous one. This preserves the last detail, which may mark the error as ambiguous.
     pub(super) fn merge_bounded(&mut self, mut encoded: Bytes) -> Result<(), prost::DecodeError> {
         while !encoded.is_empty() {
             let (tag, wire_type) = decode_key(&mut encoded)?;
@@ -85,10 +86,10 @@ impl RpcStatus {
         Ok(())
     }
 
-    /// The status and the metadata of an error reply.
+    /// Splits a status into the wire status and the metadata of an error reply.
     pub(super) fn split(status: &Status) -> (Self, Cow<'_, HeaderMap>) {
         let metadata = status.metadata().as_ref();
-        // Go ends the stream at a value that is not UTF-8.
+        // Go ends the stream if a value is not UTF-8.
         let fits = metadata_size(metadata) <= MAX_STATUS_METADATA
             && metadata.values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
         let (mut sent, mut entries) = if fits {
@@ -96,6 +97,7 @@ impl RpcStatus {
         } else {
             (Self::with_note(status, " [metadata left out: it is over 8 KiB, or not text]"), Cow::default())
         };
+
         if metadata.contains_key(AMBIGUOUS) {
             sent.details.push(doubt());
             entries.to_mut().insert(AMBIGUOUS, HeaderValue::from(1));
@@ -103,7 +105,7 @@ impl RpcStatus {
         (sent, entries)
     }
 
-    /// The inverse of [`split`](Self::split).
+    /// Reverses [`split`](Self::split).
     pub(crate) fn join(mut self, metadata: MetadataMap) -> Status {
         self.details.pop_if(|last| metadata.contains_key(AMBIGUOUS) && *last == doubt());
         let mut status = self.to_status();
@@ -111,7 +113,7 @@ impl RpcStatus {
         status
     }
 
-    /// The details as [`Status::details`] returns them.
+    /// Returns the details in the form used by [`Status::details`].
     pub(crate) fn tonic_details(&self) -> Bytes {
         if self.details.is_empty() {
             return Bytes::new();
@@ -119,13 +121,15 @@ impl RpcStatus {
         self.untyped().or_else(|| self.original()).unwrap_or_else(|| self.encode_to_vec().into())
     }
 
-    /// The form on the wire, with a note behind its text.
+    /// Converts to the wire form, appending `note` to the message.
     fn with_note(status: &Status, note: &str) -> Self {
         let (original, message) = (status.details(), [shorten(status.message(), MAX_STATUS), note].concat());
         let parsed = Self::decode(original).ok().filter(Self::has_valid_details).unwrap_or_default();
         let mut sent = Self { code: status.code() as i32, message: message.into(), details: parsed.details };
+
         if original.len() > MAX_STATUS {
-            // Conventional details repeat the text, which does not count towards their limit.
+            // Conventional details repeat the status message, which does not count towards the limit on
+            // details.
             let fits = (parsed.code, &*parsed.message) == (sent.code, status.message().as_bytes())
                 && sent.details.iter().map(Bytes::len).sum::<usize>() <= MAX_STATUS;
             if !fits {
@@ -145,14 +149,15 @@ impl RpcStatus {
         self.details.iter().all(|detail| Any::decode(detail.clone()).is_ok())
     }
 
-    /// The bytes of a lone detail without a type.
+    /// Returns the value of the only detail, if there is exactly one and it has no type.
     fn untyped(&self) -> Option<Bytes> {
         let [only] = &*self.details else { return None };
         let any = Any::decode(only.clone()).ok()?;
         (any.type_url.is_empty() && !any.value.is_empty()).then_some(any.value)
     }
 
-    /// The [`Original`], unless a node that does not know it has changed the details while it passed them on.
+    /// Returns the [`Original`] bytes, unless a node that is unaware of them changed the details while
+    /// forwarding the status.
     fn original(&self) -> Option<Bytes> {
         let original = Original::decode(self.details.last()?.clone()).ok()?.bytes;
         (with_original(Self::decode(original.clone()).ok()?.details, &original) == self.details)
@@ -168,32 +173,33 @@ fn with_original(mut details: Vec<Bytes>, original: &[u8]) -> Vec<Bytes> {
     details
 }
 
-/// Protobuf requires a slash in the URL of a type.
+/// Returns whether a detail has a valid type URL, which protobuf requires to contain a slash.
 fn has_type(detail: &Bytes) -> bool {
     Any::decode(detail.clone()).is_ok_and(|any| any.type_url.as_bytes().contains(&b'/'))
 }
 
-/// The detail of a request that may have taken effect.
+/// Returns the detail that marks a request as possibly having taken effect.
 fn doubt() -> Bytes {
     ErrorInfo::pack(MAY_HAVE_RUN)
 }
 
-/// The longest text and the longest details of a status.
+/// The maximum size of a status message, and separately of its details.
 pub(crate) const MAX_STATUS: usize = 64 << 10;
 
-/// The most details that are kept of a received status: as many as fit into [`MAX_STATUS`]. An empty one has 2 bytes on the
-/// wire, and 32 in memory.
+/// The maximum number of details kept from a received status, which is as many as can fit in [`MAX_STATUS`].
+/// An empty detail takes 2 bytes on the wire, but 32 in memory.
 const MAX_DETAILS: usize = MAX_STATUS / 2;
 
-/// The largest metadata of a status. Receivers of earlier releases end the stream at twice as much.
+/// The maximum size of a status's metadata. Older releases end the stream if they receive more than twice
+/// this much.
 pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;
 
-/// The start of a text, of at most `len` bytes.
+/// Truncates `text` to at most `len` bytes, at a character boundary.
 pub(crate) fn shorten(text: &str, len: usize) -> &str {
     (0..=len.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
-/// The size of metadata, as HTTP/2 counts headers.
+/// Returns the size of `metadata`, measured like an HTTP/2 header list.
 pub(crate) fn metadata_size(metadata: &HeaderMap) -> usize {
     metadata.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum()
 }

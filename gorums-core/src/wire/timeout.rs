@@ -1,13 +1,13 @@
-//! The remaining time of a request, in gRPC's form of a timeout: up to eight digits and a unit.
+//! Encodes a request's remaining time in gRPC's timeout format: up to eight digits and a unit.
 
 use std::time::Duration;
 
-/// The key of the entry, as of gRPC's header.
+/// The key of the timeout entry, which matches the gRPC header.
 pub(crate) const TIMEOUT: &str = "grpc-timeout";
 
 const MAX_DIGITS: u64 = 99_999_999;
 
-/// A timeout as it is written.
+/// An encoded timeout.
 #[derive(Clone, Copy)]
 pub(crate) struct Text {
     bytes: [u8; 9],
@@ -21,8 +21,9 @@ impl Text {
     }
 }
 
-/// Whole seconds as such: most timeouts are, and so are short. Else microseconds if they fit, else milliseconds, else seconds;
-/// rounded up, so that no time is never meant.
+/// Encodes a timeout. A whole number of seconds, the common case, is written in seconds to keep it short.
+/// Other values use the finest unit that fits: microseconds, milliseconds or seconds. They are rounded up, so
+/// a nonzero timeout never becomes zero.
 #[inline(always)]
 pub(crate) fn format(timeout: Duration) -> Text {
     let (secs, nanos) = (timeout.as_secs(), u64::from(timeout.subsec_nanos()));
@@ -36,6 +37,7 @@ pub(crate) fn format(timeout: Duration) -> Text {
     } else {
         (micros.div_ceil(1_000_000).min(MAX_DIGITS), b'S')
     };
+
     let mut bytes = [0; 9];
     let mut digits = value as u32;
     let len = digits.checked_ilog10().unwrap_or(0) as usize + 1;
@@ -47,13 +49,14 @@ pub(crate) fn format(timeout: Duration) -> Text {
     Text { bytes, len: len as u8 + 1 }
 }
 
-/// `None` for what is not a timeout.
+/// Parses a timeout, or returns `None` if it is malformed.
 #[inline(always)]
 pub(crate) fn parse(text: &[u8]) -> Option<Duration> {
     let (unit, digits) = text.split_last()?;
     if digits.is_empty() || digits.len() > 8 {
         return None;
     }
+
     let mut value = 0;
     for digit in digits {
         let digit = digit.wrapping_sub(b'0');
@@ -62,6 +65,7 @@ pub(crate) fn parse(text: &[u8]) -> Option<Duration> {
         }
         value = value * 10 + u64::from(digit);
     }
+
     match unit {
         b'n' => Some(Duration::from_nanos(value)),
         b'u' => Some(Duration::from_micros(value)),
@@ -90,6 +94,7 @@ mod tests {
         assert_eq!(text(Duration::from_millis(100_001)), "100001m");
         assert_eq!(text(Duration::from_secs(200_000)), "200000S");
         assert_eq!(text(Duration::MAX), "99999999S");
+
         assert_eq!(parse(b"2M"), Some(Duration::from_secs(120)));
         for bad in ["", "u", "5", "123456789u", "-1u", "1x", "1.5S"] {
             assert_eq!(parse(bad.as_bytes()), None, "{bad:?}");

@@ -13,6 +13,7 @@ fn envelope() -> impl Strategy<Value = Envelope> {
     let status =
         (any::<i32>(), bytes()).prop_map(|(code, message)| RpcStatus { code, message, details: Vec::new() });
     let method = prop_oneof![9 => "[a-z.]{0,20}".prop_map(Bytes::from), 1 => bytes()];
+
     (any::<u64>(), method, prop::option::of(status), prop::collection::vec(entry, 0..5), bytes()).prop_map(
         |(message_seq_no, method, status, entry, payload)| Envelope {
             message_seq_no,
@@ -29,16 +30,20 @@ fn compare(bytes: &Bytes) -> Result<(), TestCaseError> {
     let decoded = Envelope::from_message(bytes.clone());
     prop_assert_eq!(parsed.is_err(), decoded.is_err(), "{:?}, {:?}", parsed, decoded);
     let (Ok(parsed), Ok(decoded)) = (parsed, decoded) else { return Ok(()) };
+
     prop_assert_eq!(parsed.id(), decoded.message_seq_no);
     prop_assert_eq!(parsed.method(), decoded.method_name());
     prop_assert_eq!(parsed.timeout(), decoded.timeout());
+
     let size: usize = decoded.entry.iter().map(|entry| entry.encoded_len() + PER_ENTRY).sum();
     if decoded.encode_to_vec() == *bytes {
         prop_assert_eq!(parsed.metadata_size(), size);
     }
+
     let metadata = Envelope::metadata(&decoded.entry);
     prop_assert_eq!(Message::metadata(bytes).into_headers(), metadata.clone().into_headers());
     prop_assert!(parsed.with_metadata().is_some() || metadata.is_empty());
+
     prop_assert_eq!(&parsed.to_bytes(), bytes);
     prop_assert_eq!(&parsed.status(), &decoded.status);
     prop_assert_eq!(parsed.status_code(), decoded.status.as_ref().map(|status| status.code.into()));
@@ -71,6 +76,7 @@ fn many_small_entries_and_one_large_one_weigh_the_same() {
         let whole = Envelope { entry: vec![entry; entries], ..Envelope::default() };
         Message::parse(&whole.encode_to_vec().into()).unwrap().metadata_size()
     };
+
     assert_eq!(size(512, 0), 16 << 10);
     assert_eq!(size(1, 1000), 1000 + 3 + PER_ENTRY);
 }
@@ -80,6 +86,7 @@ fn of_too_many_details_the_first_ones_and_the_last_one_are_kept() {
     let details: Vec<Bytes> = (0..40_000_u32).map(|number| number.to_le_bytes().to_vec().into()).collect();
     let status = RpcStatus { details: details.clone(), ..RpcStatus::default() };
     let bytes = Envelope { status: Some(status), ..Envelope::default() }.encode_to_vec().into();
+
     let kept = Message::parse(&bytes).unwrap().status().unwrap().details;
     assert!(kept == [&details[..32_767], &details[39_999..]].concat(), "{} were kept", kept.len());
 }
@@ -98,10 +105,12 @@ proptest! {
         let mut buf = bytes::BytesMut::new();
         wire::encode(&mut buf, &outline, payload.len(), |buf| buf.extend_from_slice(&payload));
         prop_assert_eq!(buf.len(), outline.encoded_len(payload.len()));
+
         let mut message = buf.split_off(wire::PREFIX);
         let written = message.clone().freeze();
         prop_assert!(usual::read(&mut Message::unread(&written, &written)).is_some());
         compare(&written)?;
+
         if let Some((index, byte)) = change {
             let index = index.index(message.len());
             message[index] = byte;
@@ -109,7 +118,7 @@ proptest! {
         }
     }
 
-    /// Nothing of an earlier request may show in the metadata of the next.
+    /// Metadata from an earlier request must not leak into the next one.
     #[test]
     fn metadata_is_the_same_in_a_used_map(
         requests in prop::collection::vec(prop::collection::vec(("a|b|A|grpc-timeout", "x|y|\n|"), 0..4), 1..8),
@@ -140,15 +149,18 @@ proptest! {
         if twice {
             bytes.extend(envelope.encode_to_vec());
         }
+
         for (index, byte) in changes {
             if !bytes.is_empty() {
                 let index = index.index(bytes.len());
                 bytes[index] = byte;
             }
         }
+
         if !twice && !bytes.is_empty() {
             bytes.truncate(end.index(2 * bytes.len()) + 1);
         }
+
         compare(&bytes.into())?;
     }
 

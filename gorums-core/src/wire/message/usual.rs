@@ -1,23 +1,26 @@
-//! The short way for messages as gorums itself writes them: an id, and then maybe a method, a deadline, metadata and a payload, in
-//! this order.
+//! The fast path for parsing messages in the form that gorums itself writes: an id, optionally followed by a
+//! method, a timeout, metadata and a payload, in that order.
 
 use super::{Entry, Message, PER_ENTRY, timeout};
 
-/// The entry of a deadline between its own length and that of its digits.
+/// The fixed part of a timeout entry, between the entry's length and the value's length.
 const TIMEOUT: [u8; 15] = *b"\x0a\x0cgrpc-timeout\x12";
 
-/// Fills in the parts. `None` for any other message, which may be a good one.
+/// Parses `message` in place. Returns `None` if it is not in the expected form, although it may still be
+/// valid.
 #[inline(always)]
 pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
     let [0x08, rest @ ..] = message.bytes else { return None };
     let (id, mut rest) = number(rest)?;
     message.id = id;
+
     if let [0x12, len @ ..0x80, name @ ..] = rest {
         (message.method, rest) = name.split_at_checked(usize::from(*len))?;
         if !is_ascii(message.method) {
             return None;
         }
     }
+
     if let [0x22, len @ ..0x80, entry @ ..] = rest {
         let (entry, behind) = entry.split_at_checked(usize::from(*len))?;
         let (key, [digits @ ..0x80, value @ ..]) = entry.split_first_chunk()? else { return None };
@@ -27,6 +30,7 @@ pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
         (message.timeout, message.metadata_size) = (timeout::parse(value), entry.len() + PER_ENTRY);
         rest = behind;
     }
+
     let content = loop {
         rest = match rest {
             [0x2a, content @ ..] => break content,
@@ -34,12 +38,14 @@ pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
             _ => read_metadata_entry(message, rest)?,
         };
     };
+
     let (len, payload) = number(content)?;
     message.payload = payload;
     (len == payload.len() as u64).then_some(())
 }
 
-/// The same as `<[u8]>::is_ascii`, which looks at a slice as short as a method's name byte by byte.
+/// A faster `<[u8]>::is_ascii`. The standard version checks a slice as short as a method name one byte at a
+/// time.
 #[inline(always)]
 fn is_ascii(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
@@ -47,7 +53,7 @@ fn is_ascii(bytes: &[u8]) -> bool {
     words.fold(u64::from_ne_bytes(*last), |all, word| all | word) & u64::from_ne_bytes([0x80; 8]) == 0
 }
 
-/// Counts an entry other than the deadline. Returns the bytes behind it.
+/// Records a metadata entry other than the timeout, and returns the remaining bytes.
 #[inline(always)]
 fn read_metadata_entry<'a>(message: &mut Message<'_>, bytes: &'a [u8]) -> Option<&'a [u8]> {
     let (content, rest) = field(0x22, bytes)?;
@@ -56,27 +62,28 @@ fn read_metadata_entry<'a>(message: &mut Message<'_>, bytes: &'a [u8]) -> Option
     (entry(content)?.key != timeout::TIMEOUT.as_bytes()).then_some(rest)
 }
 
-/// Reads an entry that has a key, then a value, and nothing else.
+/// Reads an entry that consists of exactly a key followed by a value.
 pub(super) fn entry(bytes: &[u8]) -> Option<Entry<'_>> {
     let (key, rest) = field(0x0a, bytes)?;
     let (value, rest) = field(0x12, rest)?;
     rest.is_empty().then_some(Entry { key, value })
 }
 
-/// The content of a field with this `key` and a length, and the bytes behind it.
+/// Reads a length-delimited field with the given `key`, and returns its content and the remaining bytes.
 #[inline(always)]
 fn field(key: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = number(bytes.strip_prefix(&[key])?)?;
     rest.split_at_checked(len.try_into().ok()?)
 }
 
-/// A varint, and what is behind it.
+/// Reads a varint, and returns it along with the remaining bytes.
 #[inline(always)]
 fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     if let [number @ ..0x80, rest @ ..] = bytes {
         return Some((u64::from(*number), rest));
     }
-    // With ten bytes at hand, the loop needs no checks of the length.
+
+    // If ten bytes are available, the loop needs no bounds checks.
     let (number, len) = match bytes.first_chunk::<10>() {
         Some(longest) => varint(longest),
         None => varint(bytes),
@@ -84,14 +91,14 @@ fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((number, bytes.get(len..)?))
 }
 
-/// A varint, and its length.
+/// Decodes a varint, and returns it along with its encoded length.
 #[inline]
 fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut number = 0;
     for (index, &byte) in bytes.iter().enumerate() {
         number |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
-            // Only one bit is left for the tenth byte.
+            // The tenth byte can contribute only one bit to a `u64`.
             return (index < 9 || byte < 2).then_some((number, index + 1));
         }
     }
