@@ -12,6 +12,18 @@ use tonic::metadata::MetadataMap;
 use super::{PREFIX, RpcStatus, timeout};
 
 /// The first byte of each protobuf field, which combines its number and wire type.
+pub(super) mod field_key {
+    pub(crate) const ID: u8 = 0x08;
+    pub(crate) const METHOD: u8 = 0x12;
+    pub(crate) const STATUS: u8 = 0x1a;
+    pub(crate) const ENTRY: u8 = 0x22;
+    pub(crate) const PAYLOAD: u8 = 0x2a;
+    pub(crate) const ENTRY_KEY: u8 = 0x0a;
+    pub(crate) const ENTRY_VALUE: u8 = 0x12;
+}
+
+/// The length of a timeout entry, excluding its value.
+const TIMEOUT_HEADER_LEN: usize = 18;
 /// A message on a node stream, equivalent to `stream.Message` in Gorums for Go.
 ///
 /// Decoding is zero-copy: `method`, `payload` and the entries share the receive buffer.
@@ -146,7 +158,8 @@ pub(crate) fn encode(
     payload_len: usize,
     payload: impl FnOnce(&mut BytesMut),
 ) {
-    let start = begin(buf, outline, Some((0x2a, payload_len)).filter(|_| payload_len > 0));
+    let last_field = Some((field_key::PAYLOAD, payload_len)).filter(|_| payload_len > 0);
+    let start = begin(buf, outline, last_field);
     if payload_len > 0 {
         payload(buf);
     }
@@ -157,7 +170,7 @@ pub(crate) fn encode(
 pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &Status) {
     let (status, metadata) = RpcStatus::split(status);
     let outline = Outline { metadata: Some(&metadata), ..Outline::reply(id, method) };
-    let start = begin(buf, &outline, Some((0x1a, status.encoded_len())));
+    let start = begin(buf, &outline, Some((field_key::STATUS, status.encoded_len())));
     status.encode_raw(buf);
     finish(buf, start);
 }
@@ -172,10 +185,10 @@ fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -
     if outline.id == 0 {
         buf.extend_from_slice(&[0; PREFIX]);
     } else {
-        put_number(buf, [0, 0, 0, 0, 0, 0x08], outline.id);
+        put_number(buf, [0, 0, 0, 0, 0, field_key::ID], outline.id);
     }
 
-    put_field(buf, 0x12, outline.method.as_bytes());
+    put_field(buf, field_key::METHOD, outline.method.as_bytes());
     if let Some(timeout) = &outline.timeout {
         buf.extend_from_slice(&timeout_entry(timeout.as_bytes().len()));
         buf.extend_from_slice(timeout.as_bytes());
@@ -196,15 +209,15 @@ fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -
 /// the rest of the request, or `None` if it has no timeout.
 pub(crate) fn restamp(request: &[u8], timeout: Duration, buf: &mut BytesMut) -> Option<usize> {
     // Skip the id and the method, which are copied unchanged.
-    let mut rest = request.get(PREFIX..)?.strip_prefix(&[0x08])?;
+    let mut rest = request.get(PREFIX..)?.strip_prefix(&[field_key::ID])?;
     decode_varint(&mut rest).ok()?;
-    rest = rest.strip_prefix(&[0x12])?;
-    let method = decode_varint(&mut rest).ok()?;
-    rest = rest.get(method as usize..)?;
+    rest = rest.strip_prefix(&[field_key::METHOD])?;
+    let method_len = decode_varint(&mut rest).ok()?;
+    rest = rest.get(method_len as usize..)?;
     let front = &request[PREFIX..request.len() - rest.len()];
 
     // Skip the old timeout.
-    let digits = usize::from(*rest.get(17).filter(|digits| **digits <= 9)?);
+    let digits = usize::from(*rest.get(TIMEOUT_HEADER_LEN - 1).filter(|digits| **digits <= 9)?);
     rest = rest.strip_prefix(&timeout_entry(digits))?.get(digits..)?;
     let timeout = timeout::format(timeout);
     let timeout = timeout.as_bytes();
@@ -217,10 +230,11 @@ pub(crate) fn restamp(request: &[u8], timeout: Duration, buf: &mut BytesMut) -> 
 
 /// Returns the bytes of a timeout entry that precede its value. `digits` is the value's length, including the
 /// unit.
-fn timeout_entry(digits: usize) -> [u8; 18] {
+fn timeout_entry(digits: usize) -> [u8; TIMEOUT_HEADER_LEN] {
     let mut entry = *b"\x22\x00\x0a\x0cgrpc-timeout\x12\x00";
     // Fill in the lengths of the entry and of its value.
-    (entry[1], entry[17]) = (16 + digits as u8, digits as u8);
+    entry[1] = 16 + digits as u8;
+    entry[TIMEOUT_HEADER_LEN - 1] = digits as u8;
     entry
 }
 
@@ -260,9 +274,10 @@ fn finish(buf: &mut BytesMut, start: usize) {
 #[inline(never)]
 fn put_entries(buf: &mut BytesMut, metadata: &HeaderMap) {
     for (key, value) in metadata {
-        put_number(buf, [0x22], (field_len(key.as_str().len()) + field_len(value.len())) as u64);
-        put_field(buf, 0x0a, key.as_str().as_bytes());
-        put_field(buf, 0x12, value.as_bytes());
+        let len = field_len(key.as_str().len()) + field_len(value.len());
+        put_number(buf, [field_key::ENTRY], len as u64);
+        put_field(buf, field_key::ENTRY_KEY, key.as_str().as_bytes());
+        put_field(buf, field_key::ENTRY_VALUE, value.as_bytes());
     }
 }
 

@@ -63,7 +63,8 @@ impl LoadReport {
 
     /// Returns the initial report from a stream's response headers, if there is one.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
-        let (header, mut metadata) = (headers.get(LOAD_HEADER)?.clone(), MetadataMap::new());
+        let header = headers.get(LOAD_HEADER)?.clone();
+        let mut metadata = MetadataMap::new();
         metadata.as_mut().insert(HeaderName::from_static(LOAD_HEADER), header);
         Some(Self::read(&metadata.get_bin(LOAD_HEADER)?.to_bytes().ok()?))
     }

@@ -137,7 +137,8 @@ impl<'a> Message<'a> {
     pub(crate) fn status(&self) -> Option<RpcStatus> {
         // Decode only the status. Decoding the whole envelope would also allocate an unbounded number of
         // entries.
-        let (mut fields, mut status) = (Fields { rest: self.bytes }, None::<RpcStatus>);
+        let mut fields = Fields { rest: self.bytes };
+        let mut status = None::<RpcStatus>;
         while let Some((tag, wire_type)) = fields.next().ok()? {
             if tag == field::STATUS {
                 let content = self.data.slice_ref(fields.content(tag, wire_type).ok()?);
@@ -198,11 +199,13 @@ impl<'a> Message<'a> {
     ///
     /// Returns the keys of the omitted entries.
     pub(crate) fn read_metadata<'b>(bytes: &'b [u8], metadata: &mut MetadataMap) -> Vec<&'b [u8]> {
-        let (headers, mut entries): (&mut HeaderMap, _) = (metadata.as_mut(), Entry::all_of(bytes));
-        if !headers
+        let headers: &mut HeaderMap = metadata.as_mut();
+        let mut entries = Entry::all_of(bytes);
+
+        let reused_all_keys = headers
             .iter_mut()
-            .all(|(key, value)| entries.next().is_some_and(|entry| entry.overwrite(key, value)))
-        {
+            .all(|(key, value)| entries.next().is_some_and(|entry| entry.overwrite(key, value)));
+        if !reused_all_keys {
             headers.clear();
             entries = Entry::all_of(bytes);
         }

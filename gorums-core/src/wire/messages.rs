@@ -26,9 +26,9 @@ const HEAD: usize = 64;
 /// stream is corrupt or the peer is faulty.
 const SKIPPED: usize = 64;
 /// The minimum capacity allocated for a long message, even if little of it has arrived.
-const AT_ONCE: usize = 16 << 10;
-/// Room that is made for a message beyond that, as a multiple of what has come.
-const AHEAD: usize = 8;
+const MIN_ALLOCATION: usize = 16 << 10;
+/// The maximum capacity allocated for a long message, as a multiple of the bytes that have arrived.
+const GROWTH_FACTOR: usize = 8;
 /// Extra capacity after a message, so that the buffer can be reused for a later message with a slightly
 /// longer header.
 const SLACK: usize = 256;
@@ -110,9 +110,9 @@ impl Messages {
         let data = std::mem::take(&mut self.piece);
         let mut rest = &data[..];
         while let Ok(Some(len)) = self.message_len(rest)
-            && let Some((message, behind)) = rest.split_at_checked(len)
+            && let Some((message, after)) = rest.split_at_checked(len)
         {
-            rest = behind;
+            rest = after;
             if !take(&data, &message[PREFIX..])? {
                 break;
             }
@@ -163,10 +163,10 @@ impl Messages {
             }
         }
 
-        self.put_together()
+        self.reassemble()
     }
 
-    fn put_together(&mut self) -> Result<Option<Bytes>, FrameError> {
+    fn reassemble(&mut self) -> Result<Option<Bytes>, FrameError> {
         if self.partial.len() < PREFIX {
             self.fill_partial(PREFIX);
         }
@@ -190,11 +190,13 @@ impl Messages {
     fn fill_partial(&mut self, len: usize) {
         let missing = len - self.partial.len();
         let part = self.piece.split_to(missing.min(self.piece.len()));
-        let come = self.partial.len() + part.len();
-        // The memory of the last message is used again if that is done with.
-        if !self.partial.try_reclaim(missing) && self.partial.capacity() < come {
-            // `reserve` would double it, and the stream would keep room for two messages.
-            let room = len.min(come.saturating_mul(AHEAD).max(AT_ONCE));
+        let arrived = self.partial.len() + part.len();
+
+        // Reuse the previous message's memory if that message has been dropped.
+        if !self.partial.try_reclaim(missing) && self.partial.capacity() < arrived {
+            // Avoid `reserve`, which would double the capacity and leave the stream holding enough memory for
+            // two messages.
+            let room = len.min(arrived.saturating_mul(GROWTH_FACTOR).max(MIN_ALLOCATION));
             let before = std::mem::replace(&mut self.partial, BytesMut::with_capacity(room + SLACK));
             self.partial.extend_from_slice(&before);
         }
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_in_one_piece_is_not_copied() {
+    fn contiguous_message_is_not_copied() {
         let data = Bytes::from(stream(&[vec![7; 100]]));
         let range = data.as_ptr_range();
         let mut messages = Messages::new(1_000);
@@ -248,14 +250,18 @@ mod tests {
     }
 
     #[test]
-    fn no_room_is_made_for_what_is_only_announced() {
+    fn declared_length_is_not_preallocated() {
         let mut messages = Messages::new(4 << 20);
         for piece in [vec![0, 0, 0x40, 0, 0], vec![7; 100], vec![7; 1 << 20]] {
             messages.add(piece.into());
             assert_eq!(messages.next_message(), Ok(None));
 
-            let (come, room) = (messages.partial.len(), messages.partial.capacity());
-            assert!(room <= 2 * AT_ONCE + 2 * AHEAD * come, "room for {room} bytes after {come}");
+            let arrived = messages.partial.len();
+            let room = messages.partial.capacity();
+            assert!(
+                room <= 2 * MIN_ALLOCATION + 2 * GROWTH_FACTOR * arrived,
+                "allocated {room} bytes after receiving {arrived}"
+            );
         }
 
         messages.add(vec![7; 3 << 20].into());
@@ -264,8 +270,8 @@ mod tests {
 
     /// Reassembles one message of each length, and returns their addresses. Each message is dropped before
     /// the next one arrives.
-    fn places(messages: &mut Messages, lens: &[usize]) -> Vec<*const u8> {
-        let place = |len: &usize| {
+    fn reassembly_addresses(messages: &mut Messages, lens: &[usize]) -> Vec<*const u8> {
+        let address = |len: &usize| {
             let mut whole = None;
             for piece in stream(&[vec![7; *len]]).chunks(50_000) {
                 messages.add(Bytes::copy_from_slice(piece));
@@ -274,30 +280,31 @@ mod tests {
             assert_eq!(whole.as_deref(), Some(&vec![7; *len][..]));
             whole.unwrap().as_ptr()
         };
-        lens.iter().map(place).collect()
+        lens.iter().map(address).collect()
     }
 
     #[test]
-    fn a_stream_keeps_the_memory_of_one_message() {
+    fn reassembly_reuses_one_buffer() {
         const LEN: usize = 1 << 20;
         let mut messages = Messages::new(4 << 20);
 
-        let places = places(&mut messages, &[LEN, LEN + 1, LEN / 8, LEN + 9, LEN]);
-        assert_eq!(places, [places[0]; 5], "heads of other lengths need no other memory");
-        self::places(&mut messages, &[LEN + LEN / 8]);
+        let addresses = reassembly_addresses(&mut messages, &[LEN, LEN + 1, LEN / 8, LEN + 9, LEN]);
+        assert_eq!(addresses, [addresses[0]; 5], "slightly longer messages should reuse the buffer");
+
+        reassembly_addresses(&mut messages, &[LEN + LEN / 8]);
 
         assert!(!messages.partial.try_reclaim(LEN + LEN / 4));
     }
 
     #[test]
-    fn what_is_too_long_is_refused_before_it_is_stored() {
+    fn rejects_oversized_message_before_buffering_it() {
         let mut messages = Messages::new(10);
         messages.add(Bytes::from_static(&[0, 0xff, 0xff, 0xff, 0xff]));
         assert_eq!(messages.next_message(), Err(FrameError::TooLong { len: 0xffff_ffff, limit: 10 }));
     }
 
     #[test]
-    fn compression_is_refused() {
+    fn rejects_compressed_message() {
         let mut messages = Messages::new(10);
         messages.add(Bytes::from_static(&[1, 0, 0, 0, 0]));
         assert_eq!(messages.next_message(), Err(FrameError::Compressed));
@@ -305,7 +312,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn however_it_is_cut_the_same_messages_come_out(
+        fn messages_are_reassembled_for_any_chunking(
             sent in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..20),
             cuts in prop::collection::vec(1..60_usize, 1..20),
         ) {
@@ -329,12 +336,13 @@ mod tests {
         /// The messages are filled with zeros, which a reader that has lost its position would parse as empty
         /// messages.
         #[test]
-        fn whole_messages_are_taken_between_those_that_are_cut_or_too_long(
+        fn take_whole_interleaves_with_split_and_oversized_messages(
             lens in prop::collection::vec(0..200_usize, 0..20),
             cut in 1..300_usize,
         ) {
             let sent: Vec<_> = lens.iter().map(|len| vec![0; *len]).collect();
-            let (mut messages, mut received) = (Messages::new(100), Vec::new());
+            let mut messages = Messages::new(100);
+            let mut received = Vec::new();
             for piece in stream(&sent).chunks(cut) {
                 messages.add(Bytes::copy_from_slice(piece));
                 loop {
@@ -355,7 +363,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(pieces: Vec<Vec<u8>>) {
+        fn arbitrary_bytes_do_not_panic(pieces: Vec<Vec<u8>>) {
             let mut messages = Messages::new(1_000);
             for piece in pieces {
                 messages.add(piece.into());

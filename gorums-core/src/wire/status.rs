@@ -99,7 +99,7 @@ impl RpcStatus {
         };
 
         if metadata.contains_key(AMBIGUOUS) {
-            sent.details.push(doubt());
+            sent.details.push(may_have_run_detail());
             entries.to_mut().insert(AMBIGUOUS, HeaderValue::from(1));
         }
         (sent, entries)
@@ -107,7 +107,7 @@ impl RpcStatus {
 
     /// Reverses [`split`](Self::split).
     pub(crate) fn join(mut self, metadata: MetadataMap) -> Status {
-        self.details.pop_if(|last| metadata.contains_key(AMBIGUOUS) && *last == doubt());
+        self.details.pop_if(|last| metadata.contains_key(AMBIGUOUS) && *last == may_have_run_detail());
         let mut status = self.to_status();
         *status.metadata_mut() = metadata;
         status
@@ -123,7 +123,8 @@ impl RpcStatus {
 
     /// Converts to the wire form, appending `note` to the message.
     fn with_note(status: &Status, note: &str) -> Self {
-        let (original, message) = (status.details(), [shorten(status.message(), MAX_STATUS), note].concat());
+        let original = status.details();
+        let message = [shorten(status.message(), MAX_STATUS), note].concat();
         let parsed = Self::decode(original).ok().filter(Self::has_valid_details).unwrap_or_default();
         let mut sent = Self { code: status.code() as i32, message: message.into(), details: parsed.details };
 
@@ -133,7 +134,11 @@ impl RpcStatus {
             let fits = (parsed.code, &*parsed.message) == (sent.code, status.message().as_bytes())
                 && sent.details.iter().map(Bytes::len).sum::<usize>() <= MAX_STATUS;
             if !fits {
-                sent.details = if sent.details.contains(&doubt()) { vec![doubt()] } else { Vec::new() };
+                sent.details = if sent.details.contains(&may_have_run_detail()) {
+                    vec![may_have_run_detail()]
+                } else {
+                    Vec::new()
+                };
             }
         } else if sent.tonic_details() != original {
             sent.details = if sent.details.iter().any(has_type) {
@@ -160,8 +165,8 @@ impl RpcStatus {
     /// forwarding the status.
     fn original(&self) -> Option<Bytes> {
         let original = Original::decode(self.details.last()?.clone()).ok()?.bytes;
-        (with_original(Self::decode(original.clone()).ok()?.details, &original) == self.details)
-            .then_some(original)
+        let expected = with_original(Self::decode(original.clone()).ok()?.details, &original);
+        (expected == self.details).then_some(original)
     }
 }
 
@@ -179,7 +184,7 @@ fn has_type(detail: &Bytes) -> bool {
 }
 
 /// Returns the detail that marks a request as possibly having taken effect.
-fn doubt() -> Bytes {
+fn may_have_run_detail() -> Bytes {
     ErrorInfo::pack(MAY_HAVE_RUN)
 }
 

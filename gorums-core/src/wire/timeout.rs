@@ -26,7 +26,8 @@ impl Text {
 /// a nonzero timeout never becomes zero.
 #[inline(always)]
 pub(crate) fn format(timeout: Duration) -> Text {
-    let (secs, nanos) = (timeout.as_secs(), u64::from(timeout.subsec_nanos()));
+    let secs = timeout.as_secs();
+    let nanos = u64::from(timeout.subsec_nanos());
     let micros = secs.saturating_mul(1_000_000).saturating_add(nanos.div_ceil(1_000));
     let (value, unit) = if nanos == 0 {
         (secs.min(MAX_DIGITS), b'S')
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn known_forms() {
+    fn formats_and_parses_known_values() {
         assert_eq!(text(Duration::ZERO), "0S");
         assert_eq!(text(Duration::from_nanos(1)), "1u");
         assert_eq!(text(Duration::from_secs(5)), "5S");
@@ -103,16 +104,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn comes_back_no_shorter_and_hardly_longer(nanos in 0..u64::from(u32::MAX) * 1_000_000) {
+        fn round_trip_rounds_up_slightly(nanos in 0..u64::from(u32::MAX) * 1_000_000) {
             let timeout = Duration::from_nanos(nanos);
-            let back = parse(text(timeout).as_bytes()).unwrap();
-            prop_assert!(back >= timeout);
-            let longer = back.saturating_sub(timeout);
-            prop_assert!(longer < Duration::from_secs(1).min(timeout / 10_000 + Duration::from_micros(1)));
+            let parsed = parse(text(timeout).as_bytes()).unwrap();
+
+            prop_assert!(parsed >= timeout);
+            let excess = parsed.saturating_sub(timeout);
+            prop_assert!(excess < Duration::from_secs(1).min(timeout / 10_000 + Duration::from_micros(1)));
         }
 
         #[test]
-        fn any_bytes_are_parsed_or_refused(bytes: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let _ = parse(&bytes);
         }
     }

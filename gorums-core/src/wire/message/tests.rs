@@ -52,7 +52,7 @@ fn compare(bytes: &Bytes) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn a_method_name_is_refused_wherever_it_has_an_invalid_byte() {
+fn rejects_invalid_utf8_at_any_position_in_method() {
     for (len, at) in (1..26).flat_map(|len| (0..len).map(move |at| (len, at))) {
         let mut method = vec![b'm'; len];
         method[at] = 0x80;
@@ -62,7 +62,7 @@ fn a_method_name_is_refused_wherever_it_has_an_invalid_byte() {
 }
 
 #[test]
-fn a_message_is_not_copied() {
+fn payload_is_not_copied() {
     let whole = Envelope { payload: Bytes::from(vec![7; 100]), ..Envelope::default() };
     let bytes = Bytes::from(whole.encode_to_vec());
     let range = bytes.as_ptr_range();
@@ -70,7 +70,7 @@ fn a_message_is_not_copied() {
 }
 
 #[test]
-fn many_small_entries_and_one_large_one_weigh_the_same() {
+fn metadata_size_includes_per_entry_overhead() {
     let size = |entries: usize, len: usize| {
         let entry = wire::Entry { key: Bytes::from(vec![b'k'; len]), value: Bytes::new() };
         let whole = Envelope { entry: vec![entry; entries], ..Envelope::default() };
@@ -82,7 +82,7 @@ fn many_small_entries_and_one_large_one_weigh_the_same() {
 }
 
 #[test]
-fn of_too_many_details_the_first_ones_and_the_last_one_are_kept() {
+fn excess_details_are_dropped_except_the_last() {
     let details: Vec<Bytes> = (0..40_000_u32).map(|number| number.to_le_bytes().to_vec().into()).collect();
     let status = RpcStatus { details: details.clone(), ..RpcStatus::default() };
     let bytes = Envelope { status: Some(status), ..Envelope::default() }.encode_to_vec().into();
@@ -93,7 +93,7 @@ fn of_too_many_details_the_first_ones_and_the_last_one_are_kept() {
 
 proptest! {
     #[test]
-    fn what_gorums_writes_is_read_the_short_way(
+    fn encoded_requests_take_fast_path(
         id in 1..u64::MAX,
         method in "[a-z.]{0,100}",
         millis in prop::option::of(any::<u32>()),
@@ -120,7 +120,7 @@ proptest! {
 
     /// Metadata from an earlier request must not leak into the next one.
     #[test]
-    fn metadata_is_the_same_in_a_used_map(
+    fn reused_map_yields_same_metadata(
         requests in prop::collection::vec(prop::collection::vec(("a|b|A|grpc-timeout", "x|y|\n|"), 0..4), 1..8),
     ) {
         let mut metadata = MetadataMap::new();
@@ -134,12 +134,12 @@ proptest! {
     }
 
     #[test]
-    fn reads_what_an_envelope_holds(envelope in envelope()) {
+    fn matches_prost_on_valid_envelopes(envelope in envelope()) {
         compare(&envelope.encode_to_vec().into())?;
     }
 
     #[test]
-    fn reads_and_refuses_what_the_library_does(
+    fn matches_prost_on_corrupted_envelopes(
         envelope in envelope(),
         twice in any::<bool>(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
@@ -165,7 +165,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn matches_prost_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         compare(&bytes.into())?;
     }
 }

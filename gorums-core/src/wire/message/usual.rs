@@ -2,6 +2,7 @@
 //! method, a timeout, metadata and a payload, in that order.
 
 use super::{Entry, Message, PER_ENTRY, timeout};
+use crate::wire::envelope::field_key;
 
 /// The fixed part of a timeout entry, between the entry's length and the value's length.
 const TIMEOUT: [u8; 15] = *b"\x0a\x0cgrpc-timeout\x12";
@@ -10,30 +11,31 @@ const TIMEOUT: [u8; 15] = *b"\x0a\x0cgrpc-timeout\x12";
 /// valid.
 #[inline(always)]
 pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
-    let [0x08, rest @ ..] = message.bytes else { return None };
+    let [field_key::ID, rest @ ..] = message.bytes else { return None };
     let (id, mut rest) = number(rest)?;
     message.id = id;
 
-    if let [0x12, len @ ..0x80, name @ ..] = rest {
+    if let [field_key::METHOD, len @ ..0x80, name @ ..] = rest {
         (message.method, rest) = name.split_at_checked(usize::from(*len))?;
         if !is_ascii(message.method) {
             return None;
         }
     }
 
-    if let [0x22, len @ ..0x80, entry @ ..] = rest {
-        let (entry, behind) = entry.split_at_checked(usize::from(*len))?;
+    if let [field_key::ENTRY, len @ ..0x80, entry @ ..] = rest {
+        let (entry, after) = entry.split_at_checked(usize::from(*len))?;
         let (key, [digits @ ..0x80, value @ ..]) = entry.split_first_chunk()? else { return None };
         if *key != TIMEOUT || usize::from(*digits) != value.len() {
             return None;
         }
-        (message.timeout, message.metadata_size) = (timeout::parse(value), entry.len() + PER_ENTRY);
-        rest = behind;
+        message.timeout = timeout::parse(value);
+        message.metadata_size = entry.len() + PER_ENTRY;
+        rest = after;
     }
 
     let content = loop {
         rest = match rest {
-            [0x2a, content @ ..] => break content,
+            [field_key::PAYLOAD, content @ ..] => break content,
             [] => return Some(()),
             _ => read_metadata_entry(message, rest)?,
         };
@@ -50,13 +52,14 @@ pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
 fn is_ascii(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
     let words = bytes.as_chunks().0.iter().map(|word| u64::from_ne_bytes(*word));
-    words.fold(u64::from_ne_bytes(*last), |all, word| all | word) & u64::from_ne_bytes([0x80; 8]) == 0
+    let all_bits = words.fold(u64::from_ne_bytes(*last), |all, word| all | word);
+    all_bits & u64::from_ne_bytes([0x80; 8]) == 0
 }
 
 /// Records a metadata entry other than the timeout, and returns the remaining bytes.
 #[inline(always)]
 fn read_metadata_entry<'a>(message: &mut Message<'_>, bytes: &'a [u8]) -> Option<&'a [u8]> {
-    let (content, rest) = field(0x22, bytes)?;
+    let (content, rest) = field(field_key::ENTRY, bytes)?;
     message.metadata_size += content.len() + PER_ENTRY;
     message.has_metadata = true;
     (entry(content)?.key != timeout::TIMEOUT.as_bytes()).then_some(rest)
@@ -64,8 +67,8 @@ fn read_metadata_entry<'a>(message: &mut Message<'_>, bytes: &'a [u8]) -> Option
 
 /// Reads an entry that consists of exactly a key followed by a value.
 pub(super) fn entry(bytes: &[u8]) -> Option<Entry<'_>> {
-    let (key, rest) = field(0x0a, bytes)?;
-    let (value, rest) = field(0x12, rest)?;
+    let (key, rest) = field(field_key::ENTRY_KEY, bytes)?;
+    let (value, rest) = field(field_key::ENTRY_VALUE, rest)?;
     rest.is_empty().then_some(Entry { key, value })
 }
 
