@@ -1,4 +1,4 @@
-//! How messages of one type are encoded, and how they are passed on within a process.
+//! Message encoding, and how messages are passed within a process.
 
 pub(crate) mod arguments;
 #[cfg(feature = "cbor")]
@@ -31,12 +31,12 @@ use crate::util::one_line::OneLine;
 pub struct MessageError(String);
 
 impl MessageError {
-    /// The same error, with the name of the method.
+    /// Prefixes the error with the method name.
     pub(crate) fn of(self, method: &str) -> Self {
         Self(format!("{method}: {}", self.0))
     }
 
-    /// The name that [`of`](Self::of) has added.
+    /// Returns the method name that [`of`](Self::of) added.
     pub(crate) fn method(&self) -> Option<&str> {
         self.0.split_once(": ").map(|(method, _)| method)
     }
@@ -45,7 +45,7 @@ impl MessageError {
 #[cfg(feature = "postcard")]
 pub use self::postcard::{Postcard, postcard};
 
-/// What can be a message of a service by default.
+/// A type that can be used as a service's message with the default codec.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be a message of this service, because it is not a protobuf message",
     label = "not a protobuf message",
@@ -59,12 +59,13 @@ pub trait ProstMessage: Message + Default + Clone + 'static {}
 #[diagnostic::do_not_recommend]
 impl<T: Message + Default + Clone + 'static> ProstMessage for T {}
 
-/// The codec of a protobuf message. This is a separate function so that compiler errors point at the type.
+/// Returns the format for a protobuf message. This is a separate function so that compiler errors point at
+/// the type.
 pub const fn prost<T: ProstMessage>() -> Format<T> {
     Format::PROST
 }
 
-/// How messages of one type are encoded, and how they are passed on within a process.
+/// Describes how messages of one type are encoded, and how they are passed within a process.
 #[allow(missing_debug_implementations, reason = "only generated code can name it")]
 pub struct Format<T: 'static> {
     pub(crate) encoding: Encoding<T>,
@@ -75,14 +76,14 @@ pub struct Format<T: 'static> {
     pub(crate) keep: fn(T, &'static Self) -> Payload,
 }
 
-/// How a message becomes bytes.
+/// How a message is converted to bytes.
 #[derive(Clone, Copy)]
 pub(crate) enum Encoding<T: 'static> {
-    /// The length is known beforehand, and encoding does not fail. So the message is encoded straight into the
-    /// buffer of a stream.
+    /// The length is known in advance and encoding cannot fail, so the message is encoded directly into a
+    /// stream's buffer.
     Measured { len: fn(&T) -> usize, encode: fn(&T, &mut BytesMut) },
-    /// Encoding runs code of the user, which may fail, or give another result the second time. So it is done
-    /// once, before anything else, and the bytes are sent. `len` is for a message that stays in the process.
+    /// Encoding runs user code, which may fail or be nondeterministic, so the message is encoded once, up
+    /// front. `len` is used for messages that stay in the process.
     Whole { len: fn(&T) -> Result<usize, MessageError>, encode: fn(&T) -> Result<Bytes, MessageError> },
 }
 
@@ -103,7 +104,7 @@ impl<T: Message + Default + Clone + 'static> Format<T> {
     pub(crate) const PROST: Self = Self {
         encoding: Encoding::Measured {
             len: T::encoded_len,
-            // A `BytesMut` grows, so there is no need to check whether there is room.
+            // A `BytesMut` grows on demand, so no capacity check is needed.
             encode: |message, buf| message.encode_raw(buf),
         },
         open: |payload| {
@@ -116,11 +117,11 @@ impl<T: Message + Default + Clone + 'static> Format<T> {
     };
 }
 
-/// The codec of `()`, which has no bytes in any encoding.
+/// The format for `()`, which is always encoded as zero bytes.
 pub(crate) static NOTHING: Format<()> = Format::PROST;
 
-/// The payload of the request that opens an upload. It is not valid protobuf, so a node whose method takes a single
-/// request refuses it.
+/// The payload of the request that opens an upload. It is deliberately invalid protobuf, so that a node
+/// rejects it if the method takes a single request.
 pub(crate) const OPENING: &[u8] = b"\x07gorums.Upload";
 
 impl Format<()> {

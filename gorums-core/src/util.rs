@@ -1,4 +1,5 @@
-//! Helpers for tasks, timers, locks, maps and text. They know nothing of gorums, and import no other module of this crate.
+//! General-purpose helpers for tasks, timers, locks, maps and text. They do not depend on any other module in
+//! this crate.
 
 #[macro_use]
 mod debug;

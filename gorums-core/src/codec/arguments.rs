@@ -1,4 +1,4 @@
-//! Several arguments of a method travel as one request: their tuple.
+//! Encodes the arguments of a multi-argument method as a tuple, in a single request.
 
 use std::marker::PhantomData;
 
@@ -9,7 +9,7 @@ use crate::codec::custom::{Codec, CodecError, Prost, custom, describe};
 use crate::codec::fields::{FieldList, Fields};
 use crate::codec::{Encoding, Format, MessageError};
 
-/// The format of a tuple of arguments in protobuf.
+/// Returns the protobuf format for a tuple of arguments.
 pub const fn prost_arguments<T: FieldList<Labels>, Labels>() -> Format<T> {
     Format {
         encoding: Encoding::Measured { len: T::total_len, encode: |tuple, buf| tuple.write_all(buf) },
@@ -23,7 +23,7 @@ pub const fn prost_arguments<T: FieldList<Labels>, Labels>() -> Format<T> {
     }
 }
 
-/// The format of a tuple of arguments that the codec `C` encodes.
+/// Returns the format for a tuple of arguments that is encoded with codec `C`.
 pub const fn custom_arguments<C, T, Form>() -> Format<T>
 where
     T: Arguments<C, Form> + Tuple + Clone + Send + Sync + 'static,
@@ -35,12 +35,12 @@ where
     format
 }
 
-/// A tuple of several arguments.
+/// A tuple of two or more arguments.
 pub trait Tuple {
     const LEN: usize;
 }
 
-/// Implements [`Tuple`] for the tuple of all these types, and for each shorter one down to a pair.
+/// Implements [`Tuple`] for a tuple of the given types, and for each shorter tuple down to a pair.
 macro_rules! tuples {
     ($last:ident) => {};
     ($first:ident $($rest:ident)+) => {
@@ -53,10 +53,11 @@ macro_rules! tuples {
 
 tuples!(A B C D E F G H I J K L);
 
-/// A tuple that the codec `C` can encode: as it is, or, if `C` only takes protobuf messages, as its [`Fields`]. `Form` only keeps
-/// the two implementations apart, and the compiler infers it.
+/// A tuple that codec `C` can encode, either directly or, if `C` only supports protobuf messages, as
+/// [`Fields`]. `Form` only distinguishes the two implementations, and is inferred by the compiler.
 ///
-/// This is a trait of the tuple and not of the codec, so that the compiler's error points at the arguments.
+/// The trait is implemented on the tuple rather than the codec, so that compiler errors point at the
+/// arguments.
 #[diagnostic::on_unimplemented(
     message = "`{C}` cannot encode the arguments `{Self}`",
     label = "not supported by this codec",
@@ -66,11 +67,11 @@ pub trait Arguments<C, Form>: Sized {
     type Codec: Codec<Self>;
 }
 
-/// The form of arguments that a codec encodes as a tuple.
+/// Marks arguments that a codec encodes directly as a tuple.
 #[derive(Debug)]
 pub struct AsTuple;
 
-/// Gives a tuple to the codec `C` as a protobuf message.
+/// An adapter that passes a tuple to codec `C` as a protobuf message.
 #[derive(Debug)]
 pub struct AsFields<C, Labels>(PhantomData<(C, Labels)>);
 

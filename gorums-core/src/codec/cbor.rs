@@ -37,11 +37,13 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
         let (message, untyped) = read::<T, false, false>(bytes)?;
         let message = match message {
-            // A `Deserialize` that is written by hand may take null only as `None`.
+            // Retry, because a hand-written `Deserialize` may accept null only as `None`.
             Err(reason) if untyped.has_null.get() => read::<T, true, false>(bytes)?.0.or(Err(reason))?,
             message => message?,
         };
-        // An untagged enum may have taken bytes for its variant with a text. As a list, they find their own variant.
+
+        // An untagged enum may have matched bytes to its string variant. Retry with the bytes as a list,
+        // which matches the intended variant.
         if untyped.has_bytes.get()
             && let Some(kept) = count_byte_strings(&message).filter(|kept| *kept < untyped.byte_strings.get())
             && let Ok(other) = read::<T, false, true>(bytes)?.0
@@ -49,6 +51,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
         {
             return Ok(other);
         }
+
         Ok(message)
     }
 
@@ -56,6 +59,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
         let Some(sent) = arguments::count(&bytes).filter(|sent| *sent != count) else {
             return Self::decode(&bytes);
         };
+
         arguments::resize(&bytes, sent, count).and_then(|resized| Self::decode(&resized)).map_err(|error| {
             let rule = "a method can gain arguments only at its end, and each has to be an `Option`";
             format!("it has {sent} arguments, and this node takes {count}; {rule}: {error}").into()
@@ -72,22 +76,24 @@ fn write<W: Write>(message: &impl Serialize, mut writer: W) -> Result<W, CodecEr
     Ok(writer)
 }
 
-/// Makes one attempt to decode a whole message, with these settings of [`Untyped`].
+/// Makes one attempt to decode a whole message, with the given [`Untyped`] settings.
 fn read<T: DeserializeOwned, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool>(
     bytes: &[u8],
 ) -> Result<(Result<T, String>, Untyped), CodecError> {
-    // ciborium refuses some strings that are longer than this buffer, which also has to hold any one character.
+    // ciborium rejects some strings that are longer than this buffer. The buffer must also fit any single
+    // character.
     let mut scratch = vec![0; bytes.len() + size_of::<char>()];
     let mut rest = bytes;
     let Decoded::<T, NULL_AS_NONE, BYTES_AS_LIST>(message, untyped) =
         ciborium::de::from_reader_with_buffer(&mut rest, &mut scratch)?;
+
     if message.is_ok() && !rest.is_empty() {
         return Ok((Err(format!("{} of {} bytes are left over", rest.len(), bytes.len())), untyped));
     }
     Ok((message, untyped))
 }
 
-/// `None` if the message cannot be encoded.
+/// Counts the byte strings in a message, or returns `None` if it cannot be encoded.
 fn count_byte_strings(message: &impl Serialize) -> Option<usize> {
     let count = checked::encode::<Cbor, _, _, _>(message, |message| {
         ciborium::into_writer(message, &mut ByteCounter(0)).map(|()| message.byte_strings())
@@ -95,8 +101,9 @@ fn count_byte_strings(message: &impl Serialize) -> Option<usize> {
     count.ok()
 }
 
-/// Applies the limits for untrusted input to ciborium's deserializer, which only a `Deserialize` can reach. That takes no
-/// arguments, so the settings are parameters of the type.
+/// Applies the limits for untrusted input to ciborium's deserializer, which is only accessible from a
+/// `Deserialize` implementation. `deserialize` takes no extra arguments, so the settings are const
+/// parameters.
 struct Decoded<T, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool>(Result<T, String>, Untyped);
 
 impl<'de, T: Deserialize<'de>, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool> Deserialize<'de>
@@ -105,7 +112,7 @@ impl<'de, T: Deserialize<'de>, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bo
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let untyped =
             Untyped { null_as_none: NULL_AS_NONE, bytes_as_list: BYTES_AS_LIST, ..Untyped::default() };
-        // Every element takes at least one byte, so their number needs no limit of its own.
+        // Every CBOR element takes at least one byte, so the element count needs no separate limit.
         Ok(Self(limited::decode::<Cbor, _>(deserializer, usize::MAX, &untyped), untyped))
     }
 }

@@ -1,4 +1,4 @@
-//! Wraps a serializer, to refuse values that the receiver would read as other values.
+//! Wraps a serializer to reject values that the receiver would decode incorrectly.
 
 use std::cell::Cell;
 use std::fmt::Display;
@@ -11,11 +11,12 @@ use serde::ser::{
 
 /// How a serde codec lays out its values.
 pub(super) trait Layout {
-    /// True if fields have names and `Some(x)` is written as `x`, as in CBOR. False if only positions count, as in postcard.
+    /// True if fields are named and `Some(x)` is written as `x`, as in CBOR. False if fields are identified
+    /// by position, as in postcard.
     const SELF_DESCRIBING: bool;
 }
 
-/// Lets `write` serialize the message, and checks it in the same pass.
+/// Serializes the message with `write`, and checks it in the same pass.
 pub(super) fn encode<L, T, R, E: Display>(
     message: &T,
     write: impl FnOnce(&Checked<'_, L, &T>) -> Result<R, E>,
@@ -38,16 +39,17 @@ pub(super) struct Checked<'a, L, T> {
     layout: PhantomData<L>,
 }
 
-/// What the check has met so far.
+/// What the check has found so far.
 #[derive(Default)]
 struct Findings {
-    /// Kept here because postcard's errors carry no text.
+    /// The reason for a rejection, stored here because postcard's errors carry no message.
     refusal: Cell<Option<Refusal>>,
     byte_strings: Cell<usize>,
 }
 
 impl Findings {
-    /// Why encoding has failed. Closures in [`encode`] would be compiled for each message and writer.
+    /// Returns the reason why encoding failed. This is a method because closures in [`encode`] would be
+    /// compiled for every message and writer type.
     fn reason(&self, error: &impl Display) -> String {
         self.refusal.take().map_or_else(|| error.to_string(), |refusal| refusal.to_string())
     }
@@ -64,7 +66,8 @@ enum Refusal {
     NullInSome,
 }
 
-/// Wraps something else in the same message. A method would be compiled for each pair of wrapped types.
+/// Wraps another part of the same message. This is a macro because a method would be compiled for each pair
+/// of wrapped types.
 macro_rules! wrap {
     ($base:ident, $inner:ident, $in_some:expr) => {
         Checked { inner: $inner, findings: $base.findings, in_some: $in_some, layout: $base.layout }
@@ -72,7 +75,8 @@ macro_rules! wrap {
 }
 
 impl<L: Layout, T> Checked<'_, L, T> {
-    /// How many byte strings have been written, if the layout is self-describing.
+    /// Returns the number of byte strings written so far. They are counted only if the layout is
+    /// self-describing.
     pub(super) fn byte_strings(&self) -> usize {
         self.findings.byte_strings.get()
     }
@@ -186,14 +190,14 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         self.inner.collect_str(value)
     }
 
-    /// Inside `flatten`, `tag` and `untagged`, serde always reads the text form of types such as addresses.
-    /// So a codec that supports these attributes has to write that form.
+    /// Inside `flatten`, `tag` and `untagged`, serde always reads the text form of types such as addresses,
+    /// so a codec that supports these attributes must write that form.
     fn is_human_readable(&self) -> bool {
         L::SELF_DESCRIBING
     }
 }
 
-/// Implements a trait for the parts of a compound value: each method checks its part.
+/// Implements one of serde's compound serializer traits, checking each element or field.
 macro_rules! parts {
     ($trait:ident: $($method:ident($($key:ident)?)),* $(; $skip:ident)?) => {
         impl<L: Layout, S: $trait> $trait for Checked<'_, L, S> {

@@ -52,7 +52,7 @@ pub trait Codec<T> {
     /// Decodes one whole message. The bytes come from a peer, so do not trust the lengths or the nesting in them.
     fn decode(bytes: &[u8]) -> Result<T, CodecError>;
 
-    /// The length of the encoded message in bytes; an estimate is enough.
+    /// Returns the length of the encoded message in bytes. An estimate is enough.
     ///
     /// A message from a node to itself is not encoded, but this length still counts towards `max_message_size` and the
     /// queue limits.
@@ -64,7 +64,8 @@ pub trait Codec<T> {
         Self::decode(&bytes)
     }
 
-    /// Decodes the tuple of a method's `count` arguments, of which the sender's version of the method may have more or fewer.
+    /// Decodes a tuple of `count` method arguments. The sender's version of the method may have more or fewer
+    /// arguments.
     #[doc(hidden)]
     fn decode_argument_tuple(bytes: Bytes, _count: usize) -> Result<T, CodecError> {
         Self::decode_shared(bytes)
@@ -98,7 +99,7 @@ impl<T: prost::Message + Default> Codec<T> for Prost {
     }
 }
 
-/// The format of messages that the codec `C` encodes.
+/// Returns the format for messages that are encoded with codec `C`.
 pub const fn custom<C: Codec<T>, T: Clone + Send + Sync + 'static>() -> Format<T> {
     Format {
         encoding: Encoding::Whole {
@@ -119,7 +120,7 @@ pub(super) fn describe<C, T>(error: CodecError) -> MessageError {
     MessageError(format!("`{}` as `{}`: {reason:.MAX_REASON$}", type_name::<T>(), type_name::<C>()))
 }
 
-/// Caps a codec's estimate, so that adding the length of the envelope cannot overflow.
+/// The cap on a codec's length estimate, so that adding the envelope's length cannot overflow.
 const MAX_LEN: usize = usize::MAX / 2;
-/// Characters kept of a codec's error, which may quote the whole message of a peer.
+/// How many characters of a codec's error are kept. The error may quote a peer's entire message.
 const MAX_REASON: usize = 1024;

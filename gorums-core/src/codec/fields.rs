@@ -1,6 +1,6 @@
-//! The arguments of a method as the fields 1, 2, .. of a protobuf message.
+//! Encodes a method's arguments as the fields of a protobuf message, numbered from 1.
 //!
-//! The bytes are those of a proto3 message: a `u64` is a `uint64`, an `Option` is `optional`, and a `Vec` is `repeated`.
+//! The encoding matches proto3: a `u64` is a `uint64`, an `Option` is `optional`, and a `Vec` is `repeated`.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{DecodeContext, WireType, skip_field};
 use prost::{DecodeError, Message};
 
-/// The message whose fields are the elements of the tuple `T`. `Labels` has the label of each [`Field`].
+/// A protobuf message whose fields are the elements of tuple `T`. `Labels` lists the label of each [`Field`].
 #[allow(missing_debug_implementations, reason = "only codecs see it")]
 pub struct Fields<'a, T: Clone, Labels>(Cow<'a, T>, PhantomData<fn() -> Labels>);
 
@@ -54,7 +54,7 @@ impl<T: FieldList<Labels>, Labels> Message for Fields<'_, T, Labels> {
     }
 }
 
-/// A message that is being decoded, at the value of a field.
+/// The decoder's state, positioned at a field's value.
 pub struct Input<'a, B> {
     wire_type: WireType,
     buf: &'a mut B,
@@ -67,11 +67,12 @@ pub trait FieldList<Labels>: Clone + Default + Send + Sync + 'static {
 
     fn total_len(&self) -> usize;
 
-    /// Reads the field with this tag. An unknown field is skipped.
+    /// Reads the field with the given tag, or skips it if it is unknown.
     fn read_one(&mut self, tag: u32, input: Input<'_, impl Buf>) -> Result<(), DecodeError>;
 }
 
-/// Implements [`FieldList`] for the tuple in brackets, and for each longer one that the remaining elements make.
+/// Implements [`FieldList`] for the tuple in brackets, and for each longer tuple formed by appending the
+/// remaining elements.
 macro_rules! field_lists {
     ([$($index:tt $field:ident $label:ident),+] $(, $($rest:tt)+)?) => {
         impl<$($field: Field<$label>, $label),+> FieldList<($($label,)+)> for ($($field,)+) {
@@ -101,7 +102,8 @@ macro_rules! field_lists {
 
 field_lists!([0 A LA, 1 B LB], 2 C LC, 3 D LD, 4 E LE, 5 F LF, 6 G LG, 7 H LH, 8 I LI, 9 J LJ, 10 K LK, 11 L LL);
 
-/// What can be a field of a message. `Label` only keeps the three implementations apart, and the compiler infers it.
+/// A type that can be a protobuf field. `Label` only distinguishes the three implementations, and is inferred
+/// by the compiler.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be one of several arguments, because it is not a protobuf field",
     label = "not a protobuf field",
@@ -120,20 +122,21 @@ pub trait Field<Label>: Clone + Default + Send + Sync + 'static {
 #[derive(Debug)]
 pub struct Singular;
 
-/// The label `optional`.
+/// The label of an `optional` field.
 #[derive(Debug)]
 pub struct Optional;
 
-/// The label `repeated`.
+/// The label of a `repeated` field.
 #[derive(Debug)]
 pub struct Repeated;
 
 type One<T> = T;
 
-/// Evaluates `$call` with the functions of `prost::encoding` for the type of `$value`, which is a [`One`] or a `Vec`.
+/// Evaluates `$call` using the `prost::encoding` functions for the type of `$value`, which is a [`One`] or a
+/// `Vec`.
 ///
-/// For prost, a scalar is also a message, which wraps it. Traits cannot tell the two apart, so this compares the ids of the types,
-/// at no cost in an optimized build.
+/// prost also implements `Message` for scalars, by treating them as wrapper messages. Traits cannot tell the
+/// two apart, so this compares type ids, which is free in an optimized build.
 macro_rules! by_type {
     ($value:ident.$cast:ident::<$shape:ident>() => $call:expr) => {{
         #[allow(unused_imports, reason = "each call uses one of them")]
@@ -167,7 +170,7 @@ fn value_len<M: Message + 'static>(tag: u32, value: &M) -> usize {
     by_type!(value.downcast_ref::<One>() => encoded_len(tag, value))
 }
 
-/// proto3 leaves out a scalar that has its default value.
+/// Returns whether `value` is a scalar with its default value, which proto3 omits.
 fn is_left_out<M: Message + 'static>(value: &M) -> bool {
     let any: &dyn Any = value;
     let is_number = any.is::<u32>() || any.is::<u64>() || any.is::<i32>() || any.is::<i64>();

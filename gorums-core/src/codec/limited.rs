@@ -1,11 +1,12 @@
-//! Decoding what a peer has sent, whatever it is, with the reason of a failure.
+//! Decodes untrusted input within limits, and preserves error messages.
 //!
-//! The `Deserialize` of a type follows the bytes: one that contains itself can be nested until the stack overflows, and a
-//! sequence of nothing can be announced with any length. So every value passes this layer, which counts: levels, and the
-//! elements of what has a length of its own in the message, unlike tuples and structs. It also keeps
-//! what a type says of a value that it does not take, which postcard throws away.
+//! A `Deserialize` implementation trusts its input: a recursive type can be nested until the stack overflows,
+//! and a sequence of zero-sized values can claim any length. Every value therefore passes through this
+//! wrapper, which limits the nesting depth and the number of elements in sequences and maps. Tuples and
+//! structs are exempt from the element limit, because their lengths come from their types. The wrapper also
+//! preserves custom error messages, which postcard discards.
 //!
-//! After `serde_stacker`, which wraps a deserializer in the same way.
+//! The design follows `serde_stacker`, which wraps a deserializer in the same way.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -19,14 +20,14 @@ use serde::de::{
 use crate::codec::checked::Layout;
 use crate::codec::untyped::Untyped;
 
-/// How deeply values may be nested in each other.
+/// The maximum nesting depth.
 const DEPTH: u8 = 128;
-/// Elements that a message may have beyond one for each of its bytes: those that take none.
+/// How many elements a message may have in addition to one per byte. This allows for zero-sized elements.
 const EMPTY_ELEMENTS: usize = 1024;
-/// Elements for which a type may make room before they have come.
+/// The largest size hint to pass on, which limits how many elements a type preallocates.
 const MOST_EXPECTED: usize = 1024;
 
-/// Decodes a value within the limits for a message of this length.
+/// Decodes a value, applying the limits for a message of `len` bytes.
 pub(super) fn decode<'de, L: Layout, T: Deserialize<'de>>(
     deserializer: impl Deserializer<'de>,
     len: usize,
@@ -40,7 +41,7 @@ pub(super) fn decode<'de, L: Layout, T: Deserialize<'de>>(
     T::deserialize(limited).map_err(|reason| reason.0)
 }
 
-/// What is left of the limits, and why decoding has failed.
+/// The remaining element budget, and the reason for any failure.
 struct Limits<'u> {
     elements: Cell<usize>,
     reason: RefCell<Option<String>>,
@@ -60,7 +61,8 @@ impl Error for Reason {
 }
 
 impl Limits<'_> {
-    /// On the way in: the error of the layer below cannot carry the reason, which is put aside.
+    /// Converts `reason` to the wrapped format's error type. That type may not keep the message, so the
+    /// reason is also saved.
     #[cold]
     fn put<E: Error>(&self, reason: Reason) -> E {
         let error = E::custom(&reason);
@@ -68,13 +70,14 @@ impl Limits<'_> {
         error
     }
 
-    /// On the way out: the reason that was put aside, or else that of the layer below.
+    /// Returns the saved reason, or the wrapped format's error if none was saved.
     #[cold]
     fn take<E: Error>(&self, error: &E) -> Reason {
         Reason(self.reason.take().unwrap_or_else(|| error.to_string()))
     }
 
-    /// Applies [`put`](Self::put) to an error. With `map_err`, a closure would be compiled for each method of each visitor.
+    /// Applies [`put`](Self::put) to an error. This avoids `map_err`, whose closure would be compiled for
+    /// every method of every visitor.
     fn put_err<T, E: Error>(&self, result: Result<T, Reason>) -> Result<T, E> {
         match result {
             Ok(value) => Ok(value),
@@ -82,7 +85,7 @@ impl Limits<'_> {
         }
     }
 
-    /// Applies [`take`](Self::take) to an error, likewise without a closure.
+    /// Applies [`take`](Self::take) to an error. Like `put_err`, this avoids a closure.
     fn take_err<T, E: Error>(&self, result: Result<T, E>) -> Result<T, Reason> {
         match result {
             Ok(value) => Ok(value),
@@ -95,7 +98,7 @@ impl Limits<'_> {
         self.put(Reason(format!("it is nested more than {DEPTH} levels deep")))
     }
 
-    /// There is one element more, if it `counts`.
+    /// Charges one element to the budget, if `counts` is set.
     fn element(&self, counts: bool) -> Result<(), Reason> {
         let left = self.elements.get().checked_sub(usize::from(counts));
         self.elements.set(left.ok_or_else(|| Reason("it has more elements than bytes".to_owned()))?);
@@ -103,19 +106,20 @@ impl Limits<'_> {
     }
 }
 
-/// Anything of serde, with the limits for what is in it.
+/// Wraps a serde deserializer, visitor, seed or accessor, and applies the limits to its contents.
 struct Limited<'l, T> {
     inner: T,
     limits: &'l Limits<'l>,
-    /// How many levels there may be below.
+    /// How many more levels of nesting are allowed.
     depth: u8,
-    /// Its length is in the message, so that its elements count.
+    /// Whether the value's length comes from the message, so that its elements count towards the limit.
     counts: bool,
-    /// It is the visitor of a type that has not said what it expects.
+    /// Whether this is a visitor for `deserialize_any`, where the type does not say what it expects.
     is_untyped: bool,
 }
 
-/// Wraps something else on the same level. A method would be compiled for each pair of wrapped types.
+/// Wraps another value at the same depth. This is a macro because a method would be compiled for each pair of
+/// wrapped types.
 macro_rules! wrap {
     ($base:ident, $inner:ident) => {
         Limited { inner: $inner, limits: $base.limits, depth: $base.depth, counts: false, is_untyped: false }
@@ -123,16 +127,18 @@ macro_rules! wrap {
 }
 
 impl<T> Limited<'_, T> {
-    /// How many elements are to come, unless a peer may just claim it: some types make room for all of them at once. The
-    /// length of a tuple is that of its type, and some types insist on it. In a self-describing message, every
-    /// length comes from the peer.
+    /// Discards a large size hint that comes from the peer, because some types preallocate for the whole
+    /// hint.
+    ///
+    /// A tuple's length comes from its type, and some types require that hint, so it is kept. In a
+    /// self-describing format, however, every length comes from the peer.
     fn credible(&self, elements: Option<usize>) -> Option<usize> {
         let is_claimed = self.counts || self.limits.self_describing;
         elements.filter(|&elements| !is_claimed || elements <= MOST_EXPECTED)
     }
 }
 
-/// Forwards methods that take a visitor. `counts` is true for values that have their length in the message.
+/// Forwards methods that take a visitor. `counts` is true for values whose length comes from the message.
 macro_rules! forward {
     (counts = $counts:literal; $($name:ident($($argument:ident: $type:ty),*)),* $(,)?) => {$(
         fn $name<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Reason> {
@@ -167,7 +173,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     }
 
     fn is_human_readable(&self) -> bool {
-        // As in `Checked`, which wrote the value.
+        // This must match `Checked`, which serialized the value.
         self.limits.self_describing
     }
 }

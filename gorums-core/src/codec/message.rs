@@ -1,4 +1,4 @@
-//! A message behind a trait object, so that the code which sends it is compiled once, and not for each type of message.
+//! Type-erased messages. They let the sending code be compiled once, instead of once per message type.
 
 use bytes::{Bytes, BytesMut};
 
@@ -7,24 +7,24 @@ use crate::codec::{Encoding, Format, MessageError};
 
 /// A message of any type.
 pub(crate) trait AnyMessage {
-    /// The length with which the message counts towards limits if it stays in the process.
+    /// Returns the length that counts towards limits when the message stays in the process.
     fn local_len(&self) -> Result<usize, MessageError>;
 
-    /// The length of the encoded message, if it is known without encoding the message, and encoding cannot fail.
+    /// Returns the encoded length, if it is known in advance and encoding cannot fail.
     fn measure(&self) -> Option<usize>;
 
-    /// Appends a message that [`measure`](Self::measure) has a length for.
+    /// Appends the encoded message to `buf`. Call this only if [`measure`](Self::measure) returns `Some`.
     fn write_measured(&self, buf: &mut BytesMut);
 
-    /// Encodes a message that [`measure`](Self::measure) has no length for.
+    /// Encodes the message. Call this only if [`measure`](Self::measure) returns `None`.
     fn encode_unmeasured(&self) -> Result<Bytes, MessageError>;
 
-    /// A copy for a node in this process.
+    /// Copies the message for a node in this process.
     fn copy(&self) -> Payload;
 }
 
 impl dyn AnyMessage + '_ {
-    /// Does everything about encoding that may fail.
+    /// Prepares the message for writing, by running every encoding step that can fail.
     #[inline(always)]
     pub(crate) fn writable(&self) -> Result<Writable<'_>, MessageError> {
         match self.measure() {
@@ -34,7 +34,7 @@ impl dyn AnyMessage + '_ {
     }
 }
 
-/// A message that is ready to be written: its length is known, and writing it does not fail.
+/// A message that is ready to be written: its length is known, and writing it cannot fail.
 pub(crate) enum Writable<'a> {
     Measured { message: &'a dyn AnyMessage, len: usize },
     Encoded(Bytes),
@@ -48,7 +48,7 @@ impl Writable<'_> {
         }
     }
 
-    /// Appends the message.
+    /// Appends the encoded message to `buf`.
     pub(crate) fn write(&self, buf: &mut BytesMut) {
         match self {
             Self::Measured { message, .. } => message.write_measured(buf),
@@ -68,14 +68,14 @@ impl Writable<'_> {
     }
 }
 
-/// A message, and how it is encoded.
+/// A message together with its format.
 pub(crate) struct Typed<T: 'static> {
     pub(crate) message: T,
     pub(crate) codec: &'static Format<T>,
 }
 
 impl<T> Typed<T> {
-    /// Passes the message on within the process, without encoding it.
+    /// Converts the message into an in-process payload, without encoding it.
     pub(crate) fn into_payload(self) -> Payload {
         (self.codec.keep)(self.message, self.codec)
     }

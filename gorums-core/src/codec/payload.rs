@@ -1,4 +1,4 @@
-//! A request or a reply on its way: encoded, or, between a caller and a handler in one process, as it is.
+//! A request or reply in transit. It is encoded, unless the caller and the handler are in the same process.
 
 use std::any::{Any, TypeId};
 use std::fmt;
@@ -11,17 +11,18 @@ use crate::codec::message::{AnyMessage, Typed, Writable};
 /// A request or a reply.
 pub(crate) enum Payload {
     Encoded(Bytes),
-    /// Within the own process.
+    /// An unencoded message that stays within this process.
     Value(Box<dyn Value>),
 }
 
-/// A message that a payload can hold as it is.
+/// A message that a payload can hold without encoding it.
 pub(crate) trait Value: AnyMessage + Any + Send + Sync {}
 
 impl<T: Send + Sync + 'static> Value for Typed<T> {}
 
 impl Payload {
-    /// The message of this type. Two types may be encoded in the same way, as those of a service that was generated twice.
+    /// Extracts the message as a `T`. A value of another type is encoded and then decoded, because two types
+    /// can share an encoding, for example if a service is generated twice.
     #[inline]
     pub(crate) fn open<T: 'static>(
         self,
@@ -67,10 +68,10 @@ impl Payload {
     }
 }
 
-/// A payload in a form from which its receiver can take the message.
+/// A payload in a form that its receiver can extract the message from.
 enum Opened {
     Bytes(Bytes),
-    /// A value of the receiver's own type.
+    /// A value of the type that the receiver expects.
     Value(Box<dyn Any>),
     Unencodable(MessageError),
 }
@@ -119,6 +120,7 @@ mod tests {
         let payload = (TEXTS.request.keep)(text, &TEXTS.request);
         let copy = (TEXTS.request.open)(payload.clone()).unwrap();
         let text = (TEXTS.request.open)(payload).unwrap();
+
         assert_eq!(text.as_ptr(), at);
         assert_eq!(copy, text);
         assert_ne!(copy.as_ptr(), at);

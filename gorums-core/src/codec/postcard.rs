@@ -58,7 +58,7 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Format<T> 
     };
 }
 
-/// What can be a message of a service with this codec.
+/// A type that can be used as a service's message with the postcard codec.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be a message of this service, because serde cannot serialize and deserialize it",
     label = "not a message",
@@ -71,7 +71,8 @@ pub trait SerdeMessage: Serialize + DeserializeOwned + Clone + Send + Sync + 'st
 #[diagnostic::do_not_recommend]
 impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> SerdeMessage for T {}
 
-/// The codec of a serde type. This is a separate function so that compiler errors point at the type.
+/// Returns the format for a serde type. This is a separate function so that compiler errors point at the
+/// type.
 pub const fn postcard<T: SerdeMessage>() -> Format<T> {
     Format::POSTCARD
 }

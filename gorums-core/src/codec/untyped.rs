@@ -1,19 +1,20 @@
-//! How null and bytes are shown to a type that does not say what it expects.
+//! Controls how null and byte strings are presented to types that use `deserialize_any`.
 //!
-//! For `untagged`, `tag` and `flatten`, serde buffers values without their types, and tries the types afterwards. These
-//! attributes were made for JSON: `()` matches only JSON's null, and a `String` takes bytes unless they are a list.
+//! For `untagged`, `tag` and `flatten`, serde buffers values without type information and tries the types
+//! afterwards. These attributes were designed for JSON: `()` matches only a JSON-style null, and a `String`
+//! accepts bytes unless they are presented as a list.
 
 use std::cell::Cell;
 
-/// The settings for one attempt to decode a message, and what that attempt has met.
+/// The settings for one decoding attempt, and what that attempt encountered.
 #[derive(Default)]
 pub(super) struct Untyped {
-    /// Shows null as `None`, unlike JSON.
+    /// Whether to present null as `None`, rather than as `()` like JSON does.
     pub(super) null_as_none: bool,
-    /// Shows bytes as a list of numbers, like JSON.
+    /// Whether to present bytes as a list of numbers, like JSON does.
     pub(super) bytes_as_list: bool,
     pub(super) has_null: Cell<bool>,
     pub(super) has_bytes: Cell<bool>,
-    /// The number of all byte strings, with and without a type.
+    /// The total number of byte strings, both typed and untyped.
     pub(super) byte_strings: Cell<usize>,
 }

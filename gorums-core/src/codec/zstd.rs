@@ -1,4 +1,4 @@
-//! Compression around any codec.
+//! Adds zstd compression to any codec.
 
 use std::cell::RefCell;
 use std::marker::PhantomData;
@@ -37,18 +37,22 @@ impl<C, const LIMIT: usize> Zstd<C, LIMIT> {
     fn decompress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
         let declared = get_frame_content_size(bytes)
             .map_err(|_| "it is not compressed with zstd; use the same codec at both ends")?;
-        // Streaming compressors declare no size. zstd never writes beyond the capacity, whatever was declared.
+
+        // Streaming compressors do not declare a size. zstd never writes past the capacity, regardless of the
+        // declared size.
         let capacity = Self::check_len(declared.map_or(LIMIT, |len| len.try_into().unwrap_or(usize::MAX)))?;
         let mut plain = Vec::new();
         plain.try_reserve_exact(capacity)?;
         DECOMPRESSOR
             .with_borrow_mut(|context| context.decompress_to_buffer(bytes, &mut plain))
             .map_err(|error| format!("it cannot be decompressed into {capacity} bytes: {error}"))?;
+
         plain.shrink_to_fit();
         Ok(plain)
     }
 
-    /// Returns 0 for a message that is too long or not compressed, so that `decode` gets to name the cause.
+    /// Returns the decompressed length, or 0 if the message is too long or not compressed. `decode` then
+    /// reports the actual cause.
     fn decompressed_len(bytes: &[u8]) -> usize {
         match get_frame_content_size(bytes) {
             Ok(Some(len)) if len <= LIMIT as u64 => len as usize,
@@ -64,7 +68,8 @@ impl<T, C: Codec<T>, const LIMIT: usize> Codec<T> for Zstd<C, LIMIT> {
         let plain = C::encode(message)?;
         Self::check_len(plain.len())?;
         let mut compressed = COMPRESSOR.with_borrow_mut(|context| context.compress(&plain))?;
-        // Queues count the length of a message, so it must not hold the memory of the uncompressed one.
+
+        // Queue limits count only a message's length, so free the excess capacity left over from compression.
         compressed.shrink_to_fit();
         Ok(compressed)
     }
@@ -77,7 +82,7 @@ impl<T, C: Codec<T>, const LIMIT: usize> Codec<T> for Zstd<C, LIMIT> {
         C::decode_argument_tuple(Self::decompress(&bytes)?.into(), count)
     }
 
-    /// The uncompressed length, because in-process messages are not compressed.
+    /// Returns the uncompressed length, because in-process messages are not compressed.
     fn encoded_len(message: &T) -> Result<usize, CodecError> {
         Self::check_len(C::encoded_len(message)?)
     }

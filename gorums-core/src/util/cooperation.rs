@@ -1,4 +1,5 @@
-//! Lets other tasks run now and then, in a loop whose futures are all ready at once.
+//! Cooperative yielding, so that a loop whose futures are always immediately ready still lets other tasks
+//! run.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -10,34 +11,42 @@ use tokio::runtime::{self, Handle};
 use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::task::yield_now;
 
-/// `FuturesUnordered` returns to its caller only after two of its futures have woken themselves, so each level of nesting doubles
-/// the number of wake-ups that a yield needs. This many get through five levels. `each` is one of them.
+/// The maximum number of self-wakes per yield. `FuturesUnordered` returns to its caller only after two of its
+/// futures have woken themselves, so each level of nesting doubles the number of wake-ups that a yield needs.
+/// This limit allows for five levels, and `each` counts as one.
 const MAX_WAKE_UPS: u8 = 32;
 
 thread_local! {
-    /// How many more yields this thread skips. They belong to one runtime, so that a simulation's seed does not affect the next.
+    /// How many more yields this thread will skip. The count is tied to one runtime, so that one simulation
+    /// cannot affect the next.
     static SKIPPED_YIELDS: Cell<Option<(runtime::Id, u8)>> = const { Cell::new(None) };
 }
 
-/// Spends one unit of Tokio's cooperative budget before a future returns, unless that future has had to wait anyway.
+/// Spends one unit of Tokio's cooperative budget before a future completes, unless the future has already had
+/// to wait.
 ///
-/// Without a budget, it yields in two steps. Tokio's own yield lets the runtime poll its timers and sockets, but its wake-up comes only
-/// after the task has returned, which never happens inside a `block_on`. So the first step wakes the future at once, up to
-/// [`MAX_WAKE_UPS`] times. If the budget is then renewed, the task does return, and Tokio's yield follows.
+/// If the budget is exhausted, the future yields in two steps. Tokio's own yield lets the runtime poll its
+/// timers and sockets, but the wake-up only arrives after the task has returned to the scheduler, which never
+/// happens inside a `block_on`. The first step therefore wakes the future immediately, up to [`MAX_WAKE_UPS`]
+/// times. If the budget is then renewed, the task did return to the scheduler, and the second step is Tokio's
+/// yield.
 ///
-/// Otherwise, the future continues without a budget, so that it makes progress inside a `block_on`, or next to a future that always
-/// uses up the budget. The thread then skips one yield per wasted wake-up, so that such futures need two polls on average.
+/// If the budget is not renewed, the future continues without it. This ensures progress inside a `block_on`,
+/// or alongside a future that always exhausts the budget. The thread then skips one yield per wasted wake-up,
+/// so these futures need two polls on average.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) enum Cooperation {
     #[default]
     Unspent,
-    /// The first step has woken the waker at this address, this often. With another one, the future may have moved into a `block_on`.
+    /// The first step is in progress. Holds the waker's address and the number of wake-ups so far. A
+    /// different waker means that the future may have moved into a `block_on`.
     Woken(usize, u8),
     Done,
 }
 
 impl Cooperation {
-    /// Records that the future has returned `Pending`, so that other tasks have had their turn. A yield that has begun goes on.
+    /// Records that the future has returned `Pending`, which has already let other tasks run. A yield in
+    /// progress is not affected.
     pub(crate) fn record_wait(&mut self) {
         if *self == Self::Unspent {
             *self = Self::Done;
@@ -67,12 +76,13 @@ impl Cooperation {
             }
             Self::Done => return Poll::Ready(()),
         };
+
         *self = Self::Woken(waker, wake_ups + 1);
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// Like [`poll_spend`](Self::poll_spend), for a stream: the next item costs a unit again.
+    /// Like [`poll_spend`](Self::poll_spend), but for a stream, where each item costs one unit.
     #[inline]
     pub(crate) fn poll_spend_for_item(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.poll_spend(cx));
@@ -96,14 +106,15 @@ fn try_skip_yield() -> bool {
 
 /// Spends one unit of the budget, unless it is the last one.
 ///
-/// Without any budget, Tokio's timers and channels wait for the task to return. The last unit keeps them working inside a `block_on`.
+/// With no budget left, Tokio's timers and channels stay pending until the task yields. Keeping the last unit
+/// lets them work inside a `block_on`.
 #[inline]
 fn try_spend(cx: &mut Context<'_>) -> bool {
     if has_budget_remaining()
         && let Poll::Ready(unit) = poll_proceed(cx)
         && has_budget_remaining()
     {
-        // Otherwise, dropping it gives the unit back.
+        // Without this call, dropping `unit` would refund it.
         unit.made_progress();
         return true;
     }

@@ -1,6 +1,7 @@
-//! `Debug` for types of which only a part can be shown, or is worth it.
+//! A `Debug` helper for types that can or should show only some of their fields.
 
-/// Implements `Debug` by the name of a type and what is given, as in `impl_debug! { Node, |node| id = node.id() }`.
+/// Implements `Debug` using the type's name and the listed fields, as in
+/// `impl_debug! { Node, |node| id = node.id() }`.
 macro_rules! impl_debug {
     (
         $name:ident $(<$($lifetime:lifetime,)? $($param:ident $(: $bound:path)?),+>)?

@@ -1,4 +1,4 @@
-//! Limits how many lines peers can add to the log.
+//! Rate-limits the log lines that peers can trigger.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use tokio::time::Instant;
 
 use crate::util::sync::Mutex;
 
-/// So many lines at the most in each period.
+/// The maximum number of lines per period.
 const LINES: u32 = 20;
 
-/// Counts the lines of one kind.
+/// A rate limiter for one kind of log line.
 #[derive(Debug, Default)]
 pub(crate) struct LogLimit(Mutex<Period>);
 
@@ -17,21 +17,24 @@ pub(crate) struct LogLimit(Mutex<Period>);
 struct Period {
     start: Option<Instant>,
     lines: u32,
-    /// Not logged, since the last line.
+    /// The number of lines suppressed since the last one was logged.
     suppressed: u64,
 }
 
 impl LogLimit {
-    /// `None` if this line has to be left out. Otherwise, how many were left out before it.
+    /// Returns `None` if this line must be suppressed. Otherwise, returns how many lines were suppressed
+    /// before it.
     pub(crate) fn admit(&self, now: Instant, period: Duration) -> Option<u64> {
         let mut current = self.0.lock();
         if current.start.is_none_or(|start| now - start >= period) {
             (current.start, current.lines) = (Some(now), 0);
         }
+
         if current.lines == LINES {
             current.suppressed += 1;
             return None;
         }
+
         current.lines += 1;
         Some(std::mem::take(&mut current.suppressed))
     }
@@ -47,6 +50,7 @@ mod tests {
         let (start, limit) = (Instant::now(), LogLimit::default());
         let told =
             |count, at| -> Vec<u64> { (0..count).filter_map(|_| limit.admit(start + at, PERIOD)).collect() };
+
         assert_eq!(told(100, Duration::ZERO), [0; LINES as usize]);
         assert_eq!(told(3, PERIOD / 2), [0; 0]);
         assert_eq!(told(3, PERIOD), [83, 0, 0]);

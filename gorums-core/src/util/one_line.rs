@@ -1,8 +1,9 @@
-//! Prints text that a peer may have chosen, so that it cannot forge a line of a log, or steer a terminal.
+//! Escapes text that a peer may control, so that it cannot forge log lines or send commands to a terminal.
 
 use std::fmt::{self, Display, Write};
 
-/// Displays a value with its control characters escaped, as in `\n`. Backslashes stay, so nested errors are escaped once.
+/// Displays a value with its control characters escaped, as in `\n`. Backslashes are left unchanged, so
+/// nested errors are escaped only once.
 pub(crate) struct OneLine<T>(pub(crate) T);
 
 impl<T: Display> Display for OneLine<T> {
@@ -17,7 +18,8 @@ impl<T: Display> Display for OneLine<T> {
     }
 }
 
-/// Control characters, Unicode's separators of lines and paragraphs, and its overrides of the writing direction.
+/// Returns whether `character` is a control character, a Unicode line or paragraph separator, or a text
+/// direction override.
 fn needs_escape(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,7 +1,8 @@
-//! A map and a sort for keys that are numbers.
+//! An ordered map and a sort function for keys that can be represented as integers.
 //!
-//! The standard library compiles a `BTreeMap` anew for each type of key and value, and a sort for each comparison. That would be
-//! a quarter of this crate's build. Here, all keys become one type of number, so the tree and the sort are compiled once.
+//! The standard library's `BTreeMap` is monomorphized for each key and value type, and its sort for each
+//! comparator. That would account for a quarter of this crate's build time. This module converts every key to
+//! a `u128`, so the tree and the sort are compiled only once.
 
 use std::collections::BTreeMap;
 use std::ops::Index;
@@ -9,9 +10,9 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-/// A value that sorts as a number does. Different values have different numbers.
+/// A key that maps to an integer with the same ordering. Distinct keys must map to distinct integers.
 pub(crate) trait SortKey: Copy {
-    /// How many of the number's lowest bits are in use.
+    /// How many of the integer's low bits are used.
     const BITS: u32;
 
     fn to_bits(self) -> u128;
@@ -37,10 +38,10 @@ sort_key!(u8, 8, |number| number);
 sort_key!(u32, 32, |number| number);
 sort_key!(u64, 64, |number| number);
 sort_key!(usize, 64, |number| number as u64);
-// 64 bits of seconds, and 30 of nanoseconds.
+// A duration has 64 bits of seconds and 30 bits of nanoseconds.
 sort_key!(Duration, 94, |duration| duration.as_nanos());
 
-// The order of `f64::total_cmp`: negative numbers come first, in the reverse order of their bits.
+// This matches `f64::total_cmp`: negative numbers come first, in the reverse order of their bits.
 sort_key!(f64, 64, |number| if number.is_sign_negative() {
     !number.to_bits()
 } else {
@@ -64,10 +65,10 @@ impl<A: SortKey, B: SortKey> SortKey for (A, B) {
     }
 }
 
-/// Keys with the positions of their items. It has room for the nodes of a usual call.
+/// Pairs of sort key and item index. The inline capacity covers the nodes of a typical call.
 type Ranking = SmallVec<[(u128, usize); 8]>;
 
-/// Sorts by a key, and keeps the order of equal items.
+/// Sorts `items` by key. The sort is stable.
 pub(crate) fn sort_by_key<T, K: SortKey>(items: &mut [T], key: impl Fn(&T) -> K) {
     let ranking = rank(items.len(), &|index| key(&items[index]).to_bits());
     for (index, (_, source)) in ranking.iter().enumerate() {
@@ -75,11 +76,12 @@ pub(crate) fn sort_by_key<T, K: SortKey>(items: &mut [T], key: impl Fn(&T) -> K)
     }
 }
 
-/// For each position in turn, the position that it has to be swapped with.
+/// Returns the swaps that sort the items: for each position in order, the position to swap it with.
 fn rank(len: usize, key: &dyn Fn(usize) -> u128) -> Ranking {
     let mut ranking = Ranking::with_capacity(len);
     (0..len).for_each(|index| ranking.push((key(index), index)));
     ranking.sort_unstable();
+
     for index in 0..len {
         // An earlier swap may have moved the item.
         while ranking[index].1 < index {
@@ -89,18 +91,18 @@ fn rank(len: usize, key: &dyn Fn(usize) -> u128) -> Ranking {
     ranking
 }
 
-/// A map that iterates in the order of its keys. An operation on one key takes logarithmic time.
+/// A map that iterates in key order. Single-key operations take logarithmic time.
 #[derive(Clone, Debug)]
 pub(crate) struct OrderedMap<K, V> {
-    /// The index in `entries` of each key.
+    /// Maps each key to its index in `entries`.
     indices: BTreeMap<u128, usize>,
     entries: Vec<(K, V)>,
 }
 
-/// The same without values.
+/// A set that iterates in key order.
 pub(crate) type OrderedSet<K> = OrderedMap<K, ()>;
 
-/// Up to this many unused entries are not worth freeing.
+/// Spare capacity for up to this many entries is not worth freeing.
 const SPARE_ENTRIES: usize = 8;
 
 impl<K: SortKey, V> OrderedMap<K, V> {
@@ -132,7 +134,7 @@ impl<K: SortKey, V> OrderedMap<K, V> {
         &mut self.entries[index].1
     }
 
-    /// Returns the value that the key had before.
+    /// Inserts a value, and returns the key's previous value, if any.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Some(old) = self.get_mut(&key) {
             return Some(std::mem::replace(old, value));
@@ -153,13 +155,14 @@ impl<K: SortKey, V> OrderedMap<K, V> {
         if let Some((moved, _)) = self.entries.get(index) {
             self.indices.insert(moved.to_bits(), index);
         }
+
         if self.entries.capacity() > 4 * self.len() + SPARE_ENTRIES {
             self.entries.shrink_to(2 * self.len());
         }
         Some(value)
     }
 
-    /// Removes the entries for which `keep` is false. It sees them in order.
+    /// Removes the entries for which `keep` returns `false`, visiting them in key order.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(K, &mut V) -> bool) {
         let mut removed = Vec::new();
         self.for_each_mut(|key, value| {
@@ -172,7 +175,7 @@ impl<K: SortKey, V> OrderedMap<K, V> {
         }
     }
 
-    /// Visits the entries in order.
+    /// Visits the entries in key order.
     pub(crate) fn for_each_mut(&mut self, mut visit: impl FnMut(K, &mut V)) {
         for index in self.indices.values() {
             let (key, value) = &mut self.entries[*index];
@@ -184,7 +187,7 @@ impl<K: SortKey, V> OrderedMap<K, V> {
         self.indices.values().map(|index| &self.entries[*index])
     }
 
-    /// The entries whose keys are at least `first`.
+    /// Iterates over the entries whose keys are at least `first`.
     pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = &(K, V)> {
         self.indices.range(first.to_bits()..).map(|(_, index)| &self.entries[*index])
     }
@@ -236,6 +239,7 @@ mod tests {
         let (mut map, mut oracle) = (OrderedMap::default(), BTreeMap::new());
         let draw =
             |rng: &mut fastrand::Rng| (rng.bool().then(|| u32::MAX - rng.u32(..3)), rng.u64(..9) << 60);
+
         for step in 0..3_000 {
             let key = draw(&mut rng);
             match rng.u8(..41) {
@@ -246,6 +250,7 @@ mod tests {
                     oracle.retain(|_, value| *value % 5 == 0);
                 }
             }
+
             assert!(map.iter().copied().eq(oracle.clone()));
             assert!(map.iter_from(key).map(|(key, _)| key).eq(oracle.range(key..).map(|(key, _)| key)));
             assert!(map.entries.capacity() <= 4 * map.len() + SPARE_ENTRIES);

@@ -1,12 +1,14 @@
-//! An option whose destructor is compiled once.
+//! An `Option` whose destructor is compiled only once.
 //!
-//! The compiler copies a destructor, with those of all fields, into each codegen unit that drops its type: up to 16 times in this
-//! crate, and again in each program. [`Outlined`] leaves only a test and a call there.
+//! The compiler copies a type's destructor, including its fields' destructors, into every codegen unit that
+//! drops the type. That is up to 16 copies in this crate, plus more in each application. [`Outlined`] reduces
+//! each copy to a check and a function call.
 
 use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 
-/// An `Option<T>` that drops its value in a function of its own. Use it for a part that is mostly absent, and has a large destructor.
+/// An `Option<T>` that drops its value in a separate, non-inlined function. Use it for a field that is
+/// usually `None` and has a large destructor.
 #[derive(Debug)]
 pub(crate) struct Outlined<T>(ManuallyDrop<Option<T>>);
 

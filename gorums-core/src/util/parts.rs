@@ -1,8 +1,8 @@
-//! A task of several parts, each of which is polled only when it has been woken itself.
+//! Splits a task into parts, each of which is polled only after its own waker has fired.
 //!
-//! A connection and the stream on it wake one another with everything they do. As parts of one task they neither wait for
-//! the scheduler in between, nor does one poll the other for nothing. What futures-util's `FuturesUnordered` does for any
-//! number of futures, for a few that share their data.
+//! A connection and its stream wake each other constantly. Running them as parts of one task avoids both a
+//! trip through the scheduler and needless polls. This is similar to `FuturesUnordered`, but for a small,
+//! fixed number of futures that share data.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -10,18 +10,19 @@ use std::task::{Context, Poll, Wake, Waker};
 use crate::util::sync::{AtomicUsize, Mutex, Ordering::SeqCst};
 use crate::util::task::{register_waker, wake};
 
-/// Rounds in one go, before other tasks have their turn.
+/// The maximum number of polling rounds before yielding to other tasks.
 const MAX_ROUNDS: usize = 16;
-/// The parts are being polled, and looked at again before that ends.
+/// The flag that is set while the parts are being polled. The wake bits are checked again before it is
+/// cleared.
 const POLLING: usize = 1 << 8;
 
-/// What a part has come to.
+/// The result of polling one part.
 pub(crate) enum Part<T> {
     /// The task is done.
     Ready(T),
-    /// It waits for its waker.
+    /// The part is waiting to be woken.
     Waits,
-    /// It goes on when other tasks have had their turn.
+    /// The part should be polled again after other tasks have run.
     Yields,
 }
 
@@ -44,7 +45,7 @@ impl<T> From<Poll<T>> for Part<T> {
     }
 }
 
-/// The parts of a task. All of them are polled once; then those that are woken.
+/// The wakers for a task's parts. Every part is polled once initially, and after that only when it is woken.
 pub(crate) struct Parts<const N: usize> {
     shared: Arc<WakeState>,
     wakers: [Waker; N],
@@ -52,7 +53,7 @@ pub(crate) struct Parts<const N: usize> {
 }
 
 struct WakeState {
-    /// A bit for each part that was woken, and [`POLLING`].
+    /// One bit for each part that has been woken, plus the [`POLLING`] flag.
     due: AtomicUsize,
     task: Mutex<Option<Waker>>,
 }
@@ -60,6 +61,7 @@ struct WakeState {
 impl<const N: usize> Parts<N> {
     pub(crate) fn new() -> Self {
         const { assert!(N <= 8, "no bits for more parts") }
+
         let shared = Arc::new(WakeState { due: AtomicUsize::new((1 << N) - 1), task: Mutex::default() });
         let waker = |part: usize| Arc::new(PartWaker { shared: shared.clone(), bit: 1 << part }).into();
         Self { wakers: std::array::from_fn(waker), shared, max_rounds: MAX_ROUNDS }
@@ -70,19 +72,20 @@ impl<const N: usize> Parts<N> {
         self.max_rounds = if is_eager { MAX_ROUNDS } else { 1 };
     }
 
-    /// Makes a part due.
+    /// Schedules a part to be polled.
     pub(crate) fn wake(&self, part: usize) {
         self.wakers[part].wake_by_ref();
     }
 
-    /// Polls the parts that are due, by their numbers, until none is, or one is ready. After that, the task is not sure to be woken
-    /// until this is called again.
+    /// Polls the woken parts in index order, until one is ready or none is left. After this returns `Ready`,
+    /// the task may not be woken until `poll` is called again.
     pub(crate) fn poll<T>(
         &self,
         cx: &mut Context<'_>,
         mut poll: impl FnMut(usize, &mut Context<'_>) -> Part<T>,
     ) -> Poll<T> {
         register_waker(&mut self.shared.task.lock(), cx.waker());
+
         let mut later = 0;
         for _ in 0..self.max_rounds {
             let due = self.shared.due.swap(POLLING, SeqCst);
@@ -92,7 +95,7 @@ impl<const N: usize> Parts<N> {
                 }
                 match poll(part, &mut Context::from_waker(&self.wakers[part])) {
                     Part::Ready(value) => {
-                        // The parts behind it are still due.
+                        // The woken parts after this one have not been polled yet, so they remain due.
                         self.shared.stop_polling(later | due & !POLLING & !((2 << part) - 1));
                         return Poll::Ready(value);
                     }
@@ -100,6 +103,7 @@ impl<const N: usize> Parts<N> {
                     Part::Yields => later |= 1 << part,
                 }
             }
+
             if later == 0 && self.shared.due.compare_exchange(POLLING, 0, SeqCst, SeqCst).is_ok() {
                 return Poll::Pending;
             }
@@ -107,6 +111,7 @@ impl<const N: usize> Parts<N> {
                 break;
             }
         }
+
         self.shared.stop_polling(later);
         cx.waker().wake_by_ref();
         Poll::Pending
@@ -114,7 +119,7 @@ impl<const N: usize> Parts<N> {
 }
 
 impl WakeState {
-    /// Ends the polling, with these parts still due.
+    /// Clears the [`POLLING`] flag, and marks the parts in `still_due` as woken.
     fn stop_polling(&self, still_due: usize) {
         self.due.fetch_or(still_due, SeqCst);
         self.due.fetch_and(!POLLING, SeqCst);
@@ -132,7 +137,8 @@ impl Wake for PartWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // Whoever is the first wakes the task, unless it is at work and will see the bit.
+        // Only the first wake-up is forwarded to the task. If the task is currently polling, it will see the
+        // bit instead.
         if self.shared.due.fetch_or(self.bit, SeqCst) == 0 {
             let task = self.shared.task.lock().clone();
             wake(task);
@@ -155,7 +161,7 @@ mod tests {
         }
     }
 
-    /// Which parts were polled, and how often the task was woken since.
+    /// A test task that records which parts are polled, and how often it is woken.
     struct Task {
         parts: Parts<3>,
         woken: Arc<Woken>,
@@ -187,6 +193,7 @@ mod tests {
         let task = Task::new();
         assert_eq!(task.poll(|_, _| Part::Waits), [0, 1, 2]);
         assert_eq!(task.poll(|_, _| Part::Waits), [0; 0]);
+
         task.parts.wake(1);
         task.parts.wake(1);
         assert_eq!(task.times_woken(), 1);
@@ -197,8 +204,10 @@ mod tests {
     fn what_was_due_behind_a_part_that_is_ready_stays_due() {
         let task = Task::new();
         let ready = |part, _: &mut Context<'_>| if part == 0 { Part::Ready(()) } else { Part::Waits };
+
         assert_eq!(task.poll(ready), [0]);
         assert_eq!(task.poll(ready), [1, 2]);
+
         task.parts.wake(1);
         assert_eq!(task.times_woken(), 1);
     }
@@ -207,6 +216,7 @@ mod tests {
     fn parts_that_wake_one_another_do_not_wake_the_task() {
         let task = Task::new();
         let mut left = 3;
+
         let polled = task.poll(|part, cx| {
             if left > 0 {
                 left -= 1;
@@ -215,6 +225,7 @@ mod tests {
             }
             Part::Waits
         });
+
         assert_eq!(polled, [0, 1, 2, 0, 1, 2]);
         assert_eq!(task.times_woken(), 0);
     }
@@ -223,6 +234,7 @@ mod tests {
     fn without_eager_polling_a_part_woken_during_a_poll_waits_for_the_next() {
         let mut task = Task::new();
         task.parts.set_eager(false);
+
         let polled = task.poll(|_, _| {
             task.parts.wake(1);
             Part::Waits
@@ -235,9 +247,11 @@ mod tests {
     fn who_yields_or_goes_on_for_ever_lets_others_have_their_turn() {
         let task = Task::new();
         task.poll(|_, _| Part::Waits);
+
         task.parts.wake(2);
         assert_eq!(task.poll(|_, _| Part::Yields), [2]);
         assert_eq!(task.times_woken(), 1);
+
         let polled = task.poll(|_, cx| {
             cx.waker().wake_by_ref();
             Part::Waits

@@ -1,7 +1,7 @@
-//! What concurrent parts are built from. Where they are model-checked, it is loom's.
+//! Synchronization primitives. Under model checking, they are replaced by loom's versions.
 //!
-//! A mutex needs no poisoning: what it guards is consistent between any two statements, and the little code of users that
-//! runs while one is held leaves nothing half done (`docs/concurrency.md`).
+//! The mutexes do not need poisoning. The data that they guard is consistent between any two statements, and
+//! the little user code that runs under a lock cannot leave it half-updated (see `docs/concurrency.md`).
 
 #[cfg(feature = "testing")]
 pub(crate) mod watch;
@@ -17,7 +17,7 @@ pub(crate) use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 #[cfg(not(feature = "testing"))]
 pub(crate) use tokio::sync::watch;
 
-/// Narrows a guard to a part of its value.
+/// Maps a guard to a part of the locked value.
 #[cfg(not(gorums_model))]
 pub(crate) fn map_guard<T, U>(
     guard: MutexGuard<'_, T>,
@@ -26,7 +26,7 @@ pub(crate) fn map_guard<T, U>(
     MutexGuard::map(guard, part)
 }
 
-/// Gives a guard the type of a narrowed one.
+/// Converts a guard into a mapped guard for the whole value.
 #[cfg(not(gorums_model))]
 pub(crate) fn map_to_whole<T>(guard: MutexGuard<'_, T>) -> MappedMutexGuard<'_, T> {
     map_guard(guard, |whole| whole)
@@ -62,8 +62,8 @@ mod model {
     }
 }
 
-/// A value in cache lines of its own: what many threads write keeps them from what they only read beside it. 128 bytes, as
-/// processors fetch lines in pairs.
+/// Places a value in its own cache lines, so that frequent writes to it do not slow down reads of neighboring
+/// data (false sharing). The alignment is 128 bytes because processors fetch cache lines in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct CachePadded<T>(pub(crate) T);

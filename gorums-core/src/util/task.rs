@@ -1,6 +1,8 @@
-//! Starts, wakes and aborts the library's tasks. They share one type, because Tokio compiles its scheduler anew for each type of task.
+//! Spawns, wakes and aborts the library's tasks. All tasks share one future type, because Tokio's task
+//! machinery is monomorphized for each type.
 //!
-//! A server's tasks have a second type (`server/tasks.rs`): boxing their wrapper would add an allocation to each plain gRPC call.
+//! Server tasks use a second type (`server/tasks.rs`), because boxing their wrapper would add an allocation
+//! to every plain gRPC call.
 
 use std::future::poll_fn;
 use std::mem;
@@ -24,15 +26,16 @@ pub(crate) fn spawn_on(runtime: &Handle, task: Task) -> JoinHandle<()> {
     runtime.spawn(task)
 }
 
-/// Boxes a future as a trait object, in the caller's unit of compilation.
+/// Boxes a future as a trait object, in the caller's codegen unit.
 ///
-/// A wrapper such as `Timeout<F>` or `Pin<Box<F>>` is compiled in another unit, which gets a copy of all code that `F` reaches.
+/// A wrapper such as `Timeout<F>` or `Pin<Box<F>>` would be compiled in another unit, along with a copy of
+/// all the code that `F` uses.
 #[inline]
 pub(crate) fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     Box::pin(future)
 }
 
-/// Stores `waker` in `slot`, unless the waker there wakes the same task.
+/// Stores `waker` in `slot`, unless the existing waker would wake the same task.
 #[inline]
 pub(crate) fn register_waker(slot: &mut Option<Waker>, waker: &Waker) {
     if !slot.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
@@ -40,7 +43,7 @@ pub(crate) fn register_waker(slot: &mut Option<Waker>, waker: &Waker) {
     }
 }
 
-/// Wakes a task, if there is one. Call it with no lock held.
+/// Wakes a task, if there is one. Do not call this while holding a lock.
 #[inline]
 pub(crate) fn wake(task: Option<Waker>) {
     if let Some(task) = task {
@@ -48,11 +51,12 @@ pub(crate) fn wake(task: Option<Waker>) {
     }
 }
 
-/// Tells a group of tasks to stop at once.
+/// Tells a group of tasks to stop immediately.
 #[derive(Debug, Default)]
 pub(crate) struct AbortSignal {
     token: CancellationToken,
-    /// Whether the token is cancelled. Each poll of a task reads this, and asking the token would take two locks.
+    /// Whether the token is cancelled. Tasks read this on every poll, and querying the token would take two
+    /// locks.
     is_raised: AtomicBool,
 }
 
@@ -62,18 +66,21 @@ impl AbortSignal {
         self.token.cancel();
     }
 
-    /// A token that is cancelled when the signal is raised.
+    /// Returns a token that is cancelled when the signal is raised.
     pub(crate) fn token(&self) -> &CancellationToken {
         &self.token
     }
 
-    /// Runs `task` until it ends, or the signal is raised. Await this directly in a task: only its first waker is registered.
+    /// Runs `task` until it completes or the signal is raised. Await this directly in a task, because only
+    /// the first waker is registered.
     pub(crate) async fn run_until_raised<F: Future + ?Sized>(
         &self,
         mut task: Pin<&mut F>,
     ) -> Option<F::Output> {
         let (mut raised, mut is_first) = (pin!(self.token.cancelled()), true);
+
         poll_fn(move |cx| {
+            // Poll the token only once, to register the waker. After that, reading the flag is enough.
             if mem::take(&mut is_first) && raised.as_mut().poll(cx).is_ready() || self.is_raised.load(SeqCst)
             {
                 return Poll::Ready(None);

@@ -1,22 +1,26 @@
-//! Fits the arguments that another version of a method has sent to the number that this one takes. They are a CBOR array.
+//! Adapts a CBOR array of arguments, sent by another version of a method, to the number of arguments that
+//! this version takes.
 
 use serde::de::IgnoredAny;
 
 use crate::codec::custom::CodecError;
 
-/// The first byte of an array is this plus its length, up to [`MAX_SHORT_LEN`] (RFC 8949, section 3).
+/// An array's first byte is this value plus its length, for lengths up to [`MAX_SHORT_LEN`] (RFC 8949,
+/// section 3).
 const ARRAY: u8 = 0x80;
 const MAX_SHORT_LEN: usize = 23;
 /// The encoding of `None`.
 const NULL: u8 = 0xf6;
 
-/// How many arguments a request has; `None` unless it has several. A lone argument is not sent as an array of one.
+/// Returns the number of arguments in a request, or `None` if there are fewer than two. A single argument is
+/// not wrapped in an array.
 pub(super) fn count(request: &[u8]) -> Option<usize> {
     let len = usize::from(request.first()?.checked_sub(ARRAY)?);
     (2..=MAX_SHORT_LEN).contains(&len).then_some(len)
 }
 
-/// Turns a request with `sent` arguments into one with `wanted`: it drops the last ones, or adds `None`s.
+/// Converts a request with `sent` arguments into one with `wanted` arguments, by dropping trailing arguments
+/// or appending `None`s.
 pub(super) fn resize(request: &[u8], sent: usize, wanted: usize) -> Result<Vec<u8>, CodecError> {
     let arguments = request.get(1..).unwrap_or_default();
     let dropped = skip(arguments, sent.min(wanted))?;
@@ -24,13 +28,14 @@ pub(super) fn resize(request: &[u8], sent: usize, wanted: usize) -> Result<Vec<u
     if !left_over.is_empty() {
         return Err(format!("{} of {} bytes are left over", left_over.len(), request.len()).into());
     }
+
     let mut resized = vec![ARRAY + wanted as u8];
     resized.extend(&arguments[..arguments.len() - dropped.len()]);
     resized.extend(std::iter::repeat_n(NULL, wanted.saturating_sub(sent)));
     Ok(resized)
 }
 
-/// The bytes that follow the first `count` values.
+/// Skips `count` values, and returns the remaining bytes.
 fn skip(mut bytes: &[u8], count: usize) -> Result<&[u8], CodecError> {
     for _ in 0..count {
         let IgnoredAny = ciborium::from_reader(&mut bytes)?;
@@ -47,6 +52,7 @@ mod tests {
     #[test]
     fn broken_requests_are_refused_even_in_the_dropped_arguments() {
         assert_eq!(resize(&[0x83, 1, 2, 3], 3, 2).unwrap(), [0x82, 1, 2]);
+
         let nested = [vec![0x83, 1, 2], vec![0x81; 100_000]].concat();
         let announces_much = [0x83, 1, 2, 0x5b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
         for request in [&[0x83, 1, 2][..], &[0x83, 1, 2, 3, 4], &nested, &announces_much] {

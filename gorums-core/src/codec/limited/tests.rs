@@ -15,7 +15,7 @@ fn round_trip<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> Result<T
     decoded(&postcard::to_allocvec(value).unwrap())
 }
 
-/// Contains itself in every way in which a value can be in another one.
+/// A recursive type that covers every way of nesting one value in another.
 #[derive(Clone, Debug, PartialEq, Serialize, serde::Deserialize)]
 enum Tree {
     Leaf,
@@ -37,13 +37,15 @@ struct Link(Option<Box<Link>>);
 
 #[test]
 fn what_is_nested_too_deeply_is_refused_before_the_stack_ends() {
-    // A million levels, each of one of the kinds; the last one is missing.
+    // Nest each kind of variant a million levels deep, with no leaf at the end.
     for level in [&[1_u8][..], &[2], &[3], &[4, 1], &[5, 1, 0], &[6, 1], &[7], &[8]] {
         let bytes = level.repeat(1_000_000);
         assert_eq!(decoded::<Tree>(&bytes), Err("it is nested more than 128 levels deep".to_owned()));
     }
+
     let bytes = vec![1; 1_000_000];
     assert_eq!(decoded::<Link>(&bytes), Err("it is nested more than 128 levels deep".to_owned()));
+
     let ignored = decoded::<Vec<Vec<Vec<u8>>>>(&[1, 1, 1, 5]);
     assert_eq!(ignored, Ok(vec![vec![vec![5]]]));
 }
@@ -51,12 +53,13 @@ fn what_is_nested_too_deeply_is_refused_before_the_stack_ends() {
 #[test]
 fn as_many_levels_as_are_allowed() {
     let link = |levels| (0..levels).fold(Link(None), |link, _| Link(Some(Box::new(link))));
-    // Each of them is two: the struct, and what may be there.
+
+    // Each link takes two levels: the struct and its `Option`.
     assert_eq!(round_trip(&link(63)), Ok(link(63)));
     assert!(round_trip(&link(64)).is_err());
 }
 
-/// Tuples, arrays and structs have as many elements as their type says, however few bytes they take.
+/// The elements of tuples, arrays and structs do not count towards the limit, however few bytes they take.
 #[test]
 fn small_values_in_any_number_are_taken() {
     #[derive(Clone, Debug, PartialEq, Serialize, serde::Deserialize)]
@@ -64,12 +67,16 @@ fn small_values_in_any_number_are_taken() {
         flag: bool,
         nothing: (),
     }
+
     let flags = vec![Flags { flag: true, nothing: () }; 10_000];
     assert_eq!(round_trip(&flags), Ok(flags));
+
     let pairs = vec![(1_u8, 2_u8); 10_000];
     assert_eq!(round_trip(&pairs), Ok(pairs));
+
     let hashes = vec![[7_u8; 32]; 10_000];
     assert_eq!(round_trip(&hashes), Ok(hashes));
+
     let map: BTreeMap<u16, (u8, ())> = (0..10_000).map(|key| (key, (1, ()))).collect();
     assert_eq!(round_trip(&map), Ok(map));
 }
@@ -79,10 +86,11 @@ fn a_sequence_of_nothing_has_an_end() {
     let most = postcard::to_allocvec(&u64::MAX).unwrap();
     assert_eq!(decoded::<Vec<()>>(&most), Err("it has more elements than bytes".to_owned()));
     assert!(decoded::<BTreeSet<()>>(&most).is_err());
+
     assert_eq!(round_trip(&vec![(); 1000]).map(|units| units.len()), Ok(1000));
 }
 
-/// Makes room for all elements that are announced, as the maps of some crates do.
+/// A collection that preallocates for the whole size hint, as the maps in some crates do.
 #[derive(Debug, PartialEq)]
 struct Trusting<const KIND: char>(Vec<u8>);
 
@@ -125,10 +133,12 @@ fn no_room_is_made_for_what_is_only_announced() {
     let most = postcard::to_allocvec(&u64::MAX).unwrap();
     assert!(decoded::<Trusting<'s'>>(&most).is_err());
     assert!(decoded::<Trusting<'m'>>(&most).is_err());
+
     let many = vec![7; 5000];
     let bytes = postcard::to_allocvec(&many).unwrap();
     assert_eq!(decoded::<Trusting<'s'>>(&bytes), Ok(Trusting(many.clone())));
-    // A peer does not choose the length of a tuple.
+
+    // A tuple's length comes from its type rather than the peer, so its size hint is kept.
     assert_eq!(decoded::<Trusting<'t'>>(&many).map(|tuple| tuple.0.capacity()), Ok(5000));
 }
 
@@ -140,8 +150,10 @@ fn reasons_are_kept() {
     );
     let within = decoded::<Vec<(u8, Option<NonZeroU8>)>>(&[1, 7, 1, 0]);
     assert_eq!(within, Err("invalid value: integer `0`, expected a nonzero u8".to_owned()));
+
     let unknown = decoded::<Tree>(&[9]).unwrap_err();
     assert!(unknown.starts_with("invalid value: integer `9`, expected variant index"), "{unknown}");
+
     assert_eq!(decoded::<(u8, u8)>(&[1]), Err("Hit the end of buffer, expected more data".to_owned()));
     assert_eq!(decoded::<bool>(&[2]), Err("Found a bool that wasn't 0 or 1".to_owned()));
 }
@@ -173,7 +185,7 @@ proptest! {
         prop_assert_eq!(round_trip(&float).map(f64::to_bits), Ok(float.to_bits()));
     }
 
-    /// With the same outcome as without the limits, as long as they are not reached.
+    /// Below the limits, the result is the same as with plain postcard.
     #[test]
     fn any_bytes_are_decoded_or_refused(bytes in prop::collection::vec(0..12_u8, 0..64)) {
         prop_assert_eq!(decoded::<Tree>(&bytes).ok(), postcard::from_bytes::<Tree>(&bytes).ok());

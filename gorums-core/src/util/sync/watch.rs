@@ -1,7 +1,7 @@
-//! Tokio's `watch` channel, changed to wake its receivers in the order in which they began to wait.
+//! A wrapper around Tokio's `watch` channel that wakes receivers in the order in which they started waiting.
 //!
-//! Tokio wakes them in a random order that no seed controls, so a test would take a different course each time. Builds
-//! without the feature `testing` use Tokio's channel as it is.
+//! Tokio wakes receivers in a random order that no seed controls, which would make tests nondeterministic.
+//! Builds without the `testing` feature use Tokio's channel directly.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl<T: Default> Default for Sender<T> {
     }
 }
 
-/// Has the methods of Tokio's receiver, of which it replaces those that wait.
+/// Dereferences to Tokio's receiver, but overrides the methods that wait.
 #[derive(Clone, Debug)]
 pub(crate) struct Receiver<T> {
     inner: watch::Receiver<T>,
@@ -85,7 +85,7 @@ impl<T> Receiver<T> {
         while !condition(&self.inner.borrow_and_update()) {
             self.changed().await?;
         }
-        // Another thread may have changed the value again since.
+        // Check again, because another thread may have changed the value in the meantime.
         self.inner.wait_for(condition).await
     }
 }
