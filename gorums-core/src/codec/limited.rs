@@ -132,7 +132,7 @@ impl<T> Limited<'_, T> {
     ///
     /// A tuple's length comes from its type, and some types require that hint, so it is kept. In a
     /// self-describing format, however, every length comes from the peer.
-    fn credible(&self, elements: Option<usize>) -> Option<usize> {
+    fn trusted_size_hint(&self, elements: Option<usize>) -> Option<usize> {
         let is_claimed = self.counts || self.limits.self_describing;
         elements.filter(|&elements| !is_claimed || elements <= MOST_EXPECTED)
     }
@@ -268,7 +268,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.credible(self.inner.size_hint())
+        self.trusted_size_hint(self.inner.size_hint())
     }
 }
 
@@ -290,7 +290,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.credible(self.inner.size_hint())
+        self.trusted_size_hint(self.inner.size_hint())
     }
 }
 

@@ -114,20 +114,20 @@ mod tests {
     static NUMBERS: Method<Number, u64> = Method::prost("test.Numbers", CallType::Rpc);
 
     #[test]
-    fn what_stays_in_the_process_is_not_encoded() {
+    fn local_payload_is_not_encoded() {
         let text = "as it is".to_owned();
-        let at = text.as_ptr();
+        let address = text.as_ptr();
         let payload = (TEXTS.request.keep)(text, &TEXTS.request);
         let copy = (TEXTS.request.open)(payload.clone()).unwrap();
         let text = (TEXTS.request.open)(payload).unwrap();
 
-        assert_eq!(text.as_ptr(), at);
+        assert_eq!(text.as_ptr(), address);
         assert_eq!(copy, text);
-        assert_ne!(copy.as_ptr(), at);
+        assert_ne!(copy.as_ptr(), address);
     }
 
     #[test]
-    fn another_type_that_is_encoded_alike_is_understood() {
+    fn local_payload_converts_to_type_with_same_encoding() {
         let payload = (NUMBERS.request.keep)(Number { value: 7 }, &NUMBERS.request);
         assert_eq!((NUMBERS.response.open)(payload.clone()), Ok(7));
         assert_eq!((NUMBERS.request.open)(payload), Ok(Number { value: 7 }));

@@ -27,7 +27,8 @@ impl LogLimit {
     pub(crate) fn admit(&self, now: Instant, period: Duration) -> Option<u64> {
         let mut current = self.0.lock();
         if current.start.is_none_or(|start| now - start >= period) {
-            (current.start, current.lines) = (Some(now), 0);
+            current.start = Some(now);
+            current.lines = 0;
         }
 
         if current.lines == LINES {
@@ -45,15 +46,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_counted_and_not_told() {
+    fn excess_lines_are_suppressed_and_counted() {
         const PERIOD: Duration = Duration::from_secs(10);
-        let (start, limit) = (Instant::now(), LogLimit::default());
-        let told =
+        let start = Instant::now();
+        let limit = LogLimit::default();
+        let admitted =
             |count, at| -> Vec<u64> { (0..count).filter_map(|_| limit.admit(start + at, PERIOD)).collect() };
 
-        assert_eq!(told(100, Duration::ZERO), [0; LINES as usize]);
-        assert_eq!(told(3, PERIOD / 2), [0; 0]);
-        assert_eq!(told(3, PERIOD), [83, 0, 0]);
-        assert_eq!(told(2, 3 * PERIOD), [0, 0]);
+        assert_eq!(admitted(100, Duration::ZERO), [0; LINES as usize]);
+        assert_eq!(admitted(3, PERIOD / 2), [0; 0]);
+        assert_eq!(admitted(3, PERIOD), [83, 0, 0]);
+        assert_eq!(admitted(2, 3 * PERIOD), [0, 0]);
     }
 }

@@ -234,9 +234,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_map_and_the_sort_agree_with_the_standard_library() {
+    fn map_and_sort_match_standard_library() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut map, mut oracle) = (OrderedMap::default(), BTreeMap::new());
+        let mut map = OrderedMap::default();
+        let mut oracle = BTreeMap::new();
         let draw =
             |rng: &mut fastrand::Rng| (rng.bool().then(|| u32::MAX - rng.u32(..3)), rng.u64(..9) << 60);
 

@@ -86,7 +86,7 @@ impl<const N: usize> Parts<N> {
     ) -> Poll<T> {
         register_waker(&mut self.shared.task.lock(), cx.waker());
 
-        let mut later = 0;
+        let mut yielded = 0;
         for _ in 0..self.max_rounds {
             let due = self.shared.due.swap(POLLING, SeqCst);
             for part in 0..N {
@@ -96,23 +96,24 @@ impl<const N: usize> Parts<N> {
                 match poll(part, &mut Context::from_waker(&self.wakers[part])) {
                     Part::Ready(value) => {
                         // The woken parts after this one have not been polled yet, so they remain due.
-                        self.shared.stop_polling(later | due & !POLLING & !((2 << part) - 1));
+                        let unpolled = due & !POLLING & !((2 << part) - 1);
+                        self.shared.stop_polling(yielded | unpolled);
                         return Poll::Ready(value);
                     }
                     Part::Waits => {}
-                    Part::Yields => later |= 1 << part,
+                    Part::Yields => yielded |= 1 << part,
                 }
             }
 
-            if later == 0 && self.shared.due.compare_exchange(POLLING, 0, SeqCst, SeqCst).is_ok() {
+            if yielded == 0 && self.shared.due.compare_exchange(POLLING, 0, SeqCst, SeqCst).is_ok() {
                 return Poll::Pending;
             }
-            if later != 0 && self.shared.due.load(SeqCst) == POLLING {
+            if yielded != 0 && self.shared.due.load(SeqCst) == POLLING {
                 break;
             }
         }
 
-        self.shared.stop_polling(later);
+        self.shared.stop_polling(yielded);
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_woken_is_polled() {
+    fn polls_only_woken_parts() {
         let task = Task::new();
         assert_eq!(task.poll(|_, _| Part::Waits), [0, 1, 2]);
         assert_eq!(task.poll(|_, _| Part::Waits), [0; 0]);
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_due_behind_a_part_that_is_ready_stays_due() {
+    fn parts_after_a_ready_part_stay_due() {
         let task = Task::new();
         let ready = |part, _: &mut Context<'_>| if part == 0 { Part::Ready(()) } else { Part::Waits };
 
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_wake_one_another_do_not_wake_the_task() {
+    fn parts_waking_each_other_do_not_wake_task() {
         let task = Task::new();
         let mut left = 3;
 
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn without_eager_polling_a_part_woken_during_a_poll_waits_for_the_next() {
+    fn non_eager_mode_defers_woken_part_to_next_poll() {
         let mut task = Task::new();
         task.parts.set_eager(false);
 
@@ -239,12 +240,15 @@ mod tests {
             task.parts.wake(1);
             Part::Waits
         });
-        assert_eq!((polled, task.times_woken()), (vec![0, 1, 2], 1));
-        assert_eq!((task.poll(|_, _| Part::Waits), task.times_woken()), (vec![1], 0));
+        assert_eq!(polled, [0, 1, 2]);
+        assert_eq!(task.times_woken(), 1);
+
+        assert_eq!(task.poll(|_, _| Part::Waits), [1]);
+        assert_eq!(task.times_woken(), 0);
     }
 
     #[test]
-    fn who_yields_or_goes_on_for_ever_lets_others_have_their_turn() {
+    fn yielding_or_self_waking_part_lets_other_tasks_run() {
         let task = Task::new();
         task.poll(|_, _| Part::Waits);
 

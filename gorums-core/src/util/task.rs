@@ -77,12 +77,13 @@ impl AbortSignal {
         &self,
         mut task: Pin<&mut F>,
     ) -> Option<F::Output> {
-        let (mut raised, mut is_first) = (pin!(self.token.cancelled()), true);
+        let mut raised = pin!(self.token.cancelled());
+        let mut is_first = true;
 
         poll_fn(move |cx| {
             // Poll the token only once, to register the waker. After that, reading the flag is enough.
-            if mem::take(&mut is_first) && raised.as_mut().poll(cx).is_ready() || self.is_raised.load(SeqCst)
-            {
+            let was_already_raised = mem::take(&mut is_first) && raised.as_mut().poll(cx).is_ready();
+            if was_already_raised || self.is_raised.load(SeqCst) {
                 return Poll::Ready(None);
             }
             task.as_mut().poll(cx).map(Some)

@@ -50,12 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_requests_are_refused_even_in_the_dropped_arguments() {
+    fn rejects_malformed_request_even_in_dropped_arguments() {
         assert_eq!(resize(&[0x83, 1, 2, 3], 3, 2).unwrap(), [0x82, 1, 2]);
 
         let nested = [vec![0x83, 1, 2], vec![0x81; 100_000]].concat();
-        let announces_much = [0x83, 1, 2, 0x5b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
-        for request in [&[0x83, 1, 2][..], &[0x83, 1, 2, 3, 4], &nested, &announces_much] {
+        let huge_length = [0x83, 1, 2, 0x5b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
+        for request in [&[0x83, 1, 2][..], &[0x83, 1, 2, 3, 4], &nested, &huge_length] {
             assert!(resize(request, 3, 2).is_err());
             assert!(resize(request, 3, 4).is_err());
         }
@@ -63,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_give_an_error_or_the_wanted_count(bytes: Vec<u8>, sent in 2..6_usize, wanted in 2..=12_usize) {
+        fn resize_fails_or_yields_wanted_count(bytes: Vec<u8>, sent in 2..6_usize, wanted in 2..=12_usize) {
             if let Ok(resized) = resize(&bytes, sent, wanted) {
                 prop_assert_eq!(count(&resized), Some(wanted));
             }

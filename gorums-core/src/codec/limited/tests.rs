@@ -36,7 +36,7 @@ struct Wrapped(Box<Tree>);
 struct Link(Option<Box<Link>>);
 
 #[test]
-fn what_is_nested_too_deeply_is_refused_before_the_stack_ends() {
+fn rejects_deep_nesting_before_stack_overflows() {
     // Nest each kind of variant a million levels deep, with no leaf at the end.
     for level in [&[1_u8][..], &[2], &[3], &[4, 1], &[5, 1, 0], &[6, 1], &[7], &[8]] {
         let bytes = level.repeat(1_000_000);
@@ -46,12 +46,12 @@ fn what_is_nested_too_deeply_is_refused_before_the_stack_ends() {
     let bytes = vec![1; 1_000_000];
     assert_eq!(decoded::<Link>(&bytes), Err("it is nested more than 128 levels deep".to_owned()));
 
-    let ignored = decoded::<Vec<Vec<Vec<u8>>>>(&[1, 1, 1, 5]);
-    assert_eq!(ignored, Ok(vec![vec![vec![5]]]));
+    let shallow = decoded::<Vec<Vec<Vec<u8>>>>(&[1, 1, 1, 5]);
+    assert_eq!(shallow, Ok(vec![vec![vec![5]]]));
 }
 
 #[test]
-fn as_many_levels_as_are_allowed() {
+fn accepts_nesting_up_to_depth_limit() {
     let link = |levels| (0..levels).fold(Link(None), |link, _| Link(Some(Box::new(link))));
 
     // Each link takes two levels: the struct and its `Option`.
@@ -61,7 +61,7 @@ fn as_many_levels_as_are_allowed() {
 
 /// The elements of tuples, arrays and structs do not count towards the limit, however few bytes they take.
 #[test]
-fn small_values_in_any_number_are_taken() {
+fn accepts_large_collections_of_small_values() {
     #[derive(Clone, Debug, PartialEq, Serialize, serde::Deserialize)]
     struct Flags {
         flag: bool,
@@ -82,10 +82,10 @@ fn small_values_in_any_number_are_taken() {
 }
 
 #[test]
-fn a_sequence_of_nothing_has_an_end() {
-    let most = postcard::to_allocvec(&u64::MAX).unwrap();
-    assert_eq!(decoded::<Vec<()>>(&most), Err("it has more elements than bytes".to_owned()));
-    assert!(decoded::<BTreeSet<()>>(&most).is_err());
+fn limits_length_of_zero_sized_sequences() {
+    let max_len = postcard::to_allocvec(&u64::MAX).unwrap();
+    assert_eq!(decoded::<Vec<()>>(&max_len), Err("it has more elements than bytes".to_owned()));
+    assert!(decoded::<BTreeSet<()>>(&max_len).is_err());
 
     assert_eq!(round_trip(&vec![(); 1000]).map(|units| units.len()), Ok(1000));
 }
@@ -129,10 +129,10 @@ impl<'de, const KIND: char> Visitor<'de> for Trusting<KIND> {
 }
 
 #[test]
-fn no_room_is_made_for_what_is_only_announced() {
-    let most = postcard::to_allocvec(&u64::MAX).unwrap();
-    assert!(decoded::<Trusting<'s'>>(&most).is_err());
-    assert!(decoded::<Trusting<'m'>>(&most).is_err());
+fn declared_length_is_not_preallocated() {
+    let max_len = postcard::to_allocvec(&u64::MAX).unwrap();
+    assert!(decoded::<Trusting<'s'>>(&max_len).is_err());
+    assert!(decoded::<Trusting<'m'>>(&max_len).is_err());
 
     let many = vec![7; 5000];
     let bytes = postcard::to_allocvec(&many).unwrap();
@@ -143,7 +143,7 @@ fn no_room_is_made_for_what_is_only_announced() {
 }
 
 #[test]
-fn reasons_are_kept() {
+fn preserves_error_messages() {
     assert_eq!(
         decoded::<NonZeroU8>(&[0]),
         Err("invalid value: integer `0`, expected a nonzero u8".to_owned())
@@ -179,7 +179,7 @@ type Scalars =
 
 proptest! {
     #[test]
-    fn what_was_encoded_is_decoded(tree in trees(), scalars in any::<Scalars>(), float in any::<f64>()) {
+    fn values_round_trip(tree in trees(), scalars in any::<Scalars>(), float in any::<f64>()) {
         prop_assert_eq!(round_trip(&tree), Ok(tree));
         prop_assert_eq!(round_trip(&scalars), Ok(scalars));
         prop_assert_eq!(round_trip(&float).map(f64::to_bits), Ok(float.to_bits()));
@@ -187,7 +187,7 @@ proptest! {
 
     /// Below the limits, the result is the same as with plain postcard.
     #[test]
-    fn any_bytes_are_decoded_or_refused(bytes in prop::collection::vec(0..12_u8, 0..64)) {
+    fn matches_postcard_on_arbitrary_bytes(bytes in prop::collection::vec(0..12_u8, 0..64)) {
         prop_assert_eq!(decoded::<Tree>(&bytes).ok(), postcard::from_bytes::<Tree>(&bytes).ok());
         prop_assert_eq!(decoded::<Scalars>(&bytes).ok(), postcard::from_bytes::<Scalars>(&bytes).ok());
     }
