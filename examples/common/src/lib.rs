@@ -5,6 +5,7 @@
 
 pub mod addresses;
 pub mod advice;
+pub mod cli;
 pub mod database;
 pub mod descriptors;
 pub mod diagnosis;

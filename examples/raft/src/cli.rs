@@ -41,11 +41,11 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
     let connection = args.connection;
     match args.command {
         Command::Serve(options) => runtime.block_on(serve::run(options, connection)),
-        Command::Recover(options) => runtime.block_on(async { recover::run(options) }),
+        Command::Recover(options) => runtime.block_on(async { recover::run(&options) }),
         Command::Local(options) => local::run(&runtime, &options, args.verbose),
         Command::Bench(options) => runtime.block_on(bench::run(&options, &connection)),
         Command::Client(command) => runtime.block_on(async {
-            let client = connection.client()?;
+            let client = config::new_client(&connection)?;
             commands::run(&client, &connection, command).await.map(|()| ExitCode::SUCCESS)
         }),
     }

@@ -3,10 +3,15 @@
 use std::path::PathBuf;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
+use common::cli::{Connection, RecoverOptions};
 use common::load::Load;
 use common::options::node;
 
-use crate::cli::config::{Connection, Serve};
+use crate::cli::config::Serve;
+
+/// Replaces the shared help text for `--nodes`.
+const NODES_HELP: &str = "The nodes, as `1=host:port,2=host:port`. For `serve`, all members of the cluster; use \
+                          the same list on all of them";
 
 /// A replicated key-value store on Raft: nodes, a client, and tools.
 ///
@@ -14,7 +19,7 @@ use crate::cli::config::{Connection, Serve};
 /// such as `RAFT_NODES` for --nodes, and in the file of --config. The command line overrides the environment, which
 /// overrides the file.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version, mut_arg("nodes", |arg| arg.help(NODES_HELP)))]
 pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) connection: Connection,
@@ -42,7 +47,7 @@ pub(crate) enum Command {
     /// all nodes and clients with the full list in --nodes.
     #[command(override_usage = "raft recover --data <DIRECTORY> --dry-run\n       \
                                 raft recover --data <DIRECTORY> --address <HOST:PORT>")]
-    Recover(Recover),
+    Recover(RecoverOptions),
     /// Start three nodes on this machine, and show a prompt.
     Local(LocalOptions),
     /// Load the cluster with reads and writes, and report how long they took.
@@ -150,21 +155,6 @@ pub(crate) enum Freshness {
     Lease,
     /// Any node answers with the value that it has.
     Stale,
-}
-
-/// The options of a recovery.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Recover {
-    /// The directory of the node. Without --dry-run, it is changed in place.
-    #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) data: PathBuf,
-    /// The address of the node in the new cluster. Required without --dry-run.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) address: Option<String>,
-    /// Change nothing, and print the term and the index of the last entry. The newest directory has the highest term, and
-    /// among those the highest index.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, clap::Args)]

@@ -3,15 +3,16 @@
 use std::process::ExitCode;
 
 use bytes::Bytes;
+use common::cli::Connection;
 use raft::Consistency;
 
 use crate::cli::args::BenchOptions;
-use crate::cli::config::Connection;
+use crate::cli::config::new_client;
 use crate::cli::failure::Failure;
 
 /// Runs the load and prints a line a second to stderr, and then a summary.
 pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Result<ExitCode, Failure> {
-    let client = connection.client()?;
+    let client = new_client(connection)?;
     // Fails early if there is no cluster.
     client.put("bench/0", Bytes::new()).await?;
     let consistency = Consistency::from(options.consistency);

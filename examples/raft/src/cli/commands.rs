@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use common::addresses::warn_of_undialable;
+use common::cli::Connection;
 use common::input::read_value;
 use raft::proto::Written;
 use raft::{Client, Consistency};
 
 use crate::cli::args::{ClientCommand, Force, Freshness, MemberCommand};
-use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
 use crate::cli::status;
 use common::output::{notice, result, write_value};

@@ -3,31 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use common::TlsOptions;
-use common::options::{duration, node};
+use common::cli::Connection;
+use common::options::duration;
 use raft::Client;
 
 use crate::cli::failure::Failure;
-
-/// How to reach the cluster.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Connection {
-    /// The nodes, as `1=host:port,2=host:port`. For `serve`, all members of the cluster; use
-    /// the same list on all of them.
-    #[arg(long, global = true, value_delimiter = ',', value_parser = node, value_name = "NODES")]
-    pub(crate) nodes: Vec<(u32, String)>,
-
-    /// How long a call may take, including all its attempts, such as `2s` or `500ms`.
-    #[arg(long, global = true, value_parser = duration, value_name = "TIME", default_value = "5s")]
-    pub(crate) timeout: Duration,
-
-    /// For clients: use only nodes of the cluster with this id. By default, the nodes have to agree on one.
-    #[arg(long, global = true, value_name = "ID")]
-    pub(crate) cluster_id: Option<gorums::ClusterId>,
-
-    #[command(flatten)]
-    pub(crate) tls: TlsOptions,
-}
 
 /// The options of a node.
 #[derive(Clone, Debug, clap::Args)]
@@ -78,28 +58,16 @@ pub(crate) struct Serve {
     pub(crate) until_stdin_closes: bool,
 }
 
-impl Connection {
-    /// A client of the nodes.
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
-        if self.nodes.is_empty() {
-            return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or RAFT_NODES".into()));
-        }
-        Ok(Client::builder()
-            .nodes(self.nodes.clone())
-            .timeout(self.timeout)
-            .connections(self.options()?)
-            .build()?)
+/// Creates a client for the nodes in `connection`.
+pub(crate) fn new_client(connection: &Connection) -> Result<Client, Failure> {
+    if connection.nodes.is_empty() {
+        return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or RAFT_NODES".into()));
     }
 
-    /// The cluster id and the certificates for connections to the nodes.
-    pub(crate) fn options(&self) -> Result<gorums::ConfigurationBuilder, Failure> {
-        let mut connections = gorums::Configuration::builder();
-        if let Some(id) = self.cluster_id {
-            connections = connections.cluster_id(id);
-        }
-        if let Some(tls) = self.tls.tls().map_err(|missing| Failure::Usage(missing.to_owned()))? {
-            connections = tls.connect(connections)?;
-        }
-        Ok(connections)
-    }
+    let client = Client::builder()
+        .nodes(connection.nodes.clone())
+        .timeout(connection.timeout)
+        .connections(connection.options()?)
+        .build()?;
+    Ok(client)
 }

@@ -4,7 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use gorums::{ConfigError, ServerError, TlsError};
+use common::cli::SetupError;
+use gorums::ConfigError;
 
 /// Why the program gave up.
 #[derive(Debug, thiserror::Error)]
@@ -15,9 +16,7 @@ pub(crate) enum Failure {
     #[error(transparent)]
     Nodes(#[from] ConfigError),
     #[error(transparent)]
-    Tls(#[from] TlsError),
-    #[error(transparent)]
-    Serve(#[from] ServerError),
+    Setup(#[from] SetupError),
     #[error(transparent)]
     Call(#[from] raft::Error),
     /// It changes nothing, whatever happened to it.
@@ -42,8 +41,6 @@ pub(crate) enum Failure {
         "the node of this watch is removed or cut off, so it may miss changes: read again, and watch again"
     )]
     CutOff,
-    #[error("cannot listen on {address}: {error}")]
-    Http { address: String, error: io::Error },
     #[error("cannot read from the terminal: {0}")]
     Prompt(#[from] rustyline::error::ReadlineError),
     #[error("node {id} did not start: {reason}")]
@@ -58,6 +55,7 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
+            Self::Setup(error) if error.is_invalid_command_line() => ExitCode::from(2),
             Self::Call(error) if error.is_ambiguous() => ExitCode::from(3),
             _ => ExitCode::FAILURE,
         }

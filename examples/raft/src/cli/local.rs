@@ -4,15 +4,16 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use common::cli::Connection;
 use common::options::node_list;
 use common::output::result;
 use common::processes::{self, Process, free_addresses};
-use common::{Directory, TlsOptions, terminate};
+use common::{Directory, terminate};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::args::LocalOptions;
-use crate::cli::config::Connection;
+use crate::cli::config::new_client;
 use crate::cli::failure::Failure;
 use crate::cli::prompt;
 
@@ -39,7 +40,7 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
         }
         Ok::<_, Failure>(())
     })?;
-    let client = runtime.block_on(async { local.connection().client() })?;
+    let client = runtime.block_on(async { new_client(&local.connection()) })?;
     runtime.block_on(wait_until_founded(&client, options.size));
     let code = if options.execute.is_empty() {
         local.announce();
@@ -90,8 +91,7 @@ impl Local {
 
     pub(crate) fn connection(&self) -> Connection {
         // After `kill` of the leader, the next command waits for an election, or for several.
-        let (timeout, tls) = (Duration::from_secs(20), TlsOptions::default());
-        Connection { nodes: self.nodes.clone(), timeout, cluster_id: None, tls }
+        Connection::new(self.nodes.clone(), Duration::from_secs(20))
     }
 
     /// Starts a node, if it is not running.

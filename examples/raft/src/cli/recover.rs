@@ -2,31 +2,23 @@
 
 use std::process::ExitCode;
 
+use common::cli::RecoverOptions;
 use common::output;
-use gorums::Configuration;
 use raft::{NoApplication, Storage};
 
-use crate::cli::args::Recover;
 use crate::cli::failure::Failure;
 
-/// Needs a runtime, but dials nobody.
-pub(crate) fn run(Recover { data, address, dry_run }: Recover) -> Result<ExitCode, Failure> {
-    if let Some(address) = &address {
-        // Refuses an invalid address before anything is changed.
-        Configuration::builder().node(1_u32, address.clone()).connect_lazy()?;
-    }
-    let report = if dry_run {
-        Storage::inspect(&data, &NoApplication).map(|inspection| inspection.to_string())
-    } else {
-        let address = address.ok_or_else(|| {
-            Failure::Usage(
-                "give --dry-run to find the newest directory, and then --address to recover it".into(),
-            )
-        })?;
-        Storage::in_existing_directory(&data)
+/// Runs the `recover` command. This needs a Tokio runtime, although it does not connect to any node.
+pub(crate) fn run(options: &RecoverOptions) -> Result<ExitCode, Failure> {
+    let data = &options.data;
+    let report = match options.new_address()? {
+        None => Storage::inspect(data, &NoApplication).map(|inspection| inspection.to_string()),
+        Some(address) => Storage::in_existing_directory(data)
             .and_then(|storage| storage.recover(address, NoApplication))
-            .map(|recovered| recovered.next_steps(&data))
+            .map(|recovered| recovered.next_steps(data)),
     };
-    output::result(&report.map_err(|error| Failure::Recover { data, error })?);
+    let report = report.map_err(|error| Failure::Recover { data: data.clone(), error })?;
+
+    output::result(&report);
     Ok(ExitCode::SUCCESS)
 }

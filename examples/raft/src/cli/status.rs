@@ -1,10 +1,11 @@
 //! How the nodes are, as a table.
 
+use common::cli::Connection;
 use futures_util::future::join_all;
 use raft::proto::{NodeStatus, PeerStatus};
 use raft::{Client, Error};
 
-use crate::cli::config::Connection;
+use crate::cli::config::new_client;
 use crate::cli::failure::Failure;
 use common::diagnosis;
 use common::output::{result, table};
@@ -95,7 +96,7 @@ async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<Strin
         }
     }
     lines.extend(diagnosis::report(connection.options()?, answered.clone(), connection.timeout).await);
-    if let Ok(client) = (Connection { nodes: answered, ..connection.clone() }).client() {
+    if let Ok(client) = new_client(&Connection { nodes: answered, ..connection.clone() }) {
         lines.extend(client.unfinished_change().await.map(|change| change.to_string()));
     }
     Ok(lines)
@@ -117,7 +118,7 @@ async fn ask(client: &Client, connection: &Connection) -> Result<Vec<Answer>, Fa
     if !nodes.is_empty() {
         let cluster_id = client.cluster_id().await.ok().flatten();
         // A learner may have been added with an invalid address. The leader's table still shows it.
-        if let Ok(others) = (Connection { nodes, cluster_id, ..connection.clone() }).client() {
+        if let Ok(others) = new_client(&Connection { nodes, cluster_id, ..connection.clone() }) {
             asked.extend(ask_each(&others).await);
         }
     }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
-use common::options::{duration, node};
-use common::{Tls, TlsOptions};
+use common::cli::{Connection, RecoverOptions};
+use common::options::duration;
 use tso::{Client, Floor};
 
 use crate::cli::failure::Failure;
@@ -29,54 +29,18 @@ pub(crate) struct Args {
     pub(crate) command: Command,
 }
 
-/// How to reach the cluster.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Connection {
-    /// The nodes, as `1=host:port,2=host:port`. For `serve`, all members of the cluster.
-    #[arg(long, global = true, value_delimiter = ',', value_parser = node, value_name = "NODES")]
-    pub(crate) nodes: Vec<(u32, String)>,
-
-    /// How long a call may take, including all its attempts, such as `2s` or `500ms`.
-    #[arg(long, global = true, value_parser = duration, value_name = "TIME", default_value = "5s")]
-    pub(crate) timeout: Duration,
-
-    /// For clients: use only nodes of the cluster with this id. By default, the nodes have to agree on one.
-    #[arg(long, global = true, value_name = "ID")]
-    pub(crate) cluster_id: Option<gorums::ClusterId>,
-
-    #[command(flatten)]
-    pub(crate) tls: TlsOptions,
-}
-
-impl Connection {
-    /// The certificates, if TLS was asked for.
-    pub(crate) fn tls(&self) -> Result<Option<Tls>, Failure> {
-        self.tls.tls().map_err(|missing| Failure::Usage(missing.to_owned()))
+/// Creates a client for the nodes in `connection`.
+pub(crate) fn new_client(connection: &Connection) -> Result<Client, Failure> {
+    if connection.nodes.is_empty() {
+        return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or TSO_NODES".into()));
     }
 
-    /// A client of the nodes.
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
-        if self.nodes.is_empty() {
-            return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or TSO_NODES".into()));
-        }
-        Ok(Client::builder()
-            .nodes(self.nodes.clone())
-            .timeout(self.timeout)
-            .connections(self.options()?)
-            .build()?)
-    }
-
-    /// The cluster id and the certificates for connections to the nodes.
-    pub(crate) fn options(&self) -> Result<gorums::ConfigurationBuilder, Failure> {
-        let mut connections = gorums::Configuration::builder();
-        if let Some(id) = self.cluster_id {
-            connections = connections.cluster_id(id);
-        }
-        if let Some(tls) = self.tls()? {
-            connections = tls.connect(connections)?;
-        }
-        Ok(connections)
-    }
+    let client = Client::builder()
+        .nodes(connection.nodes.clone())
+        .timeout(connection.timeout)
+        .connections(connection.options()?)
+        .build()?;
+    Ok(client)
 }
 
 #[derive(Debug, Subcommand)]
@@ -163,16 +127,8 @@ pub(crate) struct Serve {
 /// The options of a recovery.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Recover {
-    /// The directory of the node. Without --dry-run, it is changed in place.
-    #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) data: PathBuf,
-    /// The address of the node in the new cluster. Required without --dry-run.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) address: Option<String>,
-    /// Change nothing, and print the term and the index of the last entry. The newest directory has the highest term, and
-    /// among those the highest index.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) node: RecoverOptions,
     /// Start above this timestamp: the highest that any client of the old cluster has got. Its milliseconds work, too.
     #[arg(long, value_parser = floor, value_name = "TIMESTAMP")]
     pub(crate) floor: Option<Floor>,

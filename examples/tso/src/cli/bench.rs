@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use common::cli::{Connection, SetupError};
 use common::output::{notice, result};
 use futures_util::future::join_all;
 use gorums::{Configuration, Server};
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use tso::proto::{TimestampsRequest, TsoNodeClient};
 use tso::{Client, Options, TsoNode};
 
-use crate::cli::args::{BenchOptions, Connection};
+use crate::cli::args::{BenchOptions, new_client};
 use crate::cli::failure::Failure;
 use crate::cli::local::leader;
 
@@ -32,7 +33,7 @@ pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Resu
         }
         (Client::builder().nodes(nodes).timeout(10 * SECOND).build()?, cluster)
     } else {
-        (connection.client()?, Vec::new())
+        (new_client(connection)?, Vec::new())
     };
     client.get().await?;
     throughput(&client, options).await?;
@@ -94,8 +95,8 @@ async fn latency(client: &Client, duration: Duration, connection: &Connection) -
     let leader = leader(client).await.ok_or_else(nobody)?;
     let address = client.nodes().into_iter().find(|(id, _)| *id == leader).ok_or_else(nobody)?.1;
     let mut bare = Configuration::builder().node(leader, address);
-    if let Some(tls) = connection.tls()? {
-        bare = tls.connect(bare)?;
+    if let Some(tls) = connection.tls.tls().map_err(SetupError::Usage)? {
+        bare = tls.connect(bare).map_err(SetupError::Tls)?;
     }
     let bare = bare.connect().await?;
     let node = bare.nodes()[0].clone();

@@ -3,17 +3,18 @@
 use std::process::ExitCode;
 
 use common::advice::for_operators;
+use common::cli::Connection;
 use common::diagnosis;
 use common::output::result;
 use tso::proto::TsoStatus;
 use tso::{Client, Timestamp};
 
-use crate::cli::args::Connection;
+use crate::cli::args::new_client;
 use crate::cli::failure::Failure;
 
 /// Prints timestamps, a line each: the timestamp, its milliseconds, and its number.
 pub(crate) async fn get(connection: &Connection, count: u32) -> Result<ExitCode, Failure> {
-    let client = connection.client()?;
+    let client = new_client(connection)?;
     let stamps = client.get_batch(count).await?;
     for stamp in stamps.iter() {
         if !result(&line(stamp)) {
@@ -30,13 +31,13 @@ fn line(stamp: Timestamp) -> String {
 
 /// Prints a line for each listed node, and for a leader that they name. Fails if none serves, or if they are of different clusters.
 pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure> {
-    let client = connection.client()?;
+    let client = new_client(connection)?;
     let mut answered = Vec::new();
     let mut statuses = print_each(&client, connection, &mut answered).await?;
     let leader = statuses.iter().filter_map(|status| status.leader.clone()).max_by_key(|leader| leader.epoch);
     if let Some(leader) = leader.filter(|leader| connection.nodes.iter().all(|(id, _)| *id != leader.node)) {
         let (nodes, cluster_id) = (vec![(leader.node, leader.address)], client.cluster_id().await?);
-        let client = Connection { nodes, cluster_id, ..connection.clone() }.client()?;
+        let client = new_client(&Connection { nodes, cluster_id, ..connection.clone() })?;
         statuses.extend(print_each(&client, connection, &mut answered).await?);
     }
     print_unfinished_change(answered, connection).await?;

@@ -4,7 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use gorums::{ConfigError, ServerError, TlsError};
+use common::cli::SetupError;
+use gorums::ConfigError;
 
 /// Why the program gave up.
 #[derive(Debug, thiserror::Error)]
@@ -15,9 +16,7 @@ pub(crate) enum Failure {
     #[error(transparent)]
     Nodes(#[from] ConfigError),
     #[error(transparent)]
-    Tls(#[from] TlsError),
-    #[error(transparent)]
-    Serve(#[from] ServerError),
+    Setup(#[from] SetupError),
     #[error(transparent)]
     Call(#[from] tso::Error),
     #[error(transparent)]
@@ -28,8 +27,6 @@ pub(crate) enum Failure {
     Start { data: PathBuf, reason: String },
     #[error("cannot recover {}: {error}", .data.display())]
     Recover { data: PathBuf, error: io::Error },
-    #[error("cannot listen on {address}: {error}")]
-    Http { address: String, error: io::Error },
     #[error("node {id} did not start: {reason}")]
     Spawn { id: u32, reason: String },
     /// The stress test found it.
@@ -45,6 +42,7 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
+            Self::Setup(error) if error.is_invalid_command_line() => ExitCode::from(2),
             Self::Stress(_) | Self::Spawn { .. } | Self::Runtime(_) => ExitCode::from(3),
             _ => ExitCode::FAILURE,
         }

@@ -4,33 +4,27 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use common::output;
-use gorums::Configuration;
 use raft::Storage;
 use tso::{Clock, Floor, Mark, MarkMachine, SystemClock, Timestamp};
 
 use crate::cli::args::Recover;
 use crate::cli::failure::Failure;
 
-/// Needs a runtime, but dials nobody.
-pub(crate) fn run(Recover { data, address, dry_run, floor }: Recover) -> Result<ExitCode, Failure> {
-    match &address {
-        // Refuses an invalid address before anything is changed.
-        Some(address) => drop(Configuration::builder().node(1_u32, address.clone()).connect_lazy()?),
-        None if dry_run => {}
-        None => {
-            let usage = "give --dry-run to find the newest directory, and then --address to recover it";
-            return Err(Failure::Usage(usage.into()));
-        }
-    }
+/// Runs the `recover` command. This needs a Tokio runtime, although it does not connect to any node.
+pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
+    let data = &options.node.data;
+    let floor = options.floor;
+    let new_address = options.node.new_address()?;
+
     let failed = |error| Failure::Recover { data: data.clone(), error };
-    let inspection = Storage::inspect(&data, &MarkMachine).map_err(failed)?;
+    let inspection = Storage::inspect(data, &MarkMachine).map_err(failed)?;
     let saved = Mark::saved_in(&inspection).map_err(failed)?.map_or(0, |mark| mark.physical);
     let mut report = inspection.to_string();
     // It locks the files.
     drop(inspection);
-    if let Some(address) = address.filter(|_| !dry_run) {
-        let storage = Storage::in_existing_directory(&data).map_err(failed)?;
-        report = storage.recover(address, floor.unwrap_or_default()).map_err(failed)?.next_steps(&data);
+    if let Some(address) = new_address {
+        let storage = Storage::in_existing_directory(data).map_err(failed)?;
+        report = storage.recover(address, floor.unwrap_or_default()).map_err(failed)?.next_steps(data);
     }
     output::result(&report);
     output::result(&describe_mark(saved, floor));

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use common::cli::{Connection, SetupError};
 use common::output::result;
 use common::terminate;
 use rand::rngs::SmallRng;
@@ -16,7 +17,7 @@ use tso::Client;
 use tso::proto::FaultsRequest;
 
 use self::load::{History, Load};
-use crate::cli::args::{Connection, Scenario, StressOptions};
+use crate::cli::args::{Scenario, StressOptions};
 use crate::cli::failure::Failure;
 use crate::cli::local::leader;
 use crate::cli::processes::Processes;
@@ -30,7 +31,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Runs a scenario, and tells what clients got.
 pub(crate) async fn run(options: StressOptions, connection: Connection) -> Result<ExitCode, Failure> {
     stress(&options, connection).await.map_err(|failure| match failure {
-        Failure::Violation(_) | Failure::Usage(_) => failure,
+        Failure::Violation(_) | Failure::Usage(_) | Failure::Setup(SetupError::Usage(_)) => failure,
         other => Failure::Stress(other.to_string()),
     })
 }
@@ -52,12 +53,7 @@ async fn stress(options: &StressOptions, running: Connection) -> Result<ExitCode
     let mut processes = Processes::start(3, &serve).await?;
     let admin = Client::builder().nodes(processes.nodes.clone()).timeout(PATIENCE).build()?;
     admin.get().await.map_err(|error| Failure::Stress(format!("no first timestamp: {error:#}")))?;
-    let nodes = Connection {
-        nodes: processes.nodes.clone(),
-        timeout: CALL_TIMEOUT,
-        cluster_id: None,
-        tls: common::TlsOptions::default(),
-    };
+    let nodes = Connection::new(processes.nodes.clone(), CALL_TIMEOUT);
     let load = Load::start(options, &nodes)?;
     let begun = Instant::now();
     let done = torment(options, &mut processes, &admin, begun + options.duration).await;

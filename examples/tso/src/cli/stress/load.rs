@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use common::cli::Connection;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tso::Client;
 
-use crate::cli::args::{Connection, Scenario, StressOptions};
+use crate::cli::args::{Scenario, StressOptions, new_client};
 use crate::cli::failure::Failure;
 
 const BURST: Duration = Duration::from_millis(300);
@@ -41,7 +42,7 @@ impl Load {
         let (done, mut clients) = (Arc::<AtomicBool>::default(), JoinSet::new());
         let burst = options.scenario == Scenario::Burst;
         for _ in 0..options.clients {
-            clients.spawn(ask(nodes.client()?, options.batch, options.pause, burst, done.clone()));
+            clients.spawn(ask(new_client(nodes)?, options.batch, options.pause, burst, done.clone()));
         }
         Ok(Self { done, clients })
     }

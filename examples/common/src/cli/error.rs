@@ -1,0 +1,37 @@
+//! Errors from the shared startup steps.
+
+use std::io;
+
+use gorums::{ConfigError, ServerError, TlsError};
+
+/// An error that prevents a command from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    /// An option is missing, or conflicts with another one.
+    #[error("{0}")]
+    Usage(&'static str),
+    /// A node's address is invalid.
+    #[error(transparent)]
+    Address(#[from] ConfigError),
+    /// A certificate or key file is unreadable or invalid.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The gorums server cannot listen on its address.
+    #[error(transparent)]
+    Server(#[from] ServerError),
+    /// The HTTP server cannot listen on its address.
+    #[error("cannot listen on {address}: {error}")]
+    Http {
+        /// The value of `--http`.
+        address: String,
+        /// The error from binding the socket.
+        error: io::Error,
+    },
+}
+
+impl SetupError {
+    /// Returns whether the error was caused by an invalid command line.
+    pub fn is_invalid_command_line(&self) -> bool {
+        matches!(self, Self::Usage(_) | Self::Address(_))
+    }
+}

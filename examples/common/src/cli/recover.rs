@@ -1,0 +1,46 @@
+//! Options for the `recover` command.
+
+use std::path::PathBuf;
+
+use gorums::Configuration;
+
+use crate::cli::error::SetupError;
+
+/// Options for the `recover` command.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RecoverOptions {
+    /// The directory of the node. Without --dry-run, it is changed in place.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data: PathBuf,
+    /// The address of the node in the new cluster. Required without --dry-run.
+    #[arg(long, value_name = "HOST:PORT")]
+    address: Option<String>,
+    /// Change nothing, and print the term and the index of the last entry. The newest directory has the highest term, and
+    /// among those the highest index.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl RecoverOptions {
+    /// Returns the node's address in the new cluster, or `None` for a dry run.
+    ///
+    /// This must be called within a Tokio runtime, although it does not connect to any node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address is invalid, or if it is missing and this is not a dry run.
+    pub fn new_address(&self) -> Result<Option<String>, SetupError> {
+        if let Some(address) = &self.address {
+            // The configuration is built only to validate the address.
+            Configuration::builder().node(1_u32, address.clone()).connect_lazy()?;
+        }
+
+        match &self.address {
+            _ if self.dry_run => Ok(None),
+            Some(address) => Ok(Some(address.clone())),
+            None => Err(SetupError::Usage(
+                "give --dry-run to find the newest directory, and then --address to recover it",
+            )),
+        }
+    }
+}
