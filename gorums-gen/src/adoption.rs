@@ -1,6 +1,6 @@
-//! Decides which services and methods of a `.proto` file belong to gorums, and which are left to ordinary gRPC.
+//! Decides which services and methods in a `.proto` file get gorums code, and which remain plain gRPC.
 //!
-//! A method is adopted by an option in the file, or else by a call type setting.
+//! A method opts in through an option in the file or, failing that, through a call type setting.
 
 mod choice;
 
@@ -18,7 +18,7 @@ use crate::validate::Mistake;
 /// The roles and diagnostics for a service, before its names are checked.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// The role of each method, or `None` if the whole service is left to gRPC.
+    /// The role of each method, or `None` if the whole service remains plain gRPC.
     pub(crate) roles: Option<Vec<Role>>,
     /// Whether a call type setting matches the service.
     pub(crate) is_matched: bool,
@@ -29,21 +29,25 @@ pub(crate) struct Plan {
 /// Whether a method gets gorums code, and how its call type is chosen.
 #[derive(Debug)]
 pub(crate) enum Role {
-    /// It is left to gRPC.
+    /// The method remains plain gRPC.
     Grpc,
-    /// The file decides its call type, and a clash of names is an error.
+    /// The file determines the method's call type, and a name clash is an error.
     Declared,
-    /// It gets the first of these call types with which its name does not clash, or else is left to gRPC.
+    /// The method gets the first of these call types that causes no name clash, or else remains plain gRPC.
     FirstOf(Vec<CallType>),
 }
 
-/// `is_imported` says that the user did not ask for the service's file, so no setting fails because of it.
+/// Assigns a role to each of the service's methods.
+///
+/// If `is_imported` is set, the user did not ask for the service's file, so settings never cause errors in
+/// it.
 pub(crate) fn plan(service: &ServiceDescriptor, settings: &Settings, is_imported: bool) -> Plan {
     let is_mixed = settings.is_mixed(service.full_name());
-    // A converted method bypasses tonic's interceptors, so a mixed service has to be named.
+    // A converted method bypasses tonic's interceptors, so a path must name a mixed service explicitly.
     let broadest = if is_mixed { Scope::Service } else { Scope::Package };
     let methods = service.methods().map(|method| (Choice::new(settings, &method, broadest), method));
     let has_options = has_marked_method(service);
+
     let planner =
         Planner { service, settings, methods: methods.collect(), has_options, is_mixed, is_imported };
     planner.plan()
@@ -65,28 +69,34 @@ impl Planner<'_> {
             plan.warnings.extend(self.overridden_setting());
             return plan;
         }
+
         let is_adopted =
             self.has_options || self.methods.iter().any(|(choice, _)| choice.call_type.is_some());
-        // Without any option or setting for its file, a stream of replies probably lacks its call type by mistake.
+        // If no option or setting applies to the file, a server-streaming method is probably missing its call
+        // type by mistake.
         let allows_grpc_streams = self.methods.iter().any(|(_, method)| method.is_server_streaming()) && {
             let file = self.service.parent_file();
             file.services().any(|other| is_matched(&other, self.settings) || has_marked_method(&other))
         };
+
         let roles = self.methods.iter().map(|(choice, method)| {
-            // The user may be unable to change an imported file, so none of its names is an error.
+            // The user may be unable to edit an imported file, so its name clashes are not errors.
             let is_lenient = plan.is_matched && self.is_imported && !self.has_options;
             self.role(method, choice, allows_grpc_streams, is_lenient)
         });
         let roles: Vec<_> = roles.collect();
+
         let grpc_reason = if is_adopted { None } else { self.grpc_reason(allows_grpc_streams) };
         let has_code = is_adopted || !self.is_mixed && grpc_reason.is_none();
         self.report_skips(has_code, &mut plan);
+
         if has_code {
             plan.warnings.extend(self.unadopted_streams(&roles));
             plan.roles = Some(roles);
         } else if self.methods.iter().all(|(choice, _)| choice.skip.is_none()) {
             plan.warnings.extend(if self.is_mixed { self.too_broad_setting() } else { grpc_reason });
         }
+
         plan
     }
 
@@ -104,6 +114,7 @@ impl Planner<'_> {
                 [call_type].into_iter().chain(has_default.then_some(CallType::Rpc)).collect(),
             );
         }
+
         let is_skipped = choice.skip.is_some();
         if !has_default || method.is_server_streaming() && (is_skipped || allows_grpc_streams && !is_marked) {
             Role::Grpc
@@ -127,11 +138,13 @@ impl Planner<'_> {
                 };
                 let help = format!("remove the path `{}` from that setting, {alternative}", setting.path);
                 plan.mistakes.push(Mistake::at(method_place(method), problem, help));
-            // With `mixed_service`, the user has already said that tonic serves such methods.
+            // No warning is needed with `mixed_service`, which already says that tonic serves bidirectional
+            // methods.
             } else if !(self.is_mixed && has_code && reason == Reason::Bidirectional) {
                 skipped.entry((reason, setting.name)).or_default().push(method.name());
             }
         }
+
         let service = self.service.full_name();
         for ((reason, setting), names) in skipped {
             let problem = format!("`{setting}` skips the methods with {reason}: `{}`", names.join("`, `"));
@@ -149,11 +162,12 @@ impl Planner<'_> {
         }
     }
 
-    /// A warning about the streams that neither an option nor a setting mentions.
+    /// Returns a warning about the streaming methods that no option or setting covers.
     fn unadopted_streams(&self, roles: &[Role]) -> Option<Mistake> {
         let left = self.methods.iter().zip(roles).filter(|(_, role)| matches!(role, Role::Grpc));
         let left = left.filter(|((choice, _), _)| choice.skip.is_none());
         let names: Vec<_> = left.map(|((_, method), _)| method.name()).collect();
+
         (!self.is_mixed && !names.is_empty()).then(|| {
             self.warning(
                 format!("streams without a call type are left to ordinary gRPC: `{}`", names.join("`, `")),
@@ -167,7 +181,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Why a service without an adopted method counts as ordinary gRPC, if it does.
+    /// Explains why a service with no gorums methods is treated as plain gRPC. Returns `None` if it is a
+    /// gorums service.
     fn grpc_reason(&self, allows_grpc_streams: bool) -> Option<Mistake> {
         let has =
             |is_kind: fn(&MethodDescriptor) -> bool| self.methods.iter().any(|(_, method)| is_kind(method));
@@ -183,6 +198,7 @@ impl Planner<'_> {
         } else {
             return None;
         };
+
         let service = self.service.full_name();
         Some(self.warning(
             format!("it {reason} and has no option of gorums.proto, so it counts as an ordinary gRPC service"),
@@ -192,7 +208,7 @@ impl Planner<'_> {
         ))
     }
 
-    /// A warning if `grpc_service` wins over a setting that is meant for this service.
+    /// Returns a warning if `grpc_service` overrides a setting that targets this service.
     fn overridden_setting(&self) -> Option<Mistake> {
         let mixed = (self.is_mixed && self.has_options).then_some("mixed_service");
         let setting = mixed.or_else(|| self.first_setting(Scope::Service))?;
@@ -202,7 +218,7 @@ impl Planner<'_> {
         ))
     }
 
-    /// A warning if a mixed service gets no code although a setting matches it.
+    /// Returns a warning if a setting matches a mixed service, but is too broad to convert it.
     fn too_broad_setting(&self) -> Option<Mistake> {
         let (service, setting) = (self.service.full_name(), self.first_setting(Scope::Package)?);
         Some(self.warning(
@@ -211,7 +227,8 @@ impl Planner<'_> {
         ))
     }
 
-    /// The name of a call type setting that matches a method, and is no broader than `broadest`.
+    /// Returns the name of the first call type setting that matches a method and is no broader than
+    /// `broadest`.
     fn first_setting(&self, broadest: Scope) -> Option<&'static str> {
         let mut matching = self.methods.iter().flat_map(|(_, method)| self.settings.call_types_of(method));
         matching.find(|(_, scope)| *scope >= broadest).map(|(setting, _)| setting.name)
@@ -222,7 +239,8 @@ impl Planner<'_> {
     }
 }
 
-/// Whether a call type setting matches the service, which may have no methods, or one of its methods.
+/// Returns whether a call type setting matches one of the service's methods or the service itself, which may
+/// be empty.
 fn is_matched(service: &ServiceDescriptor, settings: &Settings) -> bool {
     settings.call_types.iter().map(|setting| setting.path.as_str()).any(|path| {
         path.starts_with('.') && path_matches(path, service.full_name())

@@ -87,7 +87,7 @@ pub fn configure() -> Builder {
 pub struct Builder {
     base: Option<Config>,
     out_dir: Option<PathBuf>,
-    /// What to change in prost's configuration, in order.
+    /// The changes to apply to prost's configuration, in order.
     setters: Vec<Setter>,
     btree_map: Vec<String>,
     bytes: Vec<String>,
@@ -128,16 +128,20 @@ impl Builder {
         if includes.is_empty() {
             includes.push(PathBuf::from("."));
         }
+
         let mut compiler = protox::Compiler::with_file_resolver(resolver(&includes));
         compiler.include_imports(true).include_source_info(true);
         let opened = compiler.open_files(protos.iter().map(AsRef::as_ref)).map(|_| ());
+
         if self.emit_rerun_if_changed {
             let found = compiler.files().filter_map(|file| find(&includes, file.name()));
             let named = protos.iter().map(|proto| proto.as_ref().to_owned());
-            // Cargo counts a missing path as changed. A name may be relative to an include folder, and is then found above.
+            // Cargo treats a missing path as changed, so skip names that are relative to an include
+            // directory. `found` already covers them.
             rerun_if_changed(named.filter(|path| opened.is_err() || path.exists()).chain(found));
         }
-        // Its `Debug` has the line and the column.
+
+        // Format the error with `Debug`, which includes the line and column.
         opened.map_err(|error| Error::new(ErrorKind::Proto, format!("{error:?}")).with_source(error))?;
         let named: Vec<_> =
             compiler.files().filter(|file| !file.is_import()).map(protox::file::FileMetadata::name).collect();
@@ -152,17 +156,19 @@ impl Builder {
         self.compile(descriptor_set, &[])
     }
 
-    /// `named` lists the files that the user asked for, if these are known.
+    /// Generates code for a descriptor set. `named` lists the files that the user asked for, if known.
     fn compile(mut self, descriptor_set: &[u8], named: &[&str]) -> Result<(), Error> {
         let mut descriptors = Descriptors::decode_set(descriptor_set)?;
         let imports = descriptors.files.iter().flat_map(|file| &file.dependency);
         descriptors.only_imported = imports.filter(|name| !named.contains(&name.as_str())).cloned().collect();
+
         if let Some(path) = &self.file_descriptor_set_path {
             fs::write(path, descriptor_set).map_err(|error| {
                 let message = format!("cannot write `{}`: {error}", path.display());
                 Error::new(ErrorKind::Output, message).with_source(error)
             })?;
         }
+
         let emit_warnings = self.emit_warnings;
         let grpc_generator = self.grpc_generator.take();
         let out_dir = self.out_dir.take().or_else(|| env::var_os("OUT_DIR").map(PathBuf::from));
@@ -172,6 +178,7 @@ impl Builder {
             let name = without_package.to_owned();
             self = self.set(|config| config.default_package_filename(name));
         }
+
         let (mut config, settings) = self.into_parts();
         paths::check_service_settings(&descriptors.pool, &settings)?;
         let generated = descriptors.services(&mut config, &settings, |_| true)?;
@@ -179,27 +186,30 @@ impl Builder {
             let unmatched = paths::warnings(&descriptors.pool, &settings, |_| true);
             generated.warnings.iter().chain(&unmatched).for_each(|warning| warn(warning));
         }
+
         let earlier =
             out_dir.as_ref().map(|folder| EarlierFiles::read(folder, &descriptors, without_package));
         config.service_generator(generated.appender(grpc_generator));
         generate::guarded(|| config.compile_fds(descriptors.to_set())).map_err(|error| {
-            // It has generated all this before, without writing it.
+            // prost already generated this code in a dry run, so only writing it can fail.
             Error::new(ErrorKind::Output, format!("cannot write the code: {error}")).with_source(error)
         })?;
+
         let losses = earlier.map(EarlierFiles::record_overwrite).unwrap_or_default();
         if emit_warnings {
             for warning in &losses {
                 warn(warning);
             }
         }
+
         let out_dir = out_dir.filter(|_| descriptors.files.iter().any(|file| file.package().is_empty()));
         out_dir.map_or(Ok(()), |folder| compat::write_forward(&folder, without_package))
     }
 
-    /// What prost is to do, and what the emitter.
+    /// Splits the builder into prost's configuration and the emitter's settings.
     pub(crate) fn into_parts(self) -> (Config, Settings) {
         let mut config = self.base.unwrap_or_default();
-        // As tonic does: users cannot mend what clippy finds in generated messages.
+        // Users cannot fix clippy warnings in generated messages, so allow them, as tonic does.
         config.type_attribute(".", "#[allow(clippy::all)]");
         if self.type_names {
             config.enable_type_names();
@@ -207,7 +217,8 @@ impl Builder {
         for setter in self.setters {
             setter(&mut config);
         }
-        // Each of these replaces what was set before.
+
+        // Each of these prost setters replaces its previous value, so pass all paths in one call.
         if !self.btree_map.is_empty() {
             config.btree_map(&self.btree_map);
         }
@@ -220,6 +231,7 @@ impl Builder {
         if !self.settings.disable_comments.is_empty() {
             config.disable_comments(&self.settings.disable_comments);
         }
+
         (config, self.settings)
     }
 }
@@ -236,7 +248,7 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// Where a file of the include path is on disk, if it is there at all.
+/// Returns the path of `name` in the first include directory that contains it.
 fn find(includes: &[PathBuf], name: &str) -> Option<PathBuf> {
     includes.iter().map(|folder| folder.join(name)).find(|path| path.exists())
 }

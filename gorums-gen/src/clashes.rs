@@ -1,8 +1,8 @@
 //! Resolves the name clashes that call type settings would cause.
 //!
-//! A setting such as `quorumcall=.` matches files that the user cannot edit. So where a name would clash, the method or
-//! service falls back to calls on one node, or is left to gRPC. What a file's own options ask for is never changed: such a
-//! clash is an error, which [`validate`] reports.
+//! A setting such as `quorumcall=.` can match files that the user cannot edit. If a name would clash, the
+//! method or service therefore falls back to single-node calls, or remains plain gRPC. Call types that come
+//! from the file's own options never change: those clashes are errors, which [`validate`] reports.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,22 +14,24 @@ use crate::validate::{self, Mistake, Namespace};
 /// A service whose names have not been checked yet.
 #[derive(Debug)]
 pub(crate) struct Draft {
-    /// Without its methods.
+    /// The service, with an empty method list.
     pub(crate) service: Service,
     pub(crate) methods: Vec<DraftMethod>,
-    /// The number of methods in the file, including those that are left to gRPC.
+    /// The number of methods in the file, including those that remain plain gRPC.
     pub(crate) declared_methods: usize,
     pub(crate) origin: Origin,
 }
 
-/// Why a service gets gorums code, which decides what a clash leads to.
+/// The reason a service gets gorums code. This determines how name clashes are reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Origin {
-    /// It has gorums options, or the user has asked for its file and no setting matches it. A clash is an error.
+    /// The service has gorums options, or the user asked for its file and no setting matches it. A clash is
+    /// an error.
     Declared,
-    /// A call type setting matches it. A clash is a warning.
+    /// A call type setting matches the service. A clash is a warning.
     Matched,
-    /// Its file is only imported. A clash is a warning if a setting matches the service, and is not reported otherwise.
+    /// The service's file is only imported. A clash is a warning if a setting matches the service, and is not
+    /// reported otherwise.
     Imported { is_matched: bool },
 }
 
@@ -41,19 +43,22 @@ pub(crate) struct DraftMethod {
     pub(crate) candidates: Option<Vec<CallType>>,
 }
 
-/// One way to generate a draft, or to leave it out, with the warnings that explain it.
+/// One possible outcome for a draft: the service to generate, if any, and the warnings that explain the
+/// choice.
 #[derive(Debug)]
 pub(crate) struct Version {
     pub(crate) service: Option<Service>,
     pub(crate) warnings: Vec<Mistake>,
 }
 
-/// Returns the best version of each draft of a package. `types` are the package's [messages and enums](descriptor::types).
+/// Returns the best version of each draft in a package. `types` are the package's [messages and
+/// enums](descriptor::types).
 pub(crate) fn resolve(drafts: &[Draft], types: &BTreeMap<String, String>, options: Options) -> Vec<Version> {
     let mut namespace = Namespace::new(types, options, descriptor::rename_help);
     let mut versions: Vec<_> = drafts.iter().map(|draft| draft.version(Target::Node)).collect();
-    // Every service first takes the names of its fallback, so that converting `DataNode` cannot displace `Data`. Services
-    // with streams come last, because they get no code without a setting.
+
+    // Reserve the names of every service's fallback first, so that converting `DataNode` cannot displace
+    // `Data`. Services with streaming methods come last, because they get no code without a setting.
     let mut order: Vec<_> = drafts.iter().zip(&mut versions).collect();
     order.sort_by_key(|(draft, _)| (draft.origin != Origin::Declared && draft.has_streams(), draft.origin));
     for (draft, version) in &mut order {
@@ -66,6 +71,8 @@ pub(crate) fn resolve(drafts: &[Draft], types: &BTreeMap<String, String>, option
         });
         version.service.iter().for_each(|fallback| namespace.insert(fallback));
     }
+
+    // Then upgrade each service whose full set of names is still free.
     for (draft, version) in order {
         if draft.origin != (Origin::Imported { is_matched: false }) {
             version.service.iter().for_each(|fallback| namespace.remove(fallback));
@@ -73,41 +80,48 @@ pub(crate) fn resolve(drafts: &[Draft], types: &BTreeMap<String, String>, option
             version.service.iter().for_each(|chosen| namespace.insert(chosen));
         }
     }
+
     versions
 }
 
 impl Version {
-    /// Replaces a fallback with the version that the settings ask for, or else adds a warning that says why not.
+    /// Replaces a fallback with the version that the settings ask for. If that would clash, adds a warning
+    /// instead.
     fn upgrade(&mut self, wanted: Self, namespace: &Namespace) {
         let clash = wanted.service.iter().flat_map(|service| namespace.clashes(service)).next();
         let Some(clash) = clash else {
             *self = wanted;
             return;
         };
+
         let outcome = if self.service.is_some() {
             "the settings add no quorum calls or multicasts"
         } else {
             self.warnings.clear();
             "the service is left to ordinary gRPC"
         };
+
         let place = clash.place.clone();
         self.warnings.insert(0, clash.explaining(&place, outcome));
     }
 }
 
 impl Draft {
-    /// The service in which settings choose only the call types that `widest` can call.
+    /// Builds the version of the service in which settings choose only call types that `widest` supports.
     fn version(&self, widest: Target) -> Version {
         let fixed = self.methods.iter().filter(|draft| draft.candidates.is_none());
         let mut constants: HashMap<_, _> =
             fixed.map(|draft| (draft.method.const_ident(), &draft.method)).collect();
+
         let (mut service, mut warnings) = (self.service.clone(), Vec::new());
         for DraftMethod { method, candidates } in &self.methods {
             let Some(candidates) = candidates else {
                 service.methods.push(method.clone());
                 continue;
             };
+
             let (mut chosen, mut first_clash) = (None, None);
+
             let is_allowed =
                 |call_type: &&CallType| widest == Target::Configuration || call_type.target() == widest;
             for &call_type in candidates.iter().filter(is_allowed) {
@@ -121,6 +135,7 @@ impl Draft {
                 };
                 first_clash.get_or_insert(clash);
             }
+
             if let Some(clash) = first_clash {
                 let outcome = match &chosen {
                     Some(chosen) => format!("stays {}", chosen.call_type.with_article()),
@@ -129,8 +144,10 @@ impl Draft {
                 warnings
                     .push(clash.explaining(&service.place, &format!("`{}` {outcome}", method.proto_name)));
             }
+
             service.methods.extend(chosen);
         }
+
         let is_emptied = service.methods.is_empty() && self.declared_methods > 0;
         Version { service: (!is_emptied).then_some(service), warnings }
     }

@@ -1,4 +1,5 @@
-//! What programs of earlier releases expect: the code of a `.proto` without a package in the file `_.rs`.
+//! Supports applications written for earlier releases, which expect the code for a `.proto` file without a
+//! package in `_.rs`.
 
 use std::cell::Cell;
 use std::fs;
@@ -7,11 +8,11 @@ use std::path::Path;
 use crate::error::{Error, ErrorKind};
 
 thread_local! {
-    /// An earlier step of this build script may have written code to `_.rs`, which has to stay.
+    /// Whether an earlier step of this build script may have written code to `_.rs`, which must not be overwritten.
     static IS_TAKEN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The name and the code of a file that includes `{stem}.{extension}` under its earlier name.
+/// Returns the name and contents of a file that makes `{stem}.{extension}` available under its old name.
 pub(crate) fn forward(stem: &str, extension: &str) -> Option<(String, String)> {
     let file = format!("{stem}.{extension}");
     let code = format!(
@@ -20,18 +21,20 @@ pub(crate) fn forward(stem: &str, extension: &str) -> Option<(String, String)> {
     (stem != "_").then(|| (format!("_.{extension}"), code))
 }
 
-/// Writes the [`forward`] beside the code without a package, if there is any.
+/// Writes the [`forward`] file next to the code that has no package, if that code exists.
 pub(crate) fn write_forward(folder: &Path, stem: &str) -> Result<(), Error> {
     let Some((name, code)) = forward(stem, "rs") else {
         IS_TAKEN.set(true);
         return Ok(());
     };
+
     let path = folder.join(name);
     // Writing the same code again would make cargo compile it again.
     let stays = fs::read_to_string(&path).is_ok_and(|there| there == code || IS_TAKEN.get());
     if stays || !folder.join(format!("{stem}.rs")).exists() {
         return Ok(());
     }
+
     fs::write(&path, code).map_err(|error| {
         Error::new(ErrorKind::Output, format!("cannot write `{}`: {error}", path.display()))
             .with_source(error)

@@ -1,4 +1,4 @@
-//! Looks up names, places and options in protobuf descriptors.
+//! Looks up names, source locations and options in protobuf descriptors.
 
 pub(crate) mod options;
 
@@ -9,7 +9,7 @@ use prost_reflect::{DescriptorPool, FileDescriptor, MethodDescriptor, ServiceDes
 
 use crate::model::Service;
 
-/// `package.Service`
+/// Returns the service's full name: `package.Service`.
 pub(crate) fn full_name(service: &prost_build::Service) -> String {
     match service.package.as_str() {
         "" => service.proto_name.clone(),
@@ -17,8 +17,7 @@ pub(crate) fn full_name(service: &prost_build::Service) -> String {
     }
 }
 
-/// The Rust names of the messages and enums at the top of a package, each with what messages of
-/// the generator call it.
+/// Maps the Rust names of a package's top-level messages and enums to their descriptions in diagnostics.
 pub(crate) fn types(pool: &DescriptorPool, package: &str) -> BTreeMap<String, String> {
     let mut types = BTreeMap::new();
     for file in pool.files().filter(|file| file.package_name() == package) {
@@ -34,28 +33,29 @@ pub(crate) fn types(pool: &DescriptorPool, package: &str) -> BTreeMap<String, St
     types
 }
 
-/// Completes the advice to rename a service with the setting that needs no edit of the file.
+/// Extends the advice to rename a service by suggesting `service_name`, which works without editing the file.
 pub(crate) fn rename_help(service: &Service, help: &str) -> String {
     format!("{help}, or set `service_name` of `{}` to give it another name in Rust only", service.full_name())
 }
 
-/// `storage.proto:5:1: proto.Storage`
+/// Formats a service's location for diagnostics: `storage.proto:5:1: proto.Storage`.
 pub(crate) fn service_place(service: &ServiceDescriptor) -> String {
     place(&service.parent_file(), service.path(), service.full_name())
 }
 
-/// `storage.proto:7:3: proto.Storage.ReadQC`
+/// Formats a method's location for diagnostics: `storage.proto:7:3: proto.Storage.ReadQC`.
 pub(crate) fn method_place(method: &MethodDescriptor) -> String {
     place(&method.parent_file(), method.path(), method.full_name())
 }
 
-/// The reply that one-way methods declare.
+/// The reply type that one-way methods declare.
 pub(crate) const EMPTY: &str = "google.protobuf.Empty";
 
 fn place(file: &FileDescriptor, path: &[i32], full_name: &str) -> String {
     let name = file.name();
     let info = file.file_descriptor_proto().source_code_info.as_ref();
     let location = info.and_then(|info| info.location.iter().find(|l| l.path == path));
+
     match location.map(|location| location.span.as_slice()) {
         Some([line, column, ..]) => {
             format!("{name}:{}:{}: {full_name}", i64::from(*line) + 1, i64::from(*column) + 1)

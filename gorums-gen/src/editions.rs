@@ -1,7 +1,8 @@
-//! Turns files of editions 2023 and 2024 into proto2 or proto3, which is all that prost knows.
+//! Lowers edition 2023 and 2024 files to proto2 or proto3, the only syntaxes that prost supports.
 //!
-//! A file with fields that have no presence (`features.field_presence = IMPLICIT`) becomes proto3, any other one
-//! proto2; what single fields say differently is written out. prost takes required fields and defaults in both.
+//! A file becomes proto3 if any field has implicit presence (`features.field_presence = IMPLICIT`), and
+//! proto2 otherwise. Fields that differ from that syntax's defaults are marked explicitly. prost accepts
+//! required fields and default values in both syntaxes.
 
 pub(crate) mod source;
 
@@ -14,24 +15,28 @@ pub(crate) fn is_edition(file: &DynamicMessage) -> bool {
     text(file, "syntax") == "editions"
 }
 
-/// Rewrites a `FileDescriptorProto`; one that is not of an edition stays as it is.
+/// Lowers a `FileDescriptorProto` in place. Files that do not use editions are left unchanged.
 pub(crate) fn lower(file: &mut DynamicMessage) -> Result<(), Error> {
     if !is_edition(file) {
         return Ok(());
     }
+
     let features = Features::DEFAULT.refined_by(file)?;
     let proto3 = features.presence == Presence::Implicit || has_implicit_field(&mut file.clone())?;
     let lowering = Lowering { file: text(file, "name"), proto3 };
+
     let syntax = if lowering.proto3 { "proto3" } else { "proto2" };
     file.set_field_by_name("syntax", Value::String(syntax.to_owned()));
     file.clear_field_by_name("edition");
+
     for message in messages(file, "message_type") {
         lowering.message(message, features)?;
     }
     lowering.other_items(file, features)
 }
 
-/// Whether a field of this file or message says that it has no presence. It takes the features out.
+/// Returns whether any field in this file or message declares implicit presence. Removes uninterpreted
+/// features as it searches.
 fn has_implicit_field(parent: &mut DynamicMessage) -> Result<bool, Error> {
     for list in ["message_type", "nested_type", "field"] {
         for item in messages(parent, list) {
@@ -44,7 +49,7 @@ fn has_implicit_field(parent: &mut DynamicMessage) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// The features that change what prost generates.
+/// The edition features that affect prost's output.
 #[derive(Debug, Clone, Copy)]
 struct Features {
     presence: Presence,
@@ -60,10 +65,10 @@ enum Presence {
 }
 
 impl Features {
-    /// The defaults of the editions 2023 and 2024.
+    /// The defaults for editions 2023 and 2024.
     const DEFAULT: Self = Self { presence: Presence::Explicit, packed: true, delimited: false };
 
-    /// These features, changed by the options of an item.
+    /// Returns these features with the overrides from `item`'s options applied.
     fn refined_by(mut self, item: &mut DynamicMessage) -> Result<Self, Error> {
         if !item.has_field_by_name("options") {
             return Ok(self);
@@ -72,6 +77,7 @@ impl Features {
         let Some(Value::Message(options)) = item.get_field_by_name_mut("options") else {
             return Ok(self);
         };
+
         for (feature, value) in compiled(options).into_iter().chain(uninterpreted(options)) {
             self.set(&feature, &value).ok_or_else(|| {
                 Error::new(
@@ -80,10 +86,11 @@ impl Features {
                 )
             })?;
         }
+
         Ok(self)
     }
 
-    /// `None`: a value that is not known. Features that make no difference here are passed over.
+    /// Sets a feature, or returns `None` if its value is unknown. Ignores features that do not affect prost.
     fn set(&mut self, feature: &str, value: &str) -> Option<()> {
         match (feature, value) {
             ("field_presence", "EXPLICIT") => self.presence = Presence::Explicit,
@@ -100,7 +107,7 @@ impl Features {
     }
 }
 
-/// The features that a compiler has understood: `protoc`'s descriptors.
+/// Returns the features that a compiler has already interpreted, as in `protoc`'s descriptors.
 fn compiled(options: &mut DynamicMessage) -> Vec<(String, String)> {
     let Some(features) = options.get_field_by_name("features") else { return Vec::new() };
     let Value::Message(features) = features.as_ref() else { return Vec::new() };
@@ -112,7 +119,7 @@ fn compiled(options: &mut DynamicMessage) -> Vec<(String, String)> {
     named.collect()
 }
 
-/// The features as a parser leaves them, which are taken out: `option features.x = Y`.
+/// Removes and returns the features that the parser left uninterpreted, such as `option features.x = Y`.
 fn uninterpreted(options: &mut DynamicMessage) -> Vec<(String, String)> {
     let mut found = Vec::new();
     if let Some(Value::List(list)) = options.get_field_by_name_mut("uninterpreted_option") {
@@ -123,8 +130,10 @@ fn uninterpreted(options: &mut DynamicMessage) -> Vec<(String, String)> {
             if parts.first().is_none_or(|first| first != "features") {
                 return true;
             }
+
             found.push((parts[1..].join("."), text(option, "identifier_value")));
-            // `option features = { x: Y }`, whose words have spaces between them.
+
+            // Handle the aggregate form, `option features = { x: Y }`, whose tokens are separated by spaces.
             let braces = text(option, "aggregate_value");
             let words: Vec<_> = braces.split_whitespace().collect();
             let pairs = words.windows(3).filter(|words| words[1] == ":");
@@ -143,12 +152,14 @@ struct Lowering {
 impl Lowering {
     fn message(&self, message: &mut DynamicMessage, features: Features) -> Result<(), Error> {
         let features = features.refined_by(message)?;
+
         let mut oneofs = Vec::new();
         for oneof in messages(message, "oneof_decl") {
             oneofs.push(features.refined_by(oneof)?);
         }
         // Neither maps nor their values can be groups.
         let mut maps = Vec::new();
+
         for nested in messages(message, "nested_type") {
             let mut features = features;
             if is_map_entry(nested) {
@@ -158,6 +169,7 @@ impl Lowering {
             }
             self.message(nested, features)?;
         }
+
         let real_oneofs = oneofs.len();
         let mut synthetic = Vec::new();
         for field in messages(message, "field") {
@@ -170,18 +182,21 @@ impl Lowering {
                 synthetic.push(format!("_{}", text(field, "name")));
             }
         }
+
         for name in synthetic {
             add_oneof(message, name);
         }
+
         self.other_items(message, features)
     }
 
-    /// The extensions, enums and services of a file or message.
+    /// Lowers the extensions, enums and services in a file or message.
     fn other_items(&self, parent: &mut DynamicMessage, features: Features) -> Result<(), Error> {
         for extension in messages(parent, "extension") {
             self.field(extension, features, None)?;
         }
-        // Only their options matter now: those that `refined_by` takes out are of no use to others.
+        // Enums and services need no lowering, but `refined_by` must still strip the feature options from
+        // them.
         for (list, members) in [("enum_type", "value"), ("service", "method")] {
             for item in messages(parent, list) {
                 features.refined_by(item)?;
@@ -193,7 +208,8 @@ impl Lowering {
         Ok(())
     }
 
-    /// Whether the field became `optional` of proto3, in a oneof of its own at index `oneof`.
+    /// Lowers a field. Returns whether it became a proto3 `optional` field, which needs a synthetic oneof at
+    /// index `oneof`.
     fn field(
         &self,
         field: &mut DynamicMessage,
@@ -201,30 +217,34 @@ impl Lowering {
         oneof: Option<usize>,
     ) -> Result<bool, Error> {
         let features = features.refined_by(field)?;
+
         let is_message = matches!(number(field, "type"), Some(TYPE_MESSAGE));
         if is_message && features.delimited {
             field.set_field_by_name("type", Value::EnumNumber(TYPE_GROUP));
         } else if features.delimited && number(field, "type").is_none() {
-            // A parser does not know yet whether it is a message or an enum.
+            // The parser has not yet resolved whether the field's type is a message or an enum.
             return Err(self.error(
                 field,
                 "message_encoding = DELIMITED",
                 "is only read from descriptors that protoc wrote; use `compile_fds` or the plugin",
             ));
         }
+
         if number(field, "label") == Some(LABEL_REPEATED) {
             if number(field, "type").is_some_and(is_packable) {
                 set_packed(field, features.packed);
             }
             return Ok(false);
         }
+
         if field.has_field_by_name("oneof_index") {
             return Ok(false);
         }
+
         let is_optional =
             if is_message { features.delimited } else { features.presence == Presence::Explicit };
         match (features.presence, self.proto3) {
-            // A group always has presence, but prost has to be told.
+            // A group always has presence, but prost needs it to be marked `optional`.
             (Presence::Explicit | Presence::Implicit, true) if is_optional => {
                 let Some(oneof) = oneof.and_then(|n| i32::try_from(n).ok()) else {
                     return Ok(false);
@@ -258,7 +278,7 @@ fn is_packable(kind: i32) -> bool {
     !matches!(kind, TYPE_STRING | TYPE_GROUP | TYPE_MESSAGE | TYPE_BYTES)
 }
 
-/// Whether it is the message that a compiler makes of a `map<..>`.
+/// Returns whether this is the entry message that the compiler generates for a `map<..>`.
 fn is_map_entry(message: &DynamicMessage) -> bool {
     let options = message.get_field_by_name("options");
     let options = options.as_ref().and_then(|options| options.as_message());
@@ -282,7 +302,7 @@ fn add_oneof(message: &mut DynamicMessage, name: String) {
     }
 }
 
-/// The messages of a repeated field.
+/// Iterates over the messages in a repeated field.
 pub(crate) fn messages<'a>(
     parent: &'a mut DynamicMessage,
     field: &str,
@@ -299,7 +319,7 @@ pub(crate) fn text(message: &DynamicMessage, field: &str) -> String {
     value.and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }
 
-/// A number or enum, if it is set.
+/// Returns the value of an integer or enum field, if it is set.
 fn number(message: &DynamicMessage, field: &str) -> Option<i32> {
     if !message.has_field_by_name(field) {
         return None;

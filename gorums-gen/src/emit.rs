@@ -78,31 +78,31 @@ pub fn item_names(service: &Service, options: Options) -> Vec<Ident> {
     names
 }
 
-/// Only a target that has methods gets a client trait.
+/// Returns whether `target` gets a client trait, which requires at least one method.
 fn has_client(service: &Service, target: Target) -> bool {
     service.methods_on(target).next().is_some()
 }
 
-/// Documentation lines as attributes.
+/// Converts documentation lines to `#[doc]` attributes.
 fn docs<L: AsRef<str>>(lines: &[L]) -> TokenStream {
     let lines = lines.iter().map(AsRef::as_ref);
     quote!(#(#[doc = #lines])*)
 }
 
-/// The lines that the user wrote, then a generated one in a paragraph of its own.
+/// Emits the user's documentation, followed by a generated paragraph.
 fn docs_and(written: &[String], generated: &str) -> TokenStream {
     let written_docs = docs(written);
     let gap = (!written.is_empty()).then(|| quote!(#[doc = ""]));
     quote!(#written_docs #gap #[doc = #generated])
 }
 
-/// The lines that the user wrote, or else a generated one.
+/// Emits the user's documentation, or the generated line if there is none.
 fn docs_or(written: &[String], generated: &str) -> TokenStream {
     if written.is_empty() { docs(&[generated]) } else { docs(written) }
 }
 
-/// Lints that are no business of those who include generated code: about what they do not call or export, what is
-/// deprecated, and the style of names and comments that come from elsewhere.
+/// Emits an `#[allow]` for lints that users cannot act on in generated code: unused or unexported items,
+/// deprecations, and the style of names and comments copied from the service definition.
 fn allow_lints(service: &Service) -> TokenStream {
     let deprecated = service.has_deprecated().then(|| quote!(deprecated,));
     quote!(#[allow(#deprecated dead_code, unreachable_pub, clippy::all, clippy::pedantic)])

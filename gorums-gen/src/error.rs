@@ -1,4 +1,4 @@
-//! What can go wrong between a `.proto` file and its code.
+//! Errors that can occur while generating code from a `.proto` file.
 
 use std::error::Error as StdError;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Runs prost and the emitter over a set of descriptors: the way that the front ends share.
+//! Runs prost and the emitter over a set of descriptors. Build scripts and the protoc plugin share this code.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -25,30 +25,30 @@ use crate::services::Services;
 use crate::settings::Settings;
 use crate::utf8;
 
-/// Protobuf files with all that they import, as a compiler describes them.
+/// The compiled descriptors for a set of protobuf files and all their imports.
 #[derive(Debug)]
 pub(crate) struct Descriptors {
     pub(crate) pool: DescriptorPool,
-    /// Without those that only options need.
+    /// The files to pass to prost, excluding those that are needed only for options.
     pub(crate) files: Vec<FileDescriptorProto>,
     /// The files that get code only because others import them.
     pub(crate) only_imported: HashSet<String>,
 }
 
-/// The code of services, checked.
+/// The generated code for a set of validated services.
 #[derive(Debug)]
 pub(crate) struct Generated {
-    /// By full name, not formatted.
+    /// Each service's unformatted code, keyed by its full name.
     services: HashMap<String, String>,
-    /// The services that the gRPC generator gets as well.
+    /// The services that are also passed to the gRPC generator.
     mixed: HashSet<String>,
-    /// The full names in the order of the files, by package.
+    /// The full names of each package's services, in source order.
     packages: BTreeMap<String, Vec<String>>,
     pub(crate) warnings: Vec<String>,
 }
 
 impl Descriptors {
-    /// Reads encoded `FileDescriptorProto`s, in any order, with their options as they are.
+    /// Decodes `FileDescriptorProto`s, in any order, preserving their options.
     pub(crate) fn decode(files: impl IntoIterator<Item = Bytes>) -> Result<Self, Error> {
         let mut set = RawFileDescriptorSet::default();
         let mut lowered = Vec::new();
@@ -59,17 +59,21 @@ impl Descriptors {
             let read: FileDescriptorProto = file.transcode_to().map_err(|error| {
                 Error::new(ErrorKind::Proto, format!("the descriptors are not valid: {error}"))
             })?;
+
             if is_edition {
-                // The pool would refuse what only proto3 forbids, such as an enum that starts at 1.
+                // Otherwise, the pool would reject constructs that only proto3 forbids, such as an enum that
+                // starts at 1.
                 file.clear_field_by_name("syntax");
             }
             check_syntax(&read)?;
             json_names::make_unique(&mut file);
+
             if read.name() != GO_FEATURES_NAME {
                 lowered.push(read);
             }
             set.file.push(file.encode_to_vec().into());
         }
+
         let pool = DescriptorPool::decode(set.encode_to_vec().as_slice()).map_err(|error| {
             let unnamed = error.file().is_none().then(|| file_with_invalid_option(&set)).flatten();
             let message =
@@ -79,7 +83,7 @@ impl Descriptors {
         Ok(Self { pool, files: lowered, only_imported: HashSet::new() })
     }
 
-    /// Reads an encoded `FileDescriptorSet`.
+    /// Decodes a `FileDescriptorSet`.
     pub(crate) fn decode_set(set: &[u8]) -> Result<Self, Error> {
         let set = RawFileDescriptorSet::decode(set).map_err(|error| {
             Error::new(ErrorKind::Proto, format!("this is not a descriptor set: {error}")).with_source(error)
@@ -91,8 +95,8 @@ impl Descriptors {
         FileDescriptorSet { file: self.files.clone() }
     }
 
-    /// The name of the Rust file for what has no package: that of the last such `.proto` file, as that may import the
-    /// others.
+    /// Returns the stem of the Rust file for code that has no package. The file is named after the last
+    /// `.proto` file without a package, since that one may import the others.
     pub(crate) fn name_without_package(&self, wanted: impl Fn(&str) -> bool) -> &str {
         let (mut with, mut without) = (HashSet::new(), "_");
         for file in self.files.iter().filter(|file| wanted(file.name())) {
@@ -103,11 +107,12 @@ impl Descriptors {
                 with.insert(Module::from_protobuf_package_name(file.package()).to_file_name_or("_"));
             }
         }
+
         if with.contains(&format!("{without}.rs")) { "_" } else { without }
     }
 
-    /// Generates the services of the files that `wanted` names, and finds every mistake on the
-    /// way. Nothing is written.
+    /// Validates and generates the services in the `wanted` files, reporting all mistakes together. Writes
+    /// nothing to disk.
     pub(crate) fn services(
         &self,
         config: &mut Config,
@@ -120,9 +125,11 @@ impl Descriptors {
         })?;
         let mock = settings.mocks.as_deref().map(condition).transpose()?;
         settings.check_call_types()?;
+
         let context = Context { pool: &self.pool, runtime, mock, settings };
         let Services { checked: services, mixed, warnings } =
             Services::read(&context, &self.record(config, wanted)?, &self.only_imported)?;
+
         let mut generated =
             Generated { services: HashMap::new(), mixed, packages: BTreeMap::new(), warnings };
         for service in &services {
@@ -135,7 +142,7 @@ impl Descriptors {
         Ok(generated)
     }
 
-    /// What prost makes of the services: their names and types in Rust.
+    /// Does a dry run of prost to learn the Rust names and types that it chooses for the services.
     fn record(
         &self,
         config: &mut Config,
@@ -146,6 +153,7 @@ impl Descriptors {
         config.format(false);
         let modules = self.run(config, wanted)?;
         config.format(true);
+
         for (module, code) in modules {
             syn::parse_file(&code).map_err(|error| {
                 Error::new(
@@ -161,14 +169,16 @@ impl Descriptors {
         Ok(recorded.take())
     }
 
-    /// Runs prost: the code of the wanted files by module.
+    /// Runs prost, and returns the code for the `wanted` files, keyed by module.
     pub(crate) fn run(
         &self,
         config: &mut Config,
         wanted: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<Module, String>, Error> {
-        // prost has to know every message, but sorts its output by this key.
+        // prost needs to see every message, so put the unwanted files in a dummy module and discard its
+        // output.
         let unwanted = Module::from_parts(["", "imported"]);
+
         let requests = self.files.iter().cloned().map(|mut file| {
             if wanted(file.name()) {
                 (Module::from_protobuf_package_name(file.package()), file)
@@ -178,12 +188,14 @@ impl Descriptors {
             }
         });
         let requests = requests.collect();
+
         let modules = guarded(|| config.generate(requests))?;
         Ok(modules.into_iter().filter(|(module, _)| *module != unwanted).collect())
     }
 }
 
-/// prost-reflect does not say in which file it cannot decode a custom option, so this adds the files one at a time.
+/// Finds the file with a custom option that cannot be decoded. prost-reflect does not report the file, so
+/// this adds the files to a pool one at a time.
 fn file_with_invalid_option(set: &RawFileDescriptorSet) -> Option<&Bytes> {
     let mut pool = DescriptorPool::new();
     set.file.iter().find(|&file| {
@@ -191,7 +203,7 @@ fn file_with_invalid_option(set: &RawFileDescriptorSet) -> Option<&Bytes> {
     })
 }
 
-/// What stands in `#[cfg(..)]`.
+/// Parses the condition for a `#[cfg(..)]` attribute.
 fn condition(text: &str) -> Result<TokenStream, Error> {
     let tokens = text.parse::<TokenStream>().ok().filter(|tokens| !tokens.is_empty());
     tokens.ok_or_else(|| {
@@ -200,23 +212,25 @@ fn condition(text: &str) -> Result<TokenStream, Error> {
     })
 }
 
-/// prost-reflect panics on a syntax that it does not know. Editions were lowered before.
+/// Rejects an unknown syntax, which would make prost-reflect panic. Editions must already be lowered.
 fn check_syntax(file: &FileDescriptorProto) -> Result<(), Error> {
     if matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3")) {
         return Ok(());
     }
+
     let (name, syntax) = (file.name(), file.syntax());
     let reason = format!("{name}: the syntax `{syntax}` is not known; use proto3, proto2 or an edition");
     Err(Error::new(ErrorKind::Proto, reason))
 }
 
 impl Generated {
-    /// What makes prost append the services to the messages of their file. `grpc` generates the ordinary gRPC services.
+    /// Returns a generator that makes prost append each service to the messages in its file. `grpc` generates
+    /// the plain gRPC services.
     pub(crate) fn appender(&self, grpc: Option<Box<dyn ServiceGenerator>>) -> Box<dyn ServiceGenerator> {
         Box::new(Appender { services: self.services.clone(), mixed: self.mixed.clone(), grpc })
     }
 
-    /// The services alone, formatted, by package.
+    /// Returns the formatted code for the services, without messages, keyed by package.
     pub(crate) fn by_package(&self) -> Result<BTreeMap<&str, String>, Error> {
         let format = |names: &Vec<String>| {
             let code: String = names.iter().map(|name| self.services[name].as_str()).collect();
@@ -229,7 +243,7 @@ impl Generated {
     }
 }
 
-/// Calls prost, whose panics on descriptors or settings that it does not expect become errors.
+/// Calls prost, converting its panics on unexpected descriptors or settings into errors.
 pub(crate) fn guarded<T>(prost: impl FnOnce() -> std::io::Result<T>) -> Result<T, Error> {
     match catch_unwind(AssertUnwindSafe(prost)) {
         Ok(Ok(value)) => Ok(value),
@@ -243,7 +257,7 @@ pub(crate) fn guarded<T>(prost: impl FnOnce() -> std::io::Result<T>) -> Result<T
     }
 }
 
-/// `FileDescriptorSet` with its files left encoded, as their options would be lost otherwise.
+/// A `FileDescriptorSet` whose files stay encoded, because decoding them would lose their options.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RawFileDescriptorSet {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -257,7 +271,7 @@ impl ServiceGenerator for Recorder {
         self.0.borrow_mut().push(service);
     }
 
-    /// prost expects text in the file of each package that has services.
+    /// Adds a newline, because prost expects output for every package that has services.
     fn finalize(&mut self, buf: &mut String) {
         buf.push('\n');
     }
@@ -278,7 +292,8 @@ impl ServiceGenerator for Appender {
                 return;
             }
         }
-        // As above: nothing else may come of this service.
+
+        // prost expects some output for the package, even if this service generates none.
         buf.push('\n');
         if let Some(grpc) = &mut self.grpc {
             grpc.generate(service, buf);

@@ -1,6 +1,7 @@
-//! protoc lets two fields of a proto2 message have the same name in JSON, such as `part_1` and `part1`. prost-reflect does not.
+//! Resolves duplicate JSON field names in proto2 messages, such as `part_1` and `part1`. protoc allows them,
+//! but prost-reflect does not.
 //!
-//! The generated code does not contain these names, so the later field can get another one.
+//! The generated code does not use JSON names, so the later field can safely be given a different one.
 
 use std::collections::HashSet;
 
@@ -8,7 +9,8 @@ use prost_reflect::{DynamicMessage, Value};
 
 use crate::editions::{messages, text};
 
-/// Makes the names unique in each message of a `FileDescriptorProto`. Returns whether it has changed one.
+/// Makes the JSON names unique within each message of a `FileDescriptorProto`. Returns whether any name
+/// changed.
 pub(crate) fn make_unique(file: &mut DynamicMessage) -> bool {
     let is_proto2 = matches!(text(file, "syntax").as_str(), "" | "proto2");
     is_proto2 && in_messages(file, "message_type")
@@ -26,16 +28,19 @@ fn in_messages(parent: &mut DynamicMessage, list: &str) -> bool {
                 is_changed = true;
             }
         }
+
         is_changed |= in_messages(message, "nested_type");
     }
     is_changed
 }
 
-/// By default, it is the field's name with a capital letter in place of each underscore and the letter after it.
+/// Returns a field's JSON name. The default is the field's name with each underscore removed and the next
+/// letter capitalized.
 fn json_name(field: &DynamicMessage) -> String {
     if field.has_field_by_name("json_name") {
         return text(field, "json_name");
     }
+
     let name = text(field, "name");
     let mut words = name.split('_');
     let mut json_name = words.next().unwrap_or_default().to_owned();

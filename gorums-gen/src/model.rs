@@ -171,11 +171,12 @@ impl Method {
     /// The name of the method's constant: `READ_QC`.
     pub fn const_ident(&self) -> Ident {
         let name = self.plain_name().to_shouty_snake_case();
-        // `__` has nothing to shout.
+        // A name that consists only of underscores, such as `__`, converts to an empty string.
         if name.is_empty() {
             return self.ident.clone();
         }
-        // A name such as `_1` is shouted as `1`.
+
+        // The conversion turns `_1` into `1`, which is not a valid identifier.
         let prefix = if name.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
         Ident::new(&format!("{prefix}{name}"), self.ident.span())
     }

@@ -7,7 +7,8 @@ use prost_reflect::{DescriptorPool, FileDescriptor};
 use crate::error::{Error, ErrorKind};
 use crate::settings::{Settings, Subject, path_matches};
 
-/// Refuses a setting for a service or method that does not exist. Only a build script can, as it sees all files.
+/// Rejects settings for services or methods that do not exist. Only a build script can check this, because it
+/// sees all files.
 pub(crate) fn check_service_settings(pool: &DescriptorPool, settings: &Settings) -> Result<(), Error> {
     let items = items(pool, |_| true);
     let unmatched = service_paths(settings).filter(|path| !path.matches(&items));
@@ -20,7 +21,7 @@ pub(crate) fn check_service_settings(pool: &DescriptorPool, settings: &Settings)
     if messages.is_empty() { Ok(()) } else { Err(Error::all(ErrorKind::Setting, messages)) }
 }
 
-/// Warns about each path that matches nothing, but is evidently meant for the `wanted` files.
+/// Warns about each path that matches nothing, but is clearly meant for the `wanted` files.
 ///
 /// Any other path may be meant for another run with the same settings.
 pub(crate) fn warnings(
@@ -30,10 +31,11 @@ pub(crate) fn warnings(
 ) -> Vec<String> {
     let (all, own) = (items(pool, |_| true), items(pool, &wanted));
     let files: Vec<_> = pool.files().filter(|file| wanted(file.name())).collect();
+
     let mut warnings = Vec::new();
     for path in service_paths(settings).chain(message_paths(settings)).filter(|path| !path.matches(&all)) {
         let remedy = match path.correction(&own) {
-            // It names a package or message that happens to be empty.
+            // The path is correct, but names an empty package or message.
             Some(correction) if correction == path.text => continue,
             Some(correction) => format!("write `{correction}`"),
             None if files.iter().any(|file| path.starts_in(file.package_name())) => {
@@ -52,11 +54,11 @@ struct SettingPath<'a> {
     setting: &'static str,
     subject: Subject,
     text: &'a str,
-    /// Whether it has to be the full name of one item, without a leading dot.
+    /// Whether the path must be the full name of one item, without a leading dot.
     is_exact: bool,
 }
 
-/// Something in a `.proto` file that settings apply to.
+/// An item in a `.proto` file that settings can apply to.
 #[derive(Debug)]
 struct Item {
     subject: Subject,
@@ -69,7 +71,7 @@ impl SettingPath<'_> {
         if self.is_exact {
             names.any(|name| name == self.text)
         } else {
-            // `.` stands for all there are, which may be none.
+            // `.` matches everything, so it is valid even if there are no items.
             self.text == "." || names.any(|name| path_matches(self.text, name))
         }
     }
@@ -83,15 +85,17 @@ impl SettingPath<'_> {
         }
     }
 
-    /// The right form of the path, if it differs from a name only in its start, its case or its separators.
+    /// Suggests a corrected path, if this one differs from a real name only in its prefix, case or
+    /// separators.
     fn correction(&self, items: &[Item]) -> Option<String> {
         // The plugin reads a key without a value as `true`.
         if self.text == "true" && !self.is_exact {
             return Some(".".to_owned());
         }
+
         let mut names = BTreeSet::new();
         for Item { subject, full_name } in items {
-            // A message without fields is still a valid path for a setting of fields.
+            // A message is a valid path for a field setting, even if it has no fields.
             if *subject == self.subject || (*subject, self.subject) == (Subject::Type, Subject::Field) {
                 names.insert(full_name.as_str());
                 if !self.is_exact {
@@ -99,13 +103,15 @@ impl SettingPath<'_> {
                 }
             }
         }
+
         let written = normalized(self.text);
         let similar = names.into_iter().filter(|name| path_matches(&written, &normalized(name)));
         let name = similar.min_by_key(|name| name.len())?;
         Some(if self.is_exact { name.to_owned() } else { format!(".{name}") })
     }
 
-    /// Whether the path continues after this package with a capital letter. A small one may start a nested package.
+    /// Returns whether the path starts with `package`, followed by a capitalized name. A lowercase name could
+    /// be a nested package.
     fn starts_in(&self, package: &str) -> bool {
         let rest =
             self.text.trim_start_matches('.').strip_prefix(package).and_then(|rest| rest.strip_prefix('.'));
@@ -132,15 +138,17 @@ fn message_paths(settings: &Settings) -> impl Iterator<Item = SettingPath<'_>> {
     paths.map(|(setting, subject, text)| SettingPath { setting, subject: *subject, text, is_exact: false })
 }
 
-/// The items of the `wanted` files, under the names by which prost matches them.
+/// Returns the items in the `wanted` files, with the names that prost uses to match them.
 fn items(pool: &DescriptorPool, wanted: impl Fn(&str) -> bool) -> Vec<Item> {
     let is_wanted = |file: FileDescriptor| wanted(file.name());
     let mut items = Vec::new();
     let mut add = |subject, full_name: &str| items.push(Item { subject, full_name: full_name.to_owned() });
+
     for service in pool.services().filter(|service| is_wanted(service.parent_file())) {
         add(Subject::Service, service.full_name());
         service.methods().for_each(|method| add(Subject::Method, method.full_name()));
     }
+
     for message in pool.all_messages().filter(|message| is_wanted(message.parent_file())) {
         add(Subject::Type, message.full_name());
         message.fields().for_each(|field| add(Subject::Field, field.full_name()));
@@ -152,15 +160,18 @@ fn items(pool: &DescriptorPool, wanted: impl Fn(&str) -> bool) -> Vec<Item> {
                 .for_each(|field| add(Subject::Field, &format!("{}.{}", oneof.full_name(), field.name())));
         }
     }
+
     for item in pool.all_enums().filter(|item| is_wanted(item.parent_file())) {
         add(Subject::Type, item.full_name());
         item.values()
             .for_each(|value| add(Subject::Field, &format!("{}.{}", item.full_name(), value.name())));
     }
+
     items
 }
 
-/// What is left of a name in the spellings of protobuf, Rust and gRPC: `/shop.Store/GetAll` and `shop::Store::get_all` agree.
+/// Normalizes the protobuf, Rust and gRPC spellings of a name, so that `/shop.Store/GetAll` equals
+/// `shop::Store::get_all`.
 fn normalized(path: &str) -> String {
     path.replace("::", ".").replace('/', ".").replace('_', "").trim_matches('.').to_lowercase()
 }

@@ -86,18 +86,21 @@ pub fn run(request: &[u8]) -> Output {
         supported_features: Some(Feature::Proto3Optional as u64 | SUPPORTS_EDITIONS),
         ..CodeGeneratorResponse::default()
     };
+
     let mut warnings = Vec::new();
     match generate(request, &mut warnings) {
         Ok(files) => response.file = files,
         Err(error) => response.error = Some(error.to_string()),
     }
+
     let mut response = response.encode_to_vec();
-    // Appended, as fields may be: prost-types does not have these two.
+    // prost-types lacks the edition fields, so append them. Concatenating protobuf messages merges their
+    // fields.
     response.extend(Editions { minimum: EDITION_PROTO2, maximum: EDITION_2024 }.encode_to_vec());
     Output { response, warnings }
 }
 
-/// `CodeGeneratorRequest` with its files left encoded, as their options would be lost otherwise.
+/// A `CodeGeneratorRequest` whose files stay encoded, because decoding them would lose their options.
 #[derive(Clone, PartialEq, Message)]
 struct Request {
     #[prost(string, repeated, tag = "1")]
@@ -108,7 +111,7 @@ struct Request {
     proto_file: Vec<Bytes>,
 }
 
-/// The fields of `CodeGeneratorResponse` about editions.
+/// The edition fields of `CodeGeneratorResponse`.
 #[derive(Clone, PartialEq, Message)]
 struct Editions {
     #[prost(int32, optional, tag = "3")]
@@ -127,6 +130,7 @@ fn generate(request: &[u8], warnings: &mut Vec<String>) -> Result<Vec<File>, Err
     })?;
     let parameters = Parameters::parse(request.parameter.as_deref().unwrap_or_default())?;
     let descriptors = Descriptors::decode(request.proto_file.iter().cloned())?;
+
     let wanted: HashSet<_> = request.file_to_generate.into_iter().collect();
     let known: HashSet<_> = descriptors.files.iter().map(|file| file.name().to_owned()).collect();
     if let Some(missing) = wanted.difference(&known).next() {
@@ -136,9 +140,10 @@ fn generate(request: &[u8], warnings: &mut Vec<String>) -> Result<Vec<File>, Err
 
     let Parameters { builder, messages, layout, file_descriptor_set, out_dir, include_file } = parameters;
     let (mut config, settings) = builder.into_parts();
-    // These come first, because a misspelled path may be the cause of an error below.
+    // Collect these warnings first, because a misspelled path may explain an error below.
     warnings.extend(paths::warnings(&descriptors.pool, &settings, wanted));
     let generated = descriptors.services(&mut config, &settings, wanted)?;
+
     let mut code: BTreeMap<Module, String> = if messages {
         config.service_generator(generated.appender(None));
         descriptors.run(&mut config, wanted)?
@@ -152,6 +157,7 @@ fn generate(request: &[u8], warnings: &mut Vec<String>) -> Result<Vec<File>, Err
         wanted_files.map(|file| (module_of(file.package()), file.package())).collect();
     let descriptor_sets =
         file_descriptor_set.then(|| DescriptorSets::new(&request.proto_file)).transpose()?;
+
     let mut packages = Vec::new();
     for (module, name) in names {
         // protoc-gen-prost-crate includes a file for every package, even for one without code.
@@ -160,6 +166,7 @@ fn generate(request: &[u8], warnings: &mut Vec<String>) -> Result<Vec<File>, Err
         code.extend(descriptor_sets.as_ref().map(|sets| sets.constant(name)));
         packages.push(Package { module, name, code });
     }
+
     let mut files =
         layout.files(packages, messages, descriptors.name_without_package(wanted), include_file.as_deref());
     for file in &mut files {

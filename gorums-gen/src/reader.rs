@@ -12,7 +12,7 @@ use crate::model::{CallType, Codec, Declaration, Method, Service};
 use crate::settings::{Settings, path_matches};
 use crate::validate::{Mistake, call_type};
 
-/// The descriptors and generator settings with which services are read.
+/// The descriptors and generator settings needed to read services.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) pool: &'a DescriptorPool,
@@ -29,9 +29,10 @@ pub(crate) struct Report {
 }
 
 impl Context<'_> {
-    /// Reads a service, for which prost has chosen the Rust names and types. Returns `None` if it gets no gorums code.
+    /// Reads a service, using the Rust names and types that prost chose. Returns `None` if the service gets
+    /// no gorums code.
     ///
-    /// `is_imported` says that the file gets code only because another file imports it.
+    /// `is_imported` means that the file gets code only because another file imports it.
     pub(crate) fn read(
         &self,
         prost: &prost_build::Service,
@@ -46,12 +47,16 @@ impl Context<'_> {
             (false, false, true) => Origin::Matched,
             (false, true, _) => Origin::Imported { is_matched },
         };
+
         let mut own = Report { mistakes, warnings };
         let draft = roles.and_then(|roles| self.draft(prost, descriptor, roles, origin, &mut own));
-        // The user may be unable to change an imported file. If nothing asks for its service, the service is dropped silently.
+
+        // The user may be unable to edit an imported file, so silently drop an invalid service unless a
+        // setting matches it.
         if origin == (Origin::Imported { is_matched: false }) {
             return draft.filter(|_| own.mistakes.is_empty());
         }
+
         report.mistakes.extend(own.mistakes);
         report.warnings.extend(own.warnings);
         draft
@@ -92,10 +97,12 @@ impl Context<'_> {
             place: service_place(descriptor),
             methods: Vec::new(),
         };
+
         let methods = prost.methods.iter().zip(descriptor.methods()).zip(roles);
         let methods =
             methods.filter_map(|((prost, descriptor), role)| self.method(prost, &descriptor, role, report));
         let methods = methods.collect();
+
         if let Some(problem) = problem {
             let mistake = Mistake::of_service(&service, problem, rename_help(&service, "rename it"));
             if origin != Origin::Declared && chosen_name.is_none() {
@@ -107,10 +114,12 @@ impl Context<'_> {
             }
             return None;
         }
+
         Some(Draft { service, methods, declared_methods: prost.methods.len(), origin })
     }
 
-    /// Returns `None` if the method is left to gRPC, or has no name to continue checking with.
+    /// Reads a method. Returns `None` if it remains plain gRPC, or if it has no valid Rust name and cannot be
+    /// checked further.
     fn method(
         &self,
         prost: &prost_build::Method,
@@ -127,6 +136,7 @@ impl Context<'_> {
                 (resolve(chosen.get(..1)?), Some(candidates))
             }
         };
+
         let full_name = descriptor.full_name();
         let chosen_name = self.settings.method_names.get(full_name);
         let (ident, problem) = ident(chosen_name.unwrap_or(&prost.name));
@@ -148,9 +158,11 @@ impl Context<'_> {
             response: TokenStream::new(),
             place: method_place(descriptor),
         };
+
         for (problem, edit) in problems {
             report.mistakes.push(Mistake::of_method(&method, problem, call_type_help(descriptor, edit)));
         }
+
         if let Some(problem) = problem {
             let mistake = Mistake::of_method(&method, problem, &method.rename_help);
             if candidates.is_some() && chosen_name.is_none() {
@@ -163,8 +175,10 @@ impl Context<'_> {
             }
             return None;
         }
+
         method.request = type_of(&method, &prost.input_type, report);
         method.response = type_of(&method, &prost.output_type, report);
+
         let reply = descriptor.output();
         let name = reply.full_name();
         if call_type.is_one_way() && name != EMPTY {
@@ -174,14 +188,16 @@ impl Context<'_> {
                 format!("return `{EMPTY}`"),
             ));
         }
+
         Some(DraftMethod { method, candidates })
     }
 
-    /// The comments of an item as documentation, treated as prost treats those of messages.
+    /// Converts an item's comments to documentation lines, the same way prost does for messages.
     fn docs(&self, full_name: &str, comments: &Comments) -> Vec<String> {
         if any_matches(&self.settings.disable_comments, full_name) {
             return Vec::new();
         }
+
         let mut written = String::new();
         comments.append_with_indent(0, &mut written);
         let lines = written.lines().filter_map(|line| line.strip_prefix("///"));
@@ -189,11 +205,12 @@ impl Context<'_> {
     }
 }
 
-/// Completes the advice to change a method's options with the settings that need no edit of the file.
+/// Extends the advice to change a method's options by suggesting settings that work without editing the file.
 fn call_type_help(method: &MethodDescriptor, edit: &str) -> String {
     let (name, service) = (method.full_name(), method.parent_service().full_name());
     let is_fixed =
         options::overrides(method, CallType::Rpc) && options::overrides(method, CallType::QuorumCall);
+
     if is_fixed || method.is_client_streaming() {
         format!(
             "{edit}; if you cannot edit the file, set `grpc_service` to `{service}` to leave the service out"
@@ -226,8 +243,8 @@ fn deprecated(is_deprecated: bool) -> Option<TokenStream> {
     is_deprecated.then(|| quote!(#[deprecated]))
 }
 
-/// An identifier in prost's spelling, which has the keywords escaped; else what is wrong, and a
-/// stand-in.
+/// Parses an identifier from prost, which has already escaped any keyword. If it is invalid, returns a
+/// placeholder and a description of the problem.
 fn ident(name: &str) -> (Ident, Option<String>) {
     match syn::parse_str::<Ident>(name) {
         Ok(ident) => (ident, None),

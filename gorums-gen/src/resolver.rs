@@ -16,7 +16,8 @@ use crate::error::{Error, ErrorKind};
 use crate::json_names;
 use crate::utf8;
 
-/// The include path, with the embedded files in front of it and the well-known ones behind.
+/// Returns a resolver that searches the embedded files, then the include path, then Google's well-known
+/// files.
 pub(crate) fn resolver(includes: &[PathBuf]) -> impl FileResolver + 'static {
     let mut chain = ChainFileResolver::new();
     chain.add(Embedded);
@@ -28,28 +29,29 @@ pub(crate) fn resolver(includes: &[PathBuf]) -> impl FileResolver + 'static {
     chain
 }
 
-/// The embedded files. They come first: those of others, which may be in the include path, say the same in an
-/// edition.
+/// Resolves the embedded files. They take precedence over copies in the include path, which may define the
+/// same options in editions syntax.
 struct Embedded;
 
 impl FileResolver for Embedded {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match name {
             "gorums.proto" => File::from_source(name, PROTO),
-            // All features are taken out of the files that import it.
+            // An empty stub is enough, because lowering strips all features from the files that import it.
             GO_FEATURES_NAME => File::from_source(name, "package pb;"),
             _ => Err(protox::Error::file_not_found(name)),
         }
     }
 }
 
-/// The files that the include path lacks.
+/// Handles known files that are missing from the include path.
 struct Fallback;
 
 impl FileResolver for Fallback {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match name {
-            // These come with protoc, and have only features, like the file for Go.
+            // These files ship with protoc. Like `go_features.proto`, they only define features, so a stub is
+            // enough.
             "google/protobuf/cpp_features.proto" | "google/protobuf/java_features.proto" => {
                 File::from_source(name, "package pb;")
             }
@@ -62,10 +64,10 @@ impl FileResolver for Fallback {
     }
 }
 
-/// The name by which files import the features for Go.
+/// The import path of the file that defines Go's edition features.
 pub(crate) const GO_FEATURES_NAME: &str = "google/protobuf/go_features.proto";
 
-/// A folder of the include path, whose files may be of an edition.
+/// Resolves files in one include directory, with support for editions.
 struct Include {
     folder: PathBuf,
     resolver: IncludeFileResolver,
@@ -73,37 +75,43 @@ struct Include {
 
 impl FileResolver for Include {
     fn resolve_path(&self, path: &Path) -> Option<String> {
-        // The folder `.` would claim any relative path, even one that is meant relative to another include folder.
+        // Without this check, the `.` directory would claim every relative path, even one that is relative to
+        // another include directory.
         self.resolver.resolve_path(path).filter(|name| path.exists() || Path::new(name) != path)
     }
 
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
-        // The error is better told by whoever opens the file in earnest.
+        // If the file cannot be read, let protox's resolver try, because it reports a better error.
         let Ok(bytes) = fs::read(self.folder.join(name)) else { return self.resolver.open_file(name) };
         let source = decode(&bytes);
         if let Some(source) = as_proto3(&source) {
             return edition_file(name, &source);
         }
-        // Only from its own resolver does protox learn the path, with which it notices that one file hides another.
+
+        // Prefer protox's own resolver: only it records the file's path, which protox needs to detect
+        // shadowed files.
         let file = if source.as_bytes() == bytes {
             self.resolver.open_file(name)
         } else {
             File::from_source(name, &source)
         }?;
+
         let mut descriptor = file.file_descriptor_proto().transcode_to_dynamic();
         if json_names::make_unique(&mut descriptor) { to_file(&descriptor) } else { Ok(file) }
     }
 }
 
-/// The text of a file. Unlike protox, protoc skips a byte order mark, and takes any bytes in comments and strings.
+/// Decodes a file's text as protoc does. Unlike protox, protoc skips a byte order mark, and accepts any bytes
+/// in comments and strings.
 fn decode(bytes: &[u8]) -> String {
     utf8::escape_invalid(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
 }
 
 fn edition_file(name: &str, source: &str) -> Result<File, protox::Error> {
-    // The first form keeps the columns of the fields for error messages.
+    // Try the proto3 form first, because it preserves the fields' column numbers in error messages.
     let parsed = File::from_source(name, source).or_else(|_| File::from_source(name, &as_proto2(source)))?;
     let parsed = FileDescriptorProto::from(parsed);
+
     let mut file = parsed.transcode_to_dynamic();
     file.set_field_by_name("syntax", prost_reflect::Value::String("editions".to_owned()));
     editions::lower(&mut file).map_err(protox::Error::new)?;

@@ -1,4 +1,4 @@
-//! Reads and checks all services of a run.
+//! Reads and validates all services in a generator run.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -12,15 +12,16 @@ use crate::validate::{self, Mistake};
 /// The services that get gorums code.
 #[derive(Debug, Default)]
 pub(crate) struct Services {
-    /// Within a package, they are in the order of the files.
+    /// The validated services, in source order within each package.
     pub(crate) checked: Vec<Service>,
-    /// The full names of those that are ordinary gRPC services as well.
+    /// The full names of the services that are also plain gRPC services.
     pub(crate) mixed: HashSet<String>,
     pub(crate) warnings: Vec<String>,
 }
 
 impl Services {
-    /// Fails with all mistakes. `only_imported` are the files that get code only because others import them.
+    /// Reads and validates the services, and reports all mistakes in a single error. `only_imported` lists
+    /// the files that get code only because others import them.
     pub(crate) fn read(
         context: &Context<'_>,
         recorded: &[prost_build::Service],
@@ -29,7 +30,7 @@ impl Services {
         let mut report = Report::default();
         let mut packages: BTreeMap<&str, Vec<Draft>> = BTreeMap::new();
         for prost in recorded {
-            // prost read the same descriptors, so the service is there.
+            // prost read the same descriptors, so this lookup always succeeds.
             let Some(descriptor) = context.pool.get_service_by_name(&descriptor::full_name(prost)) else {
                 continue;
             };
@@ -37,32 +38,38 @@ impl Services {
             let draft = context.read(prost, &descriptor, is_imported, &mut report);
             packages.entry(&prost.package).or_default().extend(draft);
         }
+
         let mut services = Self::default();
         for (package, drafts) in packages {
             services.add_package(context, package, &drafts, &mut report);
         }
+
         if !report.mistakes.is_empty() {
             let mut texts: Vec<_> = report.mistakes.iter().map(Mistake::to_string).collect();
             texts.sort();
             return Err(Error::all(ErrorKind::Service, texts));
         }
+
         Ok(Self { warnings: one_per_place(&report.warnings), ..services })
     }
 
     fn add_package(&mut self, context: &Context<'_>, package: &str, drafts: &[Draft], report: &mut Report) {
         let (types, options) = (descriptor::types(context.pool, package), context.settings.options);
+
         let mut services = Vec::new();
         for (draft, Version { service, warnings }) in
             drafts.iter().zip(clashes::resolve(drafts, &types, options))
         {
             report.warnings.extend(warnings);
             let Some(service) = service else { continue };
+
             let full_name = service.full_name();
             if service.methods.len() < draft.declared_methods || context.settings.is_mixed(&full_name) {
                 self.mixed.insert(full_name);
             }
             services.push(service);
         }
+
         report.mistakes.extend(validate::package_with_help(
             &services,
             &types,

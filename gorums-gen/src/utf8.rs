@@ -1,4 +1,5 @@
-//! Comments that are not UTF-8. protoc accepts any bytes in a comment, but protox and prost do not.
+//! Handles comments that are not valid UTF-8. protoc accepts any bytes in a comment, but protox and prost do
+//! not.
 
 use std::fmt::Display;
 
@@ -9,7 +10,7 @@ use prost_types::FileDescriptorProto;
 
 use crate::error::{Error, ErrorKind};
 
-/// Replaces each byte that is not UTF-8 with an escape sequence, which means that same byte in a string literal.
+/// Replaces each invalid UTF-8 byte with the escape sequence that denotes it in a string literal.
 pub(crate) fn escape_invalid(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -19,14 +20,15 @@ pub(crate) fn escape_invalid(bytes: &[u8]) -> String {
     text
 }
 
-/// Decodes a `FileDescriptorProto` with its options. Bytes in comments that are not UTF-8 are escaped.
+/// Decodes a `FileDescriptorProto`, keeping its options and escaping invalid UTF-8 in comments.
 pub(crate) fn decode_file(encoded: &Bytes) -> Result<DynamicMessage, Error> {
     let decode = |bytes| DynamicMessage::decode(FileDescriptorProto::default().descriptor(), bytes);
     let decoded = decode(encoded.clone()).or_else(|_| decode(escape_comments(encoded)?));
     decoded.map_err(|error| Error::new(ErrorKind::Proto, invalid_file(encoded, &error)).with_source(error))
 }
 
-/// The error message for a `FileDescriptorProto` that cannot be decoded. In protoc's output, the cause is a string.
+/// Returns the error message for a `FileDescriptorProto` that cannot be decoded. If protoc produced the
+/// descriptor, the cause is a string that is not valid UTF-8.
 pub(crate) fn invalid_file(encoded: &Bytes, error: &dyn Display) -> String {
     let Ok(file) = RawFile::decode(encoded.clone()) else {
         return format!("the descriptors are not valid: {error}");
@@ -45,8 +47,10 @@ fn escape_comments(encoded: &Bytes) -> Result<Bytes, prost::DecodeError> {
             *comment = escape_invalid(comment).into_bytes();
         }
     }
+
     let mut escaped = file.encode_to_vec();
-    // To `google.protobuf.Empty`, every field is unknown, so it keeps the other fields as they are.
+    // Decoding as `google.protobuf.Empty` makes every field unknown, which preserves the other fields
+    // unchanged.
     let fields = DynamicMessage::decode(().descriptor(), encoded.clone())?;
     for field in fields.unknown_fields().filter(|field| field.number() != SOURCE_CODE_INFO) {
         field.encode(&mut escaped);
@@ -54,7 +58,7 @@ fn escape_comments(encoded: &Bytes) -> Result<Bytes, prost::DecodeError> {
     Ok(escaped.into())
 }
 
-/// The number of the field `FileDescriptorProto.source_code_info`.
+/// The field number of `FileDescriptorProto.source_code_info`.
 const SOURCE_CODE_INFO: u32 = 9;
 
 /// The name and the comments of a `FileDescriptorProto`, as bytes.

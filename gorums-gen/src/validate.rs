@@ -48,12 +48,12 @@ impl Mistake {
 
 #[cfg(feature = "protobuf")]
 impl Mistake {
-    /// A mistake at a place in a `.proto` file.
+    /// Creates a diagnostic for a location in a `.proto` file.
     pub(crate) fn at(place: String, problem: String, help: String) -> Self {
         Self { place, span: Span::call_site(), problem, help }
     }
 
-    /// A warning at `place`, which gives this mistake as the reason for an outcome.
+    /// Converts this mistake into a warning at `place`, which gives the mistake as the reason for `outcome`.
     pub(crate) fn explaining(self, place: &str, outcome: &str) -> Self {
         Self::at(place.to_owned(), format!("{outcome}, because {}", self.problem), self.help)
     }
@@ -71,7 +71,7 @@ pub fn package(services: &[Service], types: &BTreeMap<String, String>, options: 
     package_with_help(services, types, options, |_, help| help.to_owned())
 }
 
-/// Like [`package`]. `rename_help` completes the advice to rename a service with what the front end offers instead.
+/// Like [`package`], but `rename_help` lets the front end suggest alternatives to renaming a service.
 pub(crate) fn package_with_help(
     services: &[Service],
     types: &BTreeMap<String, String>,
@@ -87,7 +87,7 @@ pub(crate) fn package_with_help(
     mistakes
 }
 
-/// The mistakes in the names of a service's methods.
+/// Checks the names of a service's methods.
 pub(crate) fn methods(service: &Service) -> Vec<Mistake> {
     let mut mistakes: Vec<_> = service.methods.iter().filter_map(reserved_name).collect();
     method_clashes(service, &mut mistakes);
@@ -101,14 +101,14 @@ pub(crate) fn reserved_name(method: &Method) -> Option<Mistake> {
     Some(Mistake::of_method(method, problem, &method.rename_help))
 }
 
-/// The mistake of a method whose constant has the same name as that of `first`.
+/// Returns the diagnostic for a method whose constant has the same name as the constant for `first`.
 pub(crate) fn same_name(first: &Method, method: &Method) -> Mistake {
     let (one, other, constant) = (&first.written_name, &method.written_name, method.const_ident());
     let problem = format!("`{one}` and `{other}` would both become `{constant}` in Rust");
     Mistake::of_method(method, problem, &method.rename_help)
 }
 
-/// Two methods of a service that become one in Rust or on the wire.
+/// Reports methods that would have the same name in Rust or on the wire.
 fn method_clashes(service: &Service, mistakes: &mut Vec<Mistake>) {
     let mut by_constant: HashMap<String, &Method> = HashMap::new();
     let mut by_wire_name: HashMap<&str, &Method> = HashMap::new();

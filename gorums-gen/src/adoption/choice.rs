@@ -25,7 +25,7 @@ pub(super) struct Skip<'a> {
     pub(super) reason: Reason,
 }
 
-/// Why a setting cannot apply. It is displayed as the end of "a method with ..".
+/// The reason a setting cannot apply. Its `Display` output completes the phrase "a method with ..".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
     Bidirectional,
@@ -35,19 +35,21 @@ pub(super) enum Reason {
 }
 
 impl<'a> Choice<'a> {
-    /// Ignores the paths that are broader than `broadest`.
+    /// Matches the settings against `method`, ignoring paths that are broader than `broadest`.
     pub(super) fn new(settings: &'a Settings, method: &MethodDescriptor, broadest: Scope) -> Self {
         let mut choice = Self::default();
         for (setting, scope) in settings.call_types_of(method) {
             if scope < broadest || options::overrides(method, setting.call_type) {
                 continue;
             }
+
             let Some(reason) = reason_to_skip(method, setting.call_type, scope) else {
                 choice.call_type = Some(setting.call_type);
                 break;
             };
             choice.skip.get_or_insert(Skip { setting, scope, reason });
         }
+
         choice
     }
 }
@@ -56,6 +58,7 @@ fn reason_to_skip(method: &MethodDescriptor, call_type: CallType, scope: Scope) 
     // Like the option, `multicast` can turn each message of a request stream into a call. That changes the method for gRPC
     // clients, so the path has to name the method.
     let splits_stream = call_type == CallType::Multicast && scope == Scope::Method;
+
     match (method.is_client_streaming(), method.is_server_streaming()) {
         (true, true) => Some(Reason::Bidirectional),
         _ if !call_type.is_one_way() => None,

@@ -62,6 +62,7 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = env::args_os().skip(1).collect();
     let arguments: Vec<_> = arguments.iter().map(|argument| argument.to_string_lossy()).collect();
     let arguments: Vec<_> = arguments.iter().map(AsRef::as_ref).collect();
+
     let result = match arguments.as_slice() {
         [] if io::stdin().is_terminal() => Ok(usage("this is a plugin of protoc")),
         [] => answer(),
@@ -71,6 +72,7 @@ fn main() -> ExitCode {
         ["--help" | "-h"] => print(HELP.as_bytes()),
         [argument, ..] => Ok(usage(&format!("`{argument}` is not an option"))),
     };
+
     match result {
         Ok(code) => code,
         Err(error) => {
@@ -82,12 +84,15 @@ fn main() -> ExitCode {
 
 const VERSION: &str = concat!("protoc-gen-gorums ", env!("CARGO_PKG_VERSION"), "\n");
 
-/// Bytes in, one call, bytes out. Mistakes are in the answer, so this succeeds all the same.
+/// Runs the plugin on stdin and stdout. Generation errors are reported in the response, so the process still
+/// exits successfully.
 fn answer() -> io::Result<ExitCode> {
-    // What prost panics about is in the answer as well.
+    // Silence the panic hook, because prost's panics are also reported in the response.
     panic::set_hook(Box::new(|_| {}));
+
     let mut request = Vec::new();
     io::stdin().lock().read_to_end(&mut request)?;
+
     let output = plugin::run(&request);
     for warning in &output.warnings {
         complain(&format!("warning: {warning}"));

@@ -1,4 +1,4 @@
-//! The settings of a [`Builder`] that take the place of method options.
+//! The [`Builder`] settings that can be used instead of method options.
 
 use super::Builder;
 use crate::model::CallType;

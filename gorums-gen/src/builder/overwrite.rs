@@ -1,4 +1,5 @@
-//! Warns if a build script replaces code that it has generated a moment ago, with tonic or in another call of gorums.
+//! Warns if a build script overwrites code that it just generated, either with tonic or in an earlier gorums
+//! call.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,11 +11,11 @@ use prost_build::Module;
 use crate::generate::Descriptors;
 
 thread_local! {
-    /// The files of the earlier calls in this build script.
+    /// The files written by earlier calls in this build script.
     static WRITTEN: RefCell<BTreeSet<PathBuf>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// The files that a call is about to write, each with its present text.
+/// The files that a call is about to write, with their current contents.
 #[derive(Debug)]
 pub(super) struct EarlierFiles(BTreeMap<PathBuf, String>);
 
@@ -25,17 +26,19 @@ impl EarlierFiles {
         Self(paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap_or_default())).collect())
     }
 
-    /// Notes that the files have been written, and returns a warning for each that has lost items.
+    /// Records that the files were written, and returns a warning for each file that lost items.
     pub(super) fn record_overwrite(self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (path, before) in self.0 {
             let is_second_call = WRITTEN.with_borrow_mut(|written| !written.insert(path.clone()));
             let after = fs::read_to_string(&path).unwrap_or_default();
             let mut lost: Vec<_> = items(&before).difference(&items(&after)).copied().collect();
+
             let (source, remedy) = if is_second_call {
                 ("an earlier call of gorums_gen", "pass all files of the package to one call")
             } else if is_from_tonic(&before) {
-                // Other items may be left from an earlier build, before the user removed them from the `.proto` file.
+                // Other items may be left over from an earlier build, if the user has since removed them from
+                // the `.proto` file.
                 lost.retain(|item| item.ends_with("_server") || item.ends_with("_client"));
                 (
                     "tonic",
@@ -45,6 +48,7 @@ impl EarlierFiles {
             } else {
                 continue;
             };
+
             if !lost.is_empty() {
                 warnings.push(format!(
                     "{}: this call has overwritten code from {source}: `{}`; {remedy}, or give each call its own `out_dir`",
@@ -57,12 +61,13 @@ impl EarlierFiles {
     }
 }
 
-/// Whether tonic wrote the file by itself. With gorums services in it, it is the output of an earlier build.
+/// Returns whether tonic alone generated this code. Code that also contains gorums services comes from an
+/// earlier build.
 fn is_from_tonic(code: &str) -> bool {
     code.contains("tonic::codegen") && !code.contains("::codegen::CallType::")
 }
 
-/// The names of the items at the top level of formatted code.
+/// Returns the names of the top-level items in formatted code.
 fn items(code: &str) -> BTreeSet<&str> {
     let declarations = code.lines().filter_map(|line| {
         ["pub mod ", "pub struct ", "pub enum ", "pub trait "]

@@ -1,4 +1,4 @@
-//! The settings of a [`Builder`]. Those about messages go on to prost.
+//! The [`Builder`] settings. Message settings are forwarded to prost.
 
 use std::path::{Path, PathBuf};
 
@@ -238,13 +238,13 @@ impl Builder {
         self
     }
 
-    /// Remembers a path for the warning that it matches nothing. prost itself does not say so.
+    /// Records a path so that we can warn if it matches nothing, which prost does not do.
     fn record_path(mut self, setting: &'static str, subject: Subject, path: &str) -> Self {
         self.settings.message_paths.push((setting, subject, path.to_owned()));
         self
     }
 
-    /// Remembers a change of prost's configuration.
+    /// Queues a change to prost's configuration.
     pub(super) fn set(mut self, setter: impl FnOnce(&mut Config) -> &mut Config + 'static) -> Self {
         self.setters.push(Box::new(|config| {
             setter(config);

@@ -1,12 +1,12 @@
-//! The options of a method in a `.proto` file.
+//! Reads method options from a `.proto` file.
 //!
-//! prost-types drops the options that it does not know, and with them the call types. prost-reflect keeps them.
+//! prost-types drops unknown options, including the call types, so this module uses prost-reflect.
 
 use prost_reflect::{MethodDescriptor, ServiceDescriptor};
 
 use crate::model::CallType;
 
-/// An option of `gorums.proto`, with its field number.
+/// The name and field number of an option in `gorums.proto`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MethodOption(&'static str, u32);
 
@@ -35,7 +35,7 @@ impl MethodOption {
     }
 }
 
-/// Whether a method has an option of `gorums.proto`.
+/// Returns whether a method has any `gorums.proto` option.
 pub(crate) fn is_marked(method: &MethodDescriptor) -> bool {
     method.options().extensions().any(|(extension, _)| extension.full_name().starts_with("gorums."))
 }
@@ -44,13 +44,14 @@ pub(crate) fn has_marked_method(service: &ServiceDescriptor) -> bool {
     service.methods().any(|method| is_marked(&method))
 }
 
-/// The call types that the options choose. More than one is a mistake.
+/// Returns the call types that the method's options select. A valid method has at most one.
 pub(crate) fn call_types(method: &MethodDescriptor) -> Vec<CallType> {
     let chosen = CALL_TYPES.into_iter().filter(|(option, _)| option.is_set(method));
     chosen.map(|(_, call_type)| call_type).collect()
 }
 
-/// Whether the options win over a setting for this call type: they choose a call type, or set this one to `false`.
+/// Returns whether the method's options override a setting for `call_type`, either by selecting a call type
+/// or by setting this one to `false`.
 pub(crate) fn overrides(method: &MethodDescriptor, call_type: CallType) -> bool {
     REMOTECALL.is_set(method)
         || CALL_TYPES
@@ -58,7 +59,7 @@ pub(crate) fn overrides(method: &MethodDescriptor, call_type: CallType) -> bool 
             .any(|(option, other)| option.value(method).is_some_and(|is_set| is_set || other == call_type))
 }
 
-/// Whether `idempotency_level` marks the method as idempotent, or `None` if that option is not set.
+/// Returns whether `idempotency_level` marks the method as idempotent, or `None` if the option is not set.
 pub(crate) fn is_idempotent(options: &prost_types::MethodOptions) -> Option<bool> {
     use prost_types::method_options::IdempotencyLevel;
     options.idempotency_level.map(|_| match options.idempotency_level() {

@@ -1,29 +1,33 @@
-//! Rewrites the source of an edition for the parser of protox. Lines stay where they are.
+//! Rewrites the source of an editions file so that protox can parse it. Line numbers are preserved.
 
-/// The source of a file of an edition with `syntax = "proto3"` in place of it: protox does not
-/// know editions, but their grammar is nearly that of proto3.
+/// Replaces a file's `edition` statement with `syntax = "proto3"`, or returns `None` if it declares no
+/// supported edition.
+///
+/// protox does not support editions, but their grammar is almost the same as proto3's.
 pub(crate) fn as_proto3(source: &str) -> Option<String> {
     let start = first_statement(source);
     let (statement, rest) = source.get(start..)?.split_once(';')?;
     let (keyword, value) = statement.split_once('=')?;
     let edition = value.trim().trim_matches(['"', '\'']);
+
     let known = keyword.trim() == "edition" && matches!(edition, "2023" | "2024");
     known.then(|| {
-        // A statement over many lines keeps them, so that messages name the right ones.
+        // Keep the statement's line breaks, so that error messages report the right lines.
         let lines = "\n".repeat(statement.matches('\n').count());
         format!("{}syntax = \"proto3\"{lines};{rest}", &source[..start])
     })
 }
 
-/// The output of [`as_proto3`] in the grammar of proto2, for files with default values, reserved names without quotes,
-/// `import option`, `export` or `local`.
+/// Converts the output of [`as_proto3`] to proto2 grammar. This is needed for files with default values,
+/// unquoted reserved names, `import option`, `export` or `local`.
 pub(crate) fn as_proto2(source: &str) -> String {
     let (gaps, tokens): (Vec<_>, Vec<_>) = tokens(source).unzip();
     let mut output = String::new();
-    // For each open brace: whether its fields need a label.
+    // One entry per open brace, which says whether the fields in that scope need a label.
     let mut scopes = Vec::new();
-    // Where the statement starts, and how deep within its options the token is.
+    // The index of the current statement's first token.
     let (mut start, mut brackets) = (0, 0);
+
     for (at, (gap, &token)) in gaps.iter().zip(&tokens).enumerate() {
         output.push_str(gap);
         let has_labels = scopes.last() == Some(&true);
@@ -37,6 +41,7 @@ pub(crate) fn as_proto2(source: &str) -> String {
             (0, statement) if has_labels && lacks_label(statement) => output.extend(["optional ", token]),
             _ => output.push_str(token),
         }
+
         match token {
             "[" => brackets += 1,
             "]" => brackets -= 1,
@@ -50,6 +55,7 @@ pub(crate) fn as_proto2(source: &str) -> String {
             start = at + 1;
         }
     }
+
     output
 }
 
@@ -57,20 +63,22 @@ fn is_name(token: &str) -> bool {
     token.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_' || c == '.')
 }
 
-/// Whether a statement in a message is a field for which proto2 demands a label.
+/// Returns whether a statement in a message is a field that would need a label in proto2.
 fn lacks_label(statement: &[&str]) -> bool {
     const KEYWORDS: [&str; 8] =
         ["enum", "extend", "extensions", "message", "oneof", "option", "repeated", "reserved"];
     matches!(statement, [first, second, ..] if is_name(first) && !KEYWORDS.contains(first) && *second != "<")
 }
 
-/// The words, strings and marks, each with the white space and comments before it.
+/// Splits the source into words, strings and punctuation, each paired with the whitespace and comments that
+/// precede it.
 fn tokens(mut source: &str) -> impl Iterator<Item = (&str, &str)> {
     std::iter::from_fn(move || {
         let (gap, rest) = source.split_at(first_statement(source));
         let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '.';
         let end = match rest.chars().next()? {
             quote @ ('"' | '\'') => {
+                // Starting as escaped skips the opening quote.
                 let mut is_escaped = true;
                 let closes = |c| {
                     let closes = c == quote && !is_escaped;
@@ -82,13 +90,14 @@ fn tokens(mut source: &str) -> impl Iterator<Item = (&str, &str)> {
             first if is_word(first) => rest.find(|c| !is_word(c)),
             mark => Some(mark.len_utf8()),
         };
+
         let token;
         (token, source) = rest.split_at(end.unwrap_or(rest.len()));
         Some((gap, token))
     })
 }
 
-/// Where white space and comments end.
+/// Returns the offset just past any leading whitespace and comments.
 fn first_statement(source: &str) -> usize {
     let mut rest = source;
     loop {

@@ -33,12 +33,14 @@ impl<'a> Bindings<'a> {
         Self { declaration, types }
     }
 
-    /// Whether the user chose the argument names. In a `.proto` service, every argument is called `request`.
+    /// Returns whether the user chose the argument names. In a `.proto` service, every argument is called
+    /// `request`.
     pub(super) fn has_user_names(&self) -> bool {
         !self.declaration.signatures.is_empty()
     }
 
-    /// The method's signature, for a function with a body. Pass that function's `impl` to [`enclose`](Self::enclose).
+    /// Returns the method's signature for use in a function with a body. Pass that function's `impl` to
+    /// [`enclose`](Self::enclose).
     pub(super) fn signature(&self, method: &Method) -> Signature {
         let mut signature = self.declaration.signature(method);
         if self.has_user_names() {
@@ -49,7 +51,7 @@ impl<'a> Bindings<'a> {
         signature
     }
 
-    /// Puts `impl` blocks into a scope in which no item of the user's has the name of an argument.
+    /// Wraps `impl` blocks in a scope that hides any user item with the same name as an argument.
     pub(super) fn enclose(&self, implementations: TokenStream) -> TokenStream {
         if !self.has_user_names() {
             return implementations;
@@ -61,7 +63,8 @@ impl<'a> Bindings<'a> {
             let mut function = self.bound_name(name);
             // With the user's span, lints and editors would treat the function as the user's code.
             function.set_span(Span::call_site());
-            // That span has this crate's edition, which reserves a name that older editions allow.
+            // The call-site span uses this crate's edition, in which `gen` is reserved, although older
+            // editions allow it.
             if function == "gen" {
                 function = Ident::new_raw("gen", Span::call_site());
             }
@@ -69,7 +72,8 @@ impl<'a> Bindings<'a> {
         }
         let functions = functions.values();
 
-        // The first lint rejects a binding that has the name of a variant of its own type.
+        // `bindings_with_variant_name` would reject an argument that is named after a variant of its own
+        // type.
         quote! {
             #[allow(bindings_with_variant_name, dead_code, clippy::all, clippy::pedantic)]
             const _: () = {
@@ -85,7 +89,7 @@ impl<'a> Bindings<'a> {
     }
 }
 
-/// Whether the tokens contain this name, or a macro call, which could expand to it.
+/// Returns whether the tokens contain `name`, or a macro call that could expand to it.
 fn may_mention(tokens: TokenStream, name: &str) -> bool {
     tokens.into_iter().any(|token| match token {
         TokenTree::Group(group) => may_mention(group.stream(), name),

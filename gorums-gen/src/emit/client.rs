@@ -1,4 +1,4 @@
-//! The client side: two traits whose methods appear on configurations and on nodes.
+//! Generates the client side: two traits that add the service's methods to configurations and to nodes.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -27,12 +27,14 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
     let ident = service.client_ident(target);
     let target_trait = target_trait(service, target);
 
-    // Whether the quorum was chosen on the configuration. The name must not hide that of a message.
+    // This type parameter tracks whether the configuration already has a quorum. Its name must not shadow a
+    // message.
     let quorum = (target == Target::Configuration).then(|| quote!(__Quorum));
     let declared = quorum.as_ref().map(|quorum| quote!(<#quorum = #runtime::codegen::Undecided>));
     let passed = quorum.as_ref().map(|quorum| quote!(<#quorum>));
 
-    // A trait cannot be declared in the scope that protects the user's names, so its bodies move to the blanket `impl`.
+    // The trait cannot be declared inside the scope that `enclose` creates, so its method bodies move to the
+    // blanket `impl`.
     let bindings = Bindings::new(service, declaration);
     let mut in_trait = TokenStream::new();
     let mut in_impl = TokenStream::new();
@@ -50,7 +52,7 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
         }
     }
 
-    // The methods in the `impl` may mention a `T` of the user's.
+    // Avoid `T` if the `impl` has methods, because they may refer to a user type with that name.
     let receiver = if in_impl.is_empty() { quote!(T) } else { quote!(__Target) };
     let implementation = bindings.enclose(quote! {
         #allow
@@ -71,7 +73,7 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
     }
 }
 
-/// A method with its body, which only describes the call. The runtime type that it returns makes the call.
+/// Generates a method with its body. The body only describes the call; the returned runtime type performs it.
 fn definition(
     service: &Service,
     declaration: &Declaration,
@@ -87,9 +89,10 @@ fn definition(
     quote!(#head { #target_trait::#function(self, &#constant, #request) })
 }
 
-/// A method without its body.
+/// Generates a method's signature, without a body.
 ///
-/// Type parameters go on the method and not on its trait, so that a call has to name only those that its messages need.
+/// Type parameters go on the method instead of the trait, so that a caller only has to name those that the
+/// method's messages use.
 fn head(service: &Service, method: &Method, signature: &Signature, target: Target) -> TokenStream {
     let runtime = &service.runtime;
     let ident = &method.ident;
@@ -107,7 +110,7 @@ fn head(service: &Service, method: &Method, signature: &Signature, target: Targe
     quote!(fn #ident #generics(&self #(, #parameters)*) -> #runtime::codegen::#call #where_clause)
 }
 
-/// The runtime function that describes a call, and the type that it returns.
+/// Returns the runtime function that describes a call, and that function's return type.
 fn runtime_call(method: &Method, target: Target) -> (TokenStream, TokenStream) {
     let Method { request, response, .. } = method;
     match (method.call_type, target) {
@@ -135,6 +138,7 @@ fn target_trait(service: &Service, target: Target) -> TokenStream {
     }
 }
 
+/// Returns the generated documentation line for a client method.
 fn what_it_does(service: &Service, method: &Method, target: Target) -> String {
     let name = service.wire_name(method);
     match (method.call_type, target) {

@@ -1,4 +1,4 @@
-//! A method of the service's trait: its declaration, and the calls between it and the runtime.
+//! Generates the methods of the service trait, and the glue code that connects them to the runtime.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
@@ -6,25 +6,29 @@ use quote::quote;
 use super::docs_or;
 use crate::model::{Method, Service, Signature};
 
-/// The method in the trait. An implementation writes it as an `async fn`.
+/// Generates the method's declaration in the trait. Implementations write it as an `async fn`.
 pub(super) fn declaration(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
     let Method { ident, deprecated, .. } = method;
     let docs = docs_or(
         &method.docs,
         &format!(" Handles `{}`, {}.", service.wire_name(method), method.call_type.with_article()),
     );
+
     if let Some((parameters, block)) = &signature.default {
         let future = future(service, method, signature);
         return quote!(#docs #deprecated fn #ident(#parameters) -> #future { async move #block });
     }
+
     let head = head(service, method, signature);
     quote!(#docs #deprecated #head;)
 }
 
-/// The method without a body. Its parameters are [`context`], the arguments, and [`updates`].
+/// Generates the method's signature, without a body. Its parameters are [`context`], the arguments, and
+/// [`updates`].
 pub(super) fn head(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
     let Service { runtime, .. } = service;
     let Method { ident, response, .. } = method;
+
     let (context, updates) = (context(), updates());
     let context = signature.has_context.then(|| quote!(, #context: &#runtime::codegen::ServerContext));
     let arguments = signature.arguments.iter().map(|(name, ty)| {
@@ -36,11 +40,12 @@ pub(super) fn head(service: &Service, method: &Method, signature: &Signature) ->
     });
     let updates =
         method.call_type.is_streaming().then(|| quote!(, #updates: #runtime::codegen::Updates<#response>));
+
     let future = future(service, method, signature);
     quote!(fn #ident(&self #context #(, #arguments)* #updates) -> #future)
 }
 
-/// The closure with which the runtime calls the method of `implementation`.
+/// Generates the closure through which the runtime calls the method on `implementation`.
 pub(super) fn closure(
     service: &Service,
     method: &Method,
@@ -52,29 +57,35 @@ pub(super) fn closure(
     let inner = Ident::new("inner", Span::mixed_site());
     let updates = method.call_type.is_streaming().then(updates).map(|updates| quote!(, #updates));
     let passed = signature.has_context.then(|| quote!(, &#context));
-    // The request keeps its turn for as long as its context lives.
+
+    // A request holds its turn until its context is dropped, so keep the context alive even if the handler
+    // does not take it.
     let turn = Ident::new("_turn", Span::mixed_site());
     let kept = (!signature.has_context).then(|| quote!(let #turn = #context;));
+
     let arguments = signature.arguments.iter().map(|(name, _)| name);
     let mut call = quote!(#implementation::#ident(&#inner #passed #(, #arguments)* #updates).await);
     if let Some(conversion) = conversion(service, method, signature) {
         call = quote!(#conversion::into_sent(#call));
     }
+
     quote!(|#inner, #context, #request #updates| async move { #kept #call })
 }
 
-/// What converts between the method's own return type and a result with a status, if it has such a type.
+/// Returns the `HandlerResult` path that converts the method's custom return type to and from a `Status`
+/// result, if it has such a type.
 pub(super) fn conversion(service: &Service, method: &Method, signature: &Signature) -> Option<TokenStream> {
     let (runtime, output, reply) = (&service.runtime, signature.output.as_ref()?, reply(method));
     Some(quote!(<#output as #runtime::codegen::HandlerResult<#reply>>))
 }
 
-/// The name of the context. Its span keeps it apart from an argument with the same name.
+/// Returns the name of the context parameter. Its hygienic span prevents a clash with an argument of the same
+/// name.
 pub(super) fn context() -> Ident {
     Ident::new("ctx", Span::mixed_site())
 }
 
-/// The name of the sender of replies, with the same kind of span.
+/// Returns the name of the parameter that sends streaming replies. It is hygienic, like [`context`].
 pub(super) fn updates() -> Ident {
     Ident::new("updates", Span::mixed_site())
 }
@@ -89,7 +100,7 @@ fn future(service: &Service, method: &Method, signature: &Signature) -> TokenStr
     quote!(impl ::core::future::Future<Output = #output> + ::core::marker::Send)
 }
 
-/// What a handler returns in `Ok`.
+/// Returns the `Ok` type of the handler's result.
 fn reply(method: &Method) -> TokenStream {
     if method.call_type.is_streaming() { quote!(()) } else { method.response.clone() }
 }

@@ -1,4 +1,4 @@
-//! The constants: each method's name on the wire, its types and its call type.
+//! Generates the constants that describe each method: its wire name, message types and call type.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
@@ -11,6 +11,7 @@ pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codec
     let docs = docs(&[format!(" Wire names and call types for the `{}` service.", service.full_name())]);
     let allow = allow_lints(service);
     let ident = service.methods_ident();
+
     let constant = |method| constant(service, declaration, method, codecs);
     let (fields, implementations) = if let Some(marker) = declaration.generics.marker() {
         let names = declaration.generics.names();
@@ -25,6 +26,7 @@ pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codec
         let constants = service.methods.iter().map(constant);
         (None, quote!(#allow impl #ident { #(#constants)* }))
     };
+
     quote! {
         #docs
         #deprecated
@@ -36,18 +38,20 @@ pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codec
     }
 }
 
-/// The path of a method's constant: `StorageMethods::READ`.
+/// Returns the path of a method's constant, such as `StorageMethods::READ`.
 pub(super) fn path(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
     let (owner, constant) = (owner(service, declaration, method), method.const_ident());
     quote!(#owner::#constant)
 }
 
-/// The type that has a method's constant. The type parameters that the method does not need are `()`.
+/// Returns the type that defines a method's constant. Type parameters that the method does not use are set to
+/// `()`.
 fn owner(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
     let (ident, names) = (service.methods_ident(), declaration.generics.names());
     if names.is_empty() {
         return quote!(#ident);
     }
+
     let own = declaration.signature(method).generics;
     let types = names.iter().map(|name| if own.names().contains(name) { quote!(#name) } else { quote!(()) });
     quote!(#ident::<#(#types),*>)
@@ -60,22 +64,26 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
     let docs = docs(&[format!(" `{wire_name}`, {}.", method.call_type.with_article())]);
     let ident = method.const_ident();
     let reply = if method.call_type.is_one_way() { quote!(()) } else { quote!(#response) };
-    // The runtime has one kind of stream, whatever the number of nodes.
+
+    // The runtime uses one streaming call type, regardless of the number of nodes.
     let call_type =
         if method.call_type.is_streaming() { CallType::StreamingQuorumCall } else { method.call_type };
     let call_type = Ident::new(&format!("{call_type:?}"), Span::call_site());
+
     let custom = codecs.get(&wire_name);
     // A one-way method sends no reply, so its codec need not support `()`.
     let reply_codec = custom.filter(|_| !method.call_type.is_one_way());
     let has_several = declaration.signature(method).arguments.len() > 1;
     let request_codec = if has_several { arguments_codec } else { codec };
     let codecs = [request_codec(service, custom, request), codec(service, reply_codec, &reply)];
+
     let is_upload = method.call_type.is_upload();
     let facts = if is_upload { quote!(UploadMethod) } else { quote!(Method) };
-    // A stream can be read only once, so an upload is never sent again.
+    // A stream can be read only once, so an upload is never resent.
     let idempotent = (method.idempotent && !is_upload).then(|| quote!(.idempotent()));
     let concurrent = method.concurrent.then(|| quote!(.concurrent()));
     let parallel = declaration.parallel.contains(&method.proto_name).then(|| quote!(.parallel()));
+
     quote! {
         #docs
         #deprecated
@@ -91,13 +99,15 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
     }
 }
 
-/// The codec of a message, at the place of its type, where the compiler then says what is missing of it.
+/// Generates the codec for a message. The code has the span of the message type, so that the compiler reports
+/// missing traits there.
 fn codec(service: &Service, custom: Option<&TokenStream>, message: &TokenStream) -> TokenStream {
     let Service { runtime, codec, .. } = service;
     let codec = match codec {
         Codec::Prost => quote!(prost),
         Codec::Postcard => quote!(postcard),
     };
+
     let place = place(message);
     if let Some(custom) = custom {
         return quote_spanned!(place=> #runtime::codegen::custom::<#custom, #message>());
@@ -105,7 +115,7 @@ fn codec(service: &Service, custom: Option<&TokenStream>, message: &TokenStream)
     quote_spanned!(place=> #runtime::codegen::#codec::<#message>())
 }
 
-/// The codec of the tuple of several arguments.
+/// Generates the codec for the argument tuple of a method with several arguments.
 fn arguments_codec(service: &Service, custom: Option<&TokenStream>, tuple: &TokenStream) -> TokenStream {
     let (runtime, place) = (&service.runtime, place(tuple));
     match (custom, service.codec) {
@@ -117,7 +127,7 @@ fn arguments_codec(service: &Service, custom: Option<&TokenStream>, tuple: &Toke
     }
 }
 
-/// Where the user has written a type.
+/// Returns a span that points to where the user wrote the type.
 fn place(ty: &TokenStream) -> Span {
     let first = ty.clone().into_iter().next();
     first.map_or_else(Span::call_site, |first| first.span()).resolved_at(Span::mixed_site())

@@ -1,4 +1,5 @@
-//! A fake node, for unit tests of protocols: a field for each method, which is told what to answer.
+//! Generates a mock node for unit tests of protocols. The mock has one field per method, through which a test
+//! sets the replies.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -7,7 +8,7 @@ use super::bindings::Bindings;
 use super::{Options, allow_lints, docs, handler, methods, server};
 use crate::model::{CallType, Declaration, Method, Service, Signature};
 
-/// All of it is compiled only if this condition holds.
+/// Generates the mock's items, all of which are gated on `#[cfg(condition)]`.
 pub(super) fn items(
     service: &Service,
     declaration: &Declaration,
@@ -15,14 +16,16 @@ pub(super) fn items(
     condition: &TokenStream,
 ) -> TokenStream {
     let structure = structure(service, declaration, condition);
+
     let (generics, mock) = (declaration.generics.list(), mock_type(service, declaration));
     let register = |Method { ident, .. }: &Method| quote!(self.#ident.register(methods););
     let registration = server::registration(service, &quote!(#generics), &mock, register);
+
     let implementation = options.server.then(|| implementation(service, declaration, condition));
     quote!(#structure #[cfg(#condition)] #registration #implementation)
 }
 
-/// The type of the mock, followed by its `where` clause.
+/// Returns the mock's type, followed by its `where` clause.
 fn mock_type(service: &Service, declaration: &Declaration) -> TokenStream {
     let ident = service.mock_ident();
     let (generics, where_clause) = (declaration.generics.list(), declaration.generics.where_clause());
@@ -38,11 +41,14 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
         format!(" `{ident}::nodes(3)` starts three of them on an in-memory network."),
     ]);
     let allow = allow_lints(service);
+
     let fields = service.methods.iter().map(|method| field(service, method));
     let (generics, mock) = (declaration.generics.list(), mock_type(service, declaration));
     let marker_field = declaration.generics.marker().map(|marker| quote!(__types: #marker,));
     let marker = marker_field.as_ref().map(|_| quote!(__types: ::core::marker::PhantomData,));
-    // A derived `Clone` would ask it of every type parameter.
+
+    // Deriving `Clone` would require every type parameter to be `Clone`, so generic mocks implement it by
+    // hand.
     let derived = if generics.is_none() { quote!(Clone, Debug) } else { quote!(Debug) };
     let clone = generics.as_ref().map(|_| {
         let names = service.methods.iter().map(|method| &method.ident);
@@ -56,6 +62,7 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
             }
         }
     });
+
     let new = service.methods.iter().map(|method| {
         let (ident, fake) = (&method.ident, fake(method.call_type));
         let constant = methods::path(service, declaration, method);
@@ -64,6 +71,7 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
         let printer = quote!(#runtime::codegen::Show::<#request>::NEW.printer());
         quote!(#ident: #runtime::codegen::#fake::#new(&#constant, #printer))
     });
+
     quote! {
         #[cfg(#condition)]
         #docs
@@ -115,13 +123,13 @@ fn field(service: &Service, method: &Method) -> TokenStream {
     }
 }
 
-/// What the mock records of one call.
+/// Returns the type that the mock records for each call.
 fn recorded(method: &Method) -> TokenStream {
     let request = &method.request;
     if method.call_type.is_upload() { quote!(::std::vec::Vec<#request>) } else { request.clone() }
 }
 
-/// What fakes methods of a call type.
+/// Returns the runtime type that mocks methods of this call type.
 fn fake(call_type: CallType) -> TokenStream {
     match call_type {
         CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => {
@@ -132,12 +140,14 @@ fn fake(call_type: CallType) -> TokenStream {
     }
 }
 
-/// The mock as what a server implements, for code that takes that.
+/// Implements the service trait for the mock, so that it can stand in for a real implementation.
 fn implementation(service: &Service, declaration: &Declaration, condition: &TokenStream) -> TokenStream {
     let (ident, mock) = (&service.ident, service.mock_ident());
     let allow = allow_lints(service);
+
     let Declaration { generics, supertraits, .. } = declaration;
-    // With `for<..>`, a mock that lacks a supertrait is no error: it only does not implement the service's trait.
+    // `for<..>` defers the check, so a mock that lacks a supertrait still compiles; it just does not
+    // implement the service trait.
     let mut generics = generics.clone();
     generics.predicates.extend(supertraits.iter().map(|bound| quote!(for<'__mock> Self: #bound)));
     let (list, where_clause) = (generics.list(), generics.where_clause());
@@ -153,17 +163,19 @@ fn implementation(service: &Service, declaration: &Declaration, condition: &Toke
     })
 }
 
-/// A method of the trait that asks the field of the same name.
+/// Generates a trait method that delegates to the mock's field of the same name.
 fn forward(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
     let runtime = &service.runtime;
     let ident = &method.ident;
     let head = handler::head(service, method, signature);
     let request = signature.request();
+
     let (context, updates) = (handler::context(), handler::updates());
     let context =
         if signature.has_context { quote!(#context) } else { quote!(&#runtime::codegen::TestContext::new()) };
     let updates = method.call_type.is_streaming().then(|| quote!(, #updates));
     let handle = if method.call_type.is_upload() { quote!(handle_upload) } else { quote!(handle) };
+
     let call = quote!(self.#ident.#handle(#context, #request #updates));
     match handler::conversion(service, method, signature) {
         Some(conversion) => quote!(#head { async move { #conversion::from_mock(#call.await) } }),

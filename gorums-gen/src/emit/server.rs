@@ -1,4 +1,5 @@
-//! The server side: the trait that a server implements, and what hands it to the runtime.
+//! Generates the server side: the service trait, and the adapter that registers an implementation with the
+//! runtime.
 
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -29,6 +30,7 @@ fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
         &format!(" The `{}` service. Implement this trait to serve it.", service.full_name()),
     );
     let allow = allow_lints(service);
+
     let parameters = generics.parameters.iter().map(|(name, default)| {
         default.as_ref().map_or_else(|| quote!(#name), |default| quote!(#name = #default))
     });
@@ -38,6 +40,7 @@ fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
         .methods
         .iter()
         .map(|method| handler::declaration(service, method, &declaration.signature(method)));
+
     quote! {
         #docs
         #deprecated
@@ -50,12 +53,13 @@ fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
     }
 }
 
-/// The type parameter for the implementation. A generic service may have a `T` of its own.
+/// Returns the name of the type parameter for the implementation. A generic service may already use `T`.
 fn implementation(declaration: &Declaration) -> TokenStream {
     if declaration.generics.parameters.is_empty() { quote!(T) } else { quote!(__Service) }
 }
 
-/// The parameters of an `impl` that serves, and the server's type: `<T: Storage>` and `StorageServer<T>`.
+/// Returns the generics for the server's `impl` blocks, and the server's type: `<T: Storage>` and
+/// `StorageServer<T>`.
 fn server_type(service: &Service, declaration: &Declaration) -> (TokenStream, TokenStream) {
     let (ident, server, inner) = (&service.ident, service.server_ident(), implementation(declaration));
     let (names, list) = (declaration.generics.names(), declaration.generics.list());
@@ -67,12 +71,14 @@ fn server(service: &Service, declaration: &Declaration) -> TokenStream {
     let docs = docs(&[format!(" Serves a [`{ident}`]: pass it to `Server::builder().add_service(..)`.")]);
     let allow = allow_lints(service);
     let name = service.server_ident().to_string();
+
     let (inner, names) = (implementation(declaration), declaration.generics.names());
     let unbounded = quote!(<#inner #(, #names)*>);
     let (bounded, server) = server_type(service, declaration);
     let where_clause = declaration.generics.where_clause();
     let field = declaration.generics.marker().map(|marker| quote!(types: #marker,));
     let marker = field.as_ref().map(|_| quote!(, types: ::core::marker::PhantomData));
+
     quote! {
         #docs
         #deprecated
@@ -113,8 +119,8 @@ fn server(service: &Service, declaration: &Declaration) -> TokenStream {
     }
 }
 
-/// What hands the methods of the type `served` to the runtime, each with the code that `register` gives. `served` may end in a
-/// `where` clause.
+/// Generates the `Service` impl for `served`, using `register` to generate the code that registers each
+/// method. `served` may end in a `where` clause.
 pub(super) fn registration(
     service: &Service,
     generics: &TokenStream,
@@ -126,6 +132,7 @@ pub(super) fn registration(
     let name = service.full_name();
     let parameter = if service.methods.is_empty() { quote!(_methods) } else { quote!(methods) };
     let methods = service.methods.iter().map(register);
+
     quote! {
         #allow
         impl #generics #runtime::codegen::Service for #served {
@@ -138,7 +145,10 @@ pub(super) fn registration(
     }
 }
 
-/// Calls the method by its path, as `inner.clone(..)` would find another one in front of it.
+/// Generates the code that registers a method.
+///
+/// The handler is called by its path, because a method call such as `inner.clone(..)` could resolve to
+/// another method.
 fn register(
     service: &Service,
     declaration: &Declaration,
@@ -152,11 +162,13 @@ fn register(
         CallType::Rpc | CallType::QuorumCall => quote!(two_way),
         CallType::Upload | CallType::QuorumUpload => quote!(upload),
     };
+
     let (ident, list, mut inner) = (&service.ident, declaration.generics.list(), implementation(declaration));
     // A supertrait may have a method of the same name.
     if list.is_some() || !declaration.supertraits.is_empty() {
         inner = quote!(<#inner as #ident #list>);
     }
+
     let closure = handler::closure(service, method, signature, &inner);
     let runtime = &service.runtime;
     let printers =

@@ -1,4 +1,5 @@
-//! The part of the model that can grow: type parameters, supertraits, the signatures of methods, and which methods are parallel.
+//! The extensible part of the model: type parameters, supertraits, method signatures, and which methods are
+//! parallel.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +74,7 @@ impl Generics {
         (!predicates.is_empty()).then(|| quote!(where #(#predicates),*))
     }
 
-    /// The type of a field that lets a struct have the parameters without holding their values; nothing if there are none.
+    /// Returns a `PhantomData` type that uses all of the parameters, or `None` without parameters.
     pub(crate) fn marker(&self) -> Option<TokenStream> {
         let names = self.names();
         (!names.is_empty()).then(|| quote!(::core::marker::PhantomData<fn() -> (#(#names,)*)>))
@@ -92,7 +93,7 @@ impl Signature {
         }
     }
 
-    /// The expression that makes the request from the arguments.
+    /// Returns the expression that builds the request from the arguments.
     pub(crate) fn request(&self) -> TokenStream {
         let names = self.arguments.iter().map(|(name, _)| name);
         if self.arguments.len() == 1 { quote!(#(#names)*) } else { quote!((#(#names),*)) }

@@ -1,6 +1,7 @@
-//! Warns if a run lacks files that its output needs.
+//! Warns if a plugin run is missing files that its output needs.
 //!
-//! A plugin sees only the files to generate and their imports. So a file that nothing imports is missed without a warning.
+//! A plugin sees only the files to generate and their imports, so it cannot detect a missing file that
+//! nothing imports.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use prost_reflect::{DescriptorPool, FileDescriptor, Kind};
 use crate::descriptor::options;
 use crate::settings::Settings;
 
-/// What a run generates, and what it merely sees.
+/// Distinguishes the files that a run generates from those that it only imports.
 pub(super) struct Coverage<'a> {
     pub(super) pool: &'a DescriptorPool,
     pub(super) settings: &'a Settings,
@@ -19,7 +20,7 @@ pub(super) struct Coverage<'a> {
 }
 
 impl Coverage<'_> {
-    /// A warning for each file that is only imported, although the run writes the Rust file of its package.
+    /// Returns a warning for each file that is only imported, even though the run generates its package.
     pub(super) fn partial_packages(&self) -> Vec<String> {
         let missing =
             self.imported().filter(|file| self.generates(file.package_name()) && self.has_code(file));
@@ -36,7 +37,7 @@ impl Coverage<'_> {
         missing.map(warning).collect()
     }
 
-    /// A warning if the tree of modules in `include_file` lacks packages that belong there.
+    /// Returns a warning if the module tree in `include_file` is missing packages that it needs.
     pub(super) fn partial_tree(&self, include_file: &str) -> Option<String> {
         let mut needed: Vec<_> = self.imported().filter(|file| self.has_own_gorums_service(file)).collect();
         for kind in self.used_types() {
@@ -49,6 +50,7 @@ impl Coverage<'_> {
                 needed.push(file);
             }
         }
+
         let packages = needed.iter().map(FileDescriptor::package_name);
         let missing: BTreeSet<_> = packages.filter(|package| !self.generates(package)).collect();
         (!missing.is_empty()).then(|| {
@@ -68,7 +70,7 @@ impl Coverage<'_> {
         self.pool.files().any(|file| file.package_name() == package && (self.wanted)(file.name()))
     }
 
-    /// Whether the run would generate anything for this file.
+    /// Returns whether the run would generate any code for this file.
     fn has_code(&self, file: &FileDescriptor) -> bool {
         let is_own = |name: &str| self.settings.extern_path_of(name).is_none();
         let has_types = file.messages().any(|message| is_own(message.full_name()))
@@ -77,14 +79,15 @@ impl Coverage<'_> {
             || file.services().any(|service| !self.settings.is_grpc_only(service.full_name()))
     }
 
-    /// Whether the file has a service with options of gorums, and `extern_path` does not place it in another crate.
+    /// Returns whether the file has a service with gorums options that `extern_path` does not place in
+    /// another crate.
     fn has_own_gorums_service(&self, file: &FileDescriptor) -> bool {
         file.services().filter(options::has_marked_method).any(|service| {
             self.settings.extern_path_of(service.full_name()).is_none_or(|path| path.starts_with("crate::"))
         })
     }
 
-    /// The types of all fields, requests and replies that the generated code names.
+    /// Returns the types of all fields, requests and replies that the generated code refers to.
     fn used_types(&self) -> Vec<Kind> {
         let mut kinds = Vec::new();
         for message in self.pool.all_messages() {
@@ -92,6 +95,7 @@ impl Coverage<'_> {
                 kinds.extend(message.fields().map(|field| field.kind()));
             }
         }
+
         for service in self.pool.services() {
             if (self.wanted)(service.parent_file().name()) && !self.settings.is_grpc_only(service.full_name())
             {

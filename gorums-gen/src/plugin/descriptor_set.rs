@@ -1,4 +1,5 @@
-//! The constant `FILE_DESCRIPTOR_SET`. It is Rust code, because a plugin can write only text.
+//! Generates the `FILE_DESCRIPTOR_SET` constant. The set is emitted as Rust code, because a plugin can only
+//! write text.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,10 +11,11 @@ use crate::error::Error;
 use crate::generate::RawFileDescriptorSet;
 use crate::utf8;
 
-/// The files of a request, with their options and editions as protoc wrote them. Each is decoded once for all packages.
+/// The files in a request, with their options and editions exactly as protoc wrote them. Each file is decoded
+/// once and shared by all packages.
 #[derive(Debug, Default)]
 pub(super) struct DescriptorSets {
-    /// By the name of the file.
+    /// The files, keyed by name.
     files: HashMap<String, File>,
     /// The names of each package's files.
     packages: HashMap<String, Vec<String>>,
@@ -21,7 +23,7 @@ pub(super) struct DescriptorSets {
 
 #[derive(Debug)]
 struct File {
-    /// The position in the request, where a file follows its imports.
+    /// The file's position in the request, which lists each file after its imports.
     index: usize,
     package: String,
     imports: Vec<String>,
@@ -35,34 +37,39 @@ impl DescriptorSets {
         for (index, file) in encoded.iter().enumerate() {
             let mut file = utf8::decode_file(file)?;
             let (name, package) = (text(&file, "name"), text(&file, "package"));
+
             let imports = file.get_field_by_name("dependency");
             let imports = imports.iter().filter_map(|list| list.as_list()).flatten();
             let imports = imports.filter_map(|name| name.as_str().map(str::to_owned)).collect();
+
             let with_comments = file.encode_to_vec().into();
             file.clear_field_by_name("source_code_info");
             let without_comments = file.encode_to_vec().into();
+
             sets.packages.entry(package.clone()).or_default().push(name.clone());
             sets.files.insert(name, File { index, package, imports, with_comments, without_comments });
         }
         Ok(sets)
     }
 
-    /// The constant for a package.
+    /// Generates the constant for a package.
     ///
-    /// The set includes all imports, as reflection needs them, and no other plugin has a set for `gorums.proto`.
+    /// The set includes all imports, because reflection needs them, and no other plugin generates a set for
+    /// `gorums.proto`.
     pub(super) fn constant(&self, package: &str) -> String {
         let mut needed = BTreeMap::new();
         let mut pending: Vec<_> = self.packages.get(package).into_iter().flatten().collect();
         while let Some(name) = pending.pop() {
             let Some(file) = self.files.get(name) else { continue };
-            // The comments of Google's files would be most of the set.
+            // Omit comments from other packages; those in Google's files would make up most of the set.
             let encoded = if file.package == package { &file.with_comments } else { &file.without_comments };
             if needed.insert(file.index, encoded.clone()).is_none() {
                 pending.extend(&file.imports);
             }
         }
         let set = RawFileDescriptorSet { file: needed.into_values().collect() };
-        // Formatting every byte anew would take most of the time.
+
+        // Use a lookup table, because formatting each byte separately would dominate the run time.
         let literals: Vec<_> = (0..=u8::MAX).map(|byte| format!(" {byte:#04x},")).collect();
         let mut lines = String::new();
         for bytes in set.encode_to_vec().chunks(BYTES_PER_LINE) {
@@ -70,6 +77,7 @@ impl DescriptorSets {
             lines.extend(bytes.iter().map(|&byte| literals[usize::from(byte)].as_str()));
             lines.push('\n');
         }
+
         format!(
             "/// The encoded `FileDescriptorSet` of this package and of all that it imports.\n\
              #[allow(dead_code, unreachable_pub)]\n\
@@ -78,5 +86,5 @@ impl DescriptorSets {
     }
 }
 
-/// So many fit into rustfmt's default width.
+/// The number of byte literals that fit in rustfmt's default line width.
 const BYTES_PER_LINE: usize = 16;

@@ -1,4 +1,4 @@
-//! The parameters of the plugin: `key=value`, separated by commas.
+//! Parses the plugin's parameters, which are comma-separated `key=value` pairs.
 
 use std::mem;
 
@@ -6,20 +6,20 @@ use super::layout::Layout;
 use crate::builder::{Builder, configure};
 use crate::error::{Error, ErrorKind};
 
-/// What the user asked for.
+/// The parsed plugin parameters.
 #[derive(Debug)]
 pub(super) struct Parameters {
     pub(super) builder: Builder,
     pub(super) messages: bool,
     pub(super) layout: Layout,
     pub(super) file_descriptor_set: bool,
-    /// Empty, or with a slash at the end.
+    /// The output subdirectory, which is either empty or ends with a slash.
     pub(super) out_dir: String,
     pub(super) include_file: Option<String>,
 }
 
 impl Parameters {
-    /// Tells about every parameter that is wrong.
+    /// Parses the parameters, and reports all invalid ones in a single error.
     pub(super) fn parse(text: &str) -> Result<Self, Error> {
         let mut parameters = Self {
             builder: configure(),
@@ -29,16 +29,19 @@ impl Parameters {
             out_dir: String::new(),
             include_file: None,
         };
+
         let mut problems = Vec::new();
         for parameter in split(text) {
-            // As other plugins have it, a key alone switches something on.
+            // As in other plugins, a key without a value means `true`.
             let (key, value) = parameter.split_once('=').unwrap_or((&parameter, "true"));
             if let Err(problem) = parameters.read(key.trim(), value.trim()) {
                 problems.push(format!("parameter `{parameter}`: {problem}"));
             }
         }
-        // The file into which the `include!` goes has the messages.
+
+        // With `insert_include`, the messages are already in the file that receives the `include!`.
         parameters.messages &= !parameters.layout.insert_include;
+
         if problems.is_empty() { Ok(parameters) } else { Err(Error::all(ErrorKind::Setting, problems)) }
     }
 
@@ -69,7 +72,7 @@ impl Parameters {
 
 type Setter = fn(Builder, &str) -> Result<Builder, String>;
 
-/// The parameters that are setters of the builder.
+/// The parameters that map directly to builder setters.
 const SETTERS: &[(&str, Setter)] = &[
     ("client", |to, value| Ok(to.build_client(flag(value)?))),
     ("server", |to, value| Ok(to.build_server(flag(value)?))),
@@ -112,13 +115,14 @@ fn flag(value: &str) -> Result<bool, String> {
     }
 }
 
-/// `PATH=VALUE`
+/// Parses a `PATH=VALUE` pair.
 fn pair(value: &str) -> Result<(&str, &str), String> {
     let pair = value.split_once('=').filter(|(path, value)| !path.is_empty() && !value.is_empty());
     pair.ok_or_else(|| "the value must be `PATH=VALUE`".to_owned())
 }
 
-/// A name without a folder, because generated files include each other by relative paths.
+/// Parses a file name. Directories are not allowed, because generated files include each other by relative
+/// paths.
 fn file_name(value: &str) -> Result<String, String> {
     if value.contains('/') {
         return Err("the value must be the name of a file; `out_dir` sets its folder".to_owned());
@@ -126,7 +130,7 @@ fn file_name(value: &str) -> Result<String, String> {
     relative(value).map(str::to_owned)
 }
 
-/// A path that stays in the output folder, which `protoc` demands.
+/// Parses a path that stays inside the output directory, as `protoc` requires.
 fn relative(value: &str) -> Result<&str, String> {
     let value = value.trim_end_matches('/');
     let stays = value.split('/').all(|part| !matches!(part, "" | "." | ".."));
@@ -138,7 +142,7 @@ fn relative(value: &str) -> Result<&str, String> {
     }
 }
 
-/// Splits at commas; `\,` is a comma in a value.
+/// Splits the text at commas, treating `\,` as a literal comma.
 fn split(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut rest = text.chars().peekable();
@@ -150,6 +154,7 @@ fn split(text: &str) -> Vec<String> {
             _ => parts[end].push(char),
         }
     }
+
     parts.retain(|part| !part.trim().is_empty());
     parts
 }
@@ -190,6 +195,7 @@ mod tests {
     fn all_problems_are_told() {
         let told = problems("client=maybe,extern_path=.a,colour=red,out_dir=../up,include_file=a/mod.rs");
         let lines: Vec<_> = told.lines().collect();
+
         assert_eq!(lines[0], "parameter `client=maybe`: the value must be `true` or `false`");
         assert_eq!(lines[1], "parameter `extern_path=.a`: the value must be `PATH=VALUE`");
         let unknown = "parameter `colour=red`: unknown parameter; use one of messages, client, ";

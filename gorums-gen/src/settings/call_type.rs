@@ -8,16 +8,16 @@ use super::{Settings, path_matches};
 use crate::error::{Error, ErrorKind};
 use crate::model::CallType;
 
-/// Gives a call type to the methods that a path matches.
+/// A setting that assigns a call type to the methods matching a path.
 #[derive(Debug, Clone)]
 pub(crate) struct CallTypeSetting {
-    /// The name of the setting, which is also that of the equivalent option in `gorums.proto`.
+    /// The setting's name, which is the same as the equivalent option in `gorums.proto`.
     pub(crate) name: &'static str,
     pub(crate) call_type: CallType,
     pub(crate) path: String,
 }
 
-/// What a matching path names, from the least to the most specific.
+/// The kind of item that a matching path names, from least to most specific.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
     /// A package, or everything.
@@ -27,7 +27,8 @@ pub(crate) enum Scope {
 }
 
 impl Settings {
-    /// The call type settings that match a method, with the most specific first. The order is the same as in prost.
+    /// Returns the call type settings that match a method, most specific first, in the same order that prost
+    /// uses.
     pub(crate) fn call_types_of(&self, method: &MethodDescriptor) -> Vec<(&CallTypeSetting, Scope)> {
         let matching = self.call_types.iter().filter_map(|setting| Some((setting, setting.scope(method)?)));
         let mut matching: Vec<_> = matching.collect();
@@ -48,13 +49,14 @@ impl Settings {
                 earlier.name
             ))
         });
+
         let conflicts: Vec<_> = conflicts.collect();
         if conflicts.is_empty() { Ok(()) } else { Err(Error::all(ErrorKind::Setting, conflicts)) }
     }
 }
 
 impl CallTypeSetting {
-    /// Returns `None` if the path does not match the method.
+    /// Returns the scope at which the path matches the method, or `None` if it does not match.
     fn scope(&self, method: &MethodDescriptor) -> Option<Scope> {
         path_matches(&self.path, method.full_name()).then(|| match self.path.strip_prefix('.') {
             Some(name) if name == method.parent_service().full_name() => Scope::Service,

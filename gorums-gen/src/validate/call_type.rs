@@ -1,4 +1,4 @@
-//! Which call type a method has, from what is written about it.
+//! Determines a method's call type from its options and `stream` keywords.
 
 use crate::model::CallType;
 
@@ -19,6 +19,7 @@ pub fn call_type(
             "keep one of these options",
         ));
     }
+
     if client_streaming && server_streaming && !chosen.contains(&CallType::Multicast) {
         mistakes.push(("a method cannot have streams in both directions".to_owned(), "remove one `stream`"));
     } else if client_streaming && chosen.contains(&CallType::Unicast) {
@@ -27,6 +28,7 @@ pub fn call_type(
             "use `option (gorums.rpc) = true;` instead, or remove `stream`",
         ));
     }
+
     let call_type = match chosen.first().copied().unwrap_or(CallType::Rpc) {
         CallType::QuorumCall if server_streaming => CallType::StreamingQuorumCall,
         CallType::Rpc if server_streaming => {
@@ -50,8 +52,9 @@ pub fn call_type(
         }
         CallType::Rpc if client_streaming => CallType::Upload,
         CallType::QuorumCall if client_streaming => CallType::QuorumUpload,
-        // As in Go: each multicast is one message of a stream, so some write it so.
+        // As in Go, a multicast may declare a request stream, since each call is one message on a stream.
         other => other,
     };
+
     (call_type, mistakes)
 }

@@ -1,4 +1,4 @@
-//! The names of the items that share a module: messages, enums, and what is generated for services.
+//! Tracks the names that share a module: messages, enums, and the items generated for services.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use super::Mistake;
 use crate::emit::{self, Options};
 use crate::model::Service;
 
-/// Completes the advice to rename a service with what the front end offers instead.
+/// Extends the advice to rename a service with the alternatives that the front end offers.
 pub(super) type RenameHelp = fn(&Service, &str) -> String;
 
-/// The names that are taken in the module of a package.
+/// The names that are taken in a package's module.
 #[derive(Debug)]
 pub(crate) struct Namespace {
     /// For each name, how error messages describe its owner.
@@ -19,15 +19,16 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    /// Starts with `types`, the names and descriptions of the messages and enums.
+    /// Creates a namespace that contains `types`, the names and descriptions of the messages and enums.
     pub(crate) fn new(types: &BTreeMap<String, String>, options: Options, rename_help: RenameHelp) -> Self {
         Self { owners: types.clone(), options, rename_help }
     }
 
-    /// The mistakes that inserting the service would cause.
+    /// Returns the name clashes that inserting the service would cause.
     pub(crate) fn clashes(&self, service: &Service) -> Vec<Mistake> {
         let mistake =
             |problem, help| Mistake::of_service(service, problem, (self.rename_help)(service, help));
+
         let type_parameter = (service.ident == "T").then(|| {
             mistake("the generated code needs the name `T` for itself".to_owned(), "rename the service")
         });
@@ -38,17 +39,18 @@ impl Namespace {
                 "rename one of the two",
             ))
         });
+
         type_parameter.into_iter().chain(items).collect()
     }
 
-    /// Takes those names of the service that are free.
+    /// Reserves the service's names, except those that are already taken.
     pub(crate) fn insert(&mut self, service: &Service) {
         for name in self.names(service) {
             self.owners.entry(name).or_insert_with(|| owner(service));
         }
     }
 
-    /// Frees the names that the service has taken.
+    /// Releases the names that the service reserved.
     #[cfg(feature = "protobuf")]
     pub(crate) fn remove(&mut self, service: &Service) {
         for name in self.names(service) {

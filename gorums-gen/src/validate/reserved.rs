@@ -54,7 +54,7 @@ pub const NODE: &[&str] = &[
 /// Methods of the prelude traits.
 pub const PRELUDE: &[&str] = &["clone", "eq", "into", "into_iter", "ne", "to_owned", "to_string", "try_into"];
 
-/// Whose method the name is, if calls on the target cannot have it.
+/// Returns the type that already has a method called `name`, if the name is reserved for `target`.
 pub(super) fn owner(name: &str, target: Target) -> Option<&'static str> {
     let (names, owner) = match target {
         Target::Configuration => (CONFIGURATION, "Configuration"),
