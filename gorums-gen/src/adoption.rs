@@ -110,13 +110,14 @@ impl Planner<'_> {
         let is_marked = is_marked(method);
         let has_default = is_marked || !self.is_mixed;
         if let Some(call_type) = choice.call_type {
-            return Role::FirstOf(
-                [call_type].into_iter().chain(has_default.then_some(CallType::Rpc)).collect(),
-            );
+            let fallback = has_default.then_some(CallType::Rpc);
+            return Role::FirstOf([call_type].into_iter().chain(fallback).collect());
         }
 
         let is_skipped = choice.skip.is_some();
-        if !has_default || method.is_server_streaming() && (is_skipped || allows_grpc_streams && !is_marked) {
+        let is_grpc_stream =
+            method.is_server_streaming() && (is_skipped || allows_grpc_streams && !is_marked);
+        if !has_default || is_grpc_stream {
             Role::Grpc
         } else if is_skipped || is_lenient {
             Role::FirstOf(vec![CallType::Rpc])
@@ -164,9 +165,9 @@ impl Planner<'_> {
 
     /// Returns a warning about the streaming methods that no option or setting covers.
     fn unadopted_streams(&self, roles: &[Role]) -> Option<Mistake> {
-        let left = self.methods.iter().zip(roles).filter(|(_, role)| matches!(role, Role::Grpc));
-        let left = left.filter(|((choice, _), _)| choice.skip.is_none());
-        let names: Vec<_> = left.map(|((_, method), _)| method.name()).collect();
+        let grpc_methods = self.methods.iter().zip(roles).filter(|(_, role)| matches!(role, Role::Grpc));
+        let uncovered = grpc_methods.filter(|((choice, _), _)| choice.skip.is_none());
+        let names: Vec<_> = uncovered.map(|((_, method), _)| method.name()).collect();
 
         (!self.is_mixed && !names.is_empty()).then(|| {
             self.warning(
@@ -220,7 +221,8 @@ impl Planner<'_> {
 
     /// Returns a warning if a setting matches a mixed service, but is too broad to convert it.
     fn too_broad_setting(&self) -> Option<Mistake> {
-        let (service, setting) = (self.service.full_name(), self.first_setting(Scope::Package)?);
+        let service = self.service.full_name();
+        let setting = self.first_setting(Scope::Package)?;
         Some(self.warning(
             format!("`{setting}` converts a mixed service only if its path names the service or a method"),
             format!("set `{setting}` to `.{service}`, or set `grpc_service` instead of `mixed_service`"),

@@ -33,8 +33,8 @@ use crate::settings::Settings;
 /// ```
 pub fn compile_protos(proto: impl AsRef<Path>) -> Result<(), Error> {
     let proto = proto.as_ref();
-    let folder = proto.parent().filter(|folder| !folder.as_os_str().is_empty());
-    configure().compile_protos(&[proto], &[folder.unwrap_or(Path::new("."))])
+    let directory = proto.parent().filter(|directory| !directory.as_os_str().is_empty());
+    configure().compile_protos(&[proto], &[directory.unwrap_or(Path::new("."))])
 }
 
 /// Returns a builder with the default settings.
@@ -124,7 +124,7 @@ impl Builder {
         protos: &[impl AsRef<Path>],
         includes: &[impl AsRef<Path>],
     ) -> Result<(), Error> {
-        let mut includes: Vec<_> = includes.iter().map(|folder| folder.as_ref().to_owned()).collect();
+        let mut includes: Vec<_> = includes.iter().map(|directory| directory.as_ref().to_owned()).collect();
         if includes.is_empty() {
             includes.push(PathBuf::from("."));
         }
@@ -188,7 +188,7 @@ impl Builder {
         }
 
         let earlier =
-            out_dir.as_ref().map(|folder| EarlierFiles::read(folder, &descriptors, without_package));
+            out_dir.as_ref().map(|directory| EarlierFiles::read(directory, &descriptors, without_package));
         config.service_generator(generated.appender(grpc_generator));
         generate::guarded(|| config.compile_fds(descriptors.to_set())).map_err(|error| {
             // prost already generated this code in a dry run, so only writing it can fail.
@@ -202,8 +202,11 @@ impl Builder {
             }
         }
 
-        let out_dir = out_dir.filter(|_| descriptors.files.iter().any(|file| file.package().is_empty()));
-        out_dir.map_or(Ok(()), |folder| compat::write_forward(&folder, without_package))
+        let has_file_without_package = descriptors.files.iter().any(|file| file.package().is_empty());
+        match out_dir {
+            Some(directory) if has_file_without_package => compat::write_forward(&directory, without_package),
+            _ => Ok(()),
+        }
     }
 
     /// Splits the builder into prost's configuration and the emitter's settings.
@@ -250,7 +253,7 @@ impl fmt::Debug for Builder {
 
 /// Returns the path of `name` in the first include directory that contains it.
 fn find(includes: &[PathBuf], name: &str) -> Option<PathBuf> {
-    includes.iter().map(|folder| folder.join(name)).find(|path| path.exists())
+    includes.iter().map(|directory| directory.join(name)).find(|path| path.exists())
 }
 
 #[expect(clippy::print_stdout, reason = "this is how a build script speaks to cargo")]

@@ -113,14 +113,16 @@ impl Draft {
         let mut constants: HashMap<_, _> =
             fixed.map(|draft| (draft.method.const_ident(), &draft.method)).collect();
 
-        let (mut service, mut warnings) = (self.service.clone(), Vec::new());
+        let mut service = self.service.clone();
+        let mut warnings = Vec::new();
         for DraftMethod { method, candidates } in &self.methods {
             let Some(candidates) = candidates else {
                 service.methods.push(method.clone());
                 continue;
             };
 
-            let (mut chosen, mut first_clash) = (None, None);
+            let mut chosen = None;
+            let mut first_clash = None;
 
             let is_allowed =
                 |call_type: &&CallType| widest == Target::Configuration || call_type.target() == widest;
@@ -141,8 +143,8 @@ impl Draft {
                     Some(chosen) => format!("stays {}", chosen.call_type.with_article()),
                     None => "is left to ordinary gRPC".to_owned(),
                 };
-                warnings
-                    .push(clash.explaining(&service.place, &format!("`{}` {outcome}", method.proto_name)));
+                let outcome = format!("`{}` {outcome}", method.proto_name);
+                warnings.push(clash.explaining(&service.place, &outcome));
             }
 
             service.methods.extend(chosen);

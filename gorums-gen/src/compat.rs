@@ -22,16 +22,16 @@ pub(crate) fn forward(stem: &str, extension: &str) -> Option<(String, String)> {
 }
 
 /// Writes the [`forward`] file next to the code that has no package, if that code exists.
-pub(crate) fn write_forward(folder: &Path, stem: &str) -> Result<(), Error> {
+pub(crate) fn write_forward(directory: &Path, stem: &str) -> Result<(), Error> {
     let Some((name, code)) = forward(stem, "rs") else {
         IS_TAKEN.set(true);
         return Ok(());
     };
 
-    let path = folder.join(name);
-    // Writing the same code again would make cargo compile it again.
-    let stays = fs::read_to_string(&path).is_ok_and(|there| there == code || IS_TAKEN.get());
-    if stays || !folder.join(format!("{stem}.rs")).exists() {
+    let path = directory.join(name);
+    // Rewriting identical code would trigger a needless rebuild.
+    let keep_existing = fs::read_to_string(&path).is_ok_and(|existing| existing == code || IS_TAKEN.get());
+    if keep_existing || !directory.join(format!("{stem}.rs")).exists() {
         return Ok(());
     }
 

@@ -40,8 +40,8 @@ pub(crate) fn lower(file: &mut DynamicMessage) -> Result<(), Error> {
 fn has_implicit_field(parent: &mut DynamicMessage) -> Result<bool, Error> {
     for list in ["message_type", "nested_type", "field"] {
         for item in messages(parent, list) {
-            if Features::DEFAULT.refined_by(item)?.presence == Presence::Implicit || has_implicit_field(item)?
-            {
+            let features = Features::DEFAULT.refined_by(item)?;
+            if features.presence == Presence::Implicit || has_implicit_field(item)? {
                 return Ok(true);
             }
         }
@@ -134,8 +134,8 @@ fn uninterpreted(options: &mut DynamicMessage) -> Vec<(String, String)> {
             found.push((parts[1..].join("."), text(option, "identifier_value")));
 
             // Handle the aggregate form, `option features = { x: Y }`, whose tokens are separated by spaces.
-            let braces = text(option, "aggregate_value");
-            let words: Vec<_> = braces.split_whitespace().collect();
+            let aggregate = text(option, "aggregate_value");
+            let words: Vec<_> = aggregate.split_whitespace().collect();
             let pairs = words.windows(3).filter(|words| words[1] == ":");
             found.extend(pairs.map(|words| (words[0].to_owned(), words[2].to_owned())));
             false
@@ -175,10 +175,11 @@ impl Lowering {
         for field in messages(message, "field") {
             let oneof = number(field, "oneof_index").and_then(|n| usize::try_from(n).ok());
             let mut features = oneof.and_then(|n| oneofs.get(n)).copied().unwrap_or(features);
-            let kind = text(field, "type_name");
-            features.delimited &= !maps.iter().any(|map| path_matches(map, &kind));
-            let next = real_oneofs + synthetic.len();
-            if self.field(field, features, Some(next))? {
+            let type_name = text(field, "type_name");
+            features.delimited &= !maps.iter().any(|map| path_matches(map, &type_name));
+
+            let next_oneof = real_oneofs + synthetic.len();
+            if self.field(field, features, Some(next_oneof))? {
                 synthetic.push(format!("_{}", text(field, "name")));
             }
         }
@@ -262,7 +263,8 @@ impl Lowering {
     }
 
     fn error(&self, field: &DynamicMessage, feature: &str, problem: &str) -> Error {
-        let (file, name) = (&self.file, text(field, "name"));
+        let file = &self.file;
+        let name = text(field, "name");
         Error::new(ErrorKind::Proto, format!("{file}: the feature `{feature}` of field `{name}` {problem}"))
     }
 }

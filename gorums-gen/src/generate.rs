@@ -56,7 +56,7 @@ impl Descriptors {
             let mut file = utf8::decode_file(&file)?;
             let is_edition = editions::is_edition(&file);
             editions::lower(&mut file)?;
-            let read: FileDescriptorProto = file.transcode_to().map_err(|error| {
+            let descriptor: FileDescriptorProto = file.transcode_to().map_err(|error| {
                 Error::new(ErrorKind::Proto, format!("the descriptors are not valid: {error}"))
             })?;
 
@@ -65,19 +65,19 @@ impl Descriptors {
                 // starts at 1.
                 file.clear_field_by_name("syntax");
             }
-            check_syntax(&read)?;
+            check_syntax(&descriptor)?;
             json_names::make_unique(&mut file);
 
-            if read.name() != GO_FEATURES_NAME {
-                lowered.push(read);
+            if descriptor.name() != GO_FEATURES_NAME {
+                lowered.push(descriptor);
             }
             set.file.push(file.encode_to_vec().into());
         }
 
         let pool = DescriptorPool::decode(set.encode_to_vec().as_slice()).map_err(|error| {
-            let unnamed = error.file().is_none().then(|| file_with_invalid_option(&set)).flatten();
+            let invalid = error.file().is_none().then(|| file_with_invalid_option(&set)).flatten();
             let message =
-                unnamed.map_or_else(|| format!("{error:?}"), |file| utf8::invalid_file(file, &error));
+                invalid.map_or_else(|| format!("{error:?}"), |file| utf8::invalid_file(file, &error));
             Error::new(ErrorKind::Proto, message).with_source(error)
         })?;
         Ok(Self { pool, files: lowered, only_imported: HashSet::new() })
@@ -98,17 +98,18 @@ impl Descriptors {
     /// Returns the stem of the Rust file for code that has no package. The file is named after the last
     /// `.proto` file without a package, since that one may import the others.
     pub(crate) fn name_without_package(&self, wanted: impl Fn(&str) -> bool) -> &str {
-        let (mut with, mut without) = (HashSet::new(), "_");
+        let mut package_files = HashSet::new();
+        let mut stem = "_";
         for file in self.files.iter().filter(|file| wanted(file.name())) {
             if file.package().is_empty() {
                 let name = Path::new(file.name()).file_stem().and_then(OsStr::to_str);
-                without = name.unwrap_or(without);
+                stem = name.unwrap_or(stem);
             } else {
-                with.insert(Module::from_protobuf_package_name(file.package()).to_file_name_or("_"));
+                package_files.insert(Module::from_protobuf_package_name(file.package()).to_file_name_or("_"));
             }
         }
 
-        if with.contains(&format!("{without}.rs")) { "_" } else { without }
+        if package_files.contains(&format!("{stem}.rs")) { "_" } else { stem }
     }
 
     /// Validates and generates the services in the `wanted` files, reporting all mistakes together. Writes
@@ -127,13 +128,15 @@ impl Descriptors {
         settings.check_call_types()?;
 
         let context = Context { pool: &self.pool, runtime, mock, settings };
+        let recorded = self.record(config, wanted)?;
         let Services { checked: services, mixed, warnings } =
-            Services::read(&context, &self.record(config, wanted)?, &self.only_imported)?;
+            Services::read(&context, &recorded, &self.only_imported)?;
 
         let mut generated =
             Generated { services: HashMap::new(), mixed, packages: BTreeMap::new(), warnings };
         for service in &services {
-            let (codecs, declaration) = (settings.codecs_of(service)?, context.declaration(service));
+            let codecs = settings.codecs_of(service)?;
+            let declaration = context.declaration(service);
             let code = emit::declared_service(service, settings.options, &codecs, &declaration).to_string();
             let names = generated.packages.entry(service.package.clone()).or_default();
             names.push(service.full_name());
@@ -218,7 +221,8 @@ fn check_syntax(file: &FileDescriptorProto) -> Result<(), Error> {
         return Ok(());
     }
 
-    let (name, syntax) = (file.name(), file.syntax());
+    let name = file.name();
+    let syntax = file.syntax();
     let reason = format!("{name}: the syntax `{syntax}` is not known; use proto3, proto2 or an edition");
     Err(Error::new(ErrorKind::Proto, reason))
 }

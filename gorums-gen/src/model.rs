@@ -124,8 +124,9 @@ impl Service {
 
     /// The methods callable on this kind of target. A node supports all of them.
     pub fn methods_on(&self, target: Target) -> impl Iterator<Item = &Method> {
-        let on = move |method: &&Method| target == Target::Node || method.call_type.target() == target;
-        self.methods.iter().filter(on)
+        let is_callable =
+            move |method: &&Method| target == Target::Node || method.call_type.target() == target;
+        self.methods.iter().filter(is_callable)
     }
 
     /// The struct that serves an implementation: `StorageServer`.

@@ -29,12 +29,14 @@ pub(crate) fn warnings(
     settings: &Settings,
     wanted: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let (all, own) = (items(pool, |_| true), items(pool, &wanted));
+    let all_items = items(pool, |_| true);
+    let wanted_items = items(pool, &wanted);
     let files: Vec<_> = pool.files().filter(|file| wanted(file.name())).collect();
 
+    let paths = service_paths(settings).chain(message_paths(settings));
     let mut warnings = Vec::new();
-    for path in service_paths(settings).chain(message_paths(settings)).filter(|path| !path.matches(&all)) {
-        let remedy = match path.correction(&own) {
+    for path in paths.filter(|path| !path.matches(&all_items)) {
+        let advice = match path.correction(&wanted_items) {
             // The path is correct, but names an empty package or message.
             Some(correction) if correction == path.text => continue,
             Some(correction) => format!("write `{correction}`"),
@@ -43,7 +45,7 @@ pub(crate) fn warnings(
             }
             None => continue,
         };
-        warnings.push(format!("{}, so the setting has no effect; {remedy}", path.problem()));
+        warnings.push(format!("{}, so the setting has no effect; {advice}", path.problem()));
     }
     warnings
 }

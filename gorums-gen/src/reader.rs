@@ -106,9 +106,8 @@ impl Context<'_> {
         if let Some(problem) = problem {
             let mistake = Mistake::of_service(&service, problem, rename_help(&service, "rename it"));
             if origin != Origin::Declared && chosen_name.is_none() {
-                report
-                    .warnings
-                    .push(mistake.explaining(&service.place, "the service is left to ordinary gRPC"));
+                let warning = mistake.explaining(&service.place, "the service is left to ordinary gRPC");
+                report.warnings.push(warning);
             } else {
                 report.mistakes.push(mistake);
             }
@@ -167,9 +166,8 @@ impl Context<'_> {
             let mistake = Mistake::of_method(&method, problem, &method.rename_help);
             if candidates.is_some() && chosen_name.is_none() {
                 let outcome = format!("`{}` is left to ordinary gRPC", method.proto_name);
-                report
-                    .warnings
-                    .push(mistake.explaining(&service_place(descriptor.parent_service()), &outcome));
+                let place = service_place(descriptor.parent_service());
+                report.warnings.push(mistake.explaining(&place, &outcome));
             } else {
                 report.mistakes.push(mistake);
             }
@@ -207,7 +205,8 @@ impl Context<'_> {
 
 /// Extends the advice to change a method's options by suggesting settings that work without editing the file.
 fn call_type_help(method: &MethodDescriptor, edit: &str) -> String {
-    let (name, service) = (method.full_name(), method.parent_service().full_name());
+    let name = method.full_name();
+    let service = method.parent_service().full_name();
     let is_fixed =
         options::overrides(method, CallType::Rpc) && options::overrides(method, CallType::QuorumCall);
 

@@ -22,7 +22,8 @@ pub(crate) fn resolver(includes: &[PathBuf]) -> impl FileResolver + 'static {
     let mut chain = ChainFileResolver::new();
     chain.add(Embedded);
     for include in includes {
-        chain.add(Include { folder: include.clone(), resolver: IncludeFileResolver::new(include.clone()) });
+        let resolver = IncludeFileResolver::new(include.clone());
+        chain.add(Include { directory: include.clone(), resolver });
     }
     chain.add(GoogleFileResolver::new());
     chain.add(Fallback);
@@ -69,7 +70,7 @@ pub(crate) const GO_FEATURES_NAME: &str = "google/protobuf/go_features.proto";
 
 /// Resolves files in one include directory, with support for editions.
 struct Include {
-    folder: PathBuf,
+    directory: PathBuf,
     resolver: IncludeFileResolver,
 }
 
@@ -82,7 +83,7 @@ impl FileResolver for Include {
 
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         // If the file cannot be read, let protox's resolver try, because it reports a better error.
-        let Ok(bytes) = fs::read(self.folder.join(name)) else { return self.resolver.open_file(name) };
+        let Ok(bytes) = fs::read(self.directory.join(name)) else { return self.resolver.open_file(name) };
         let source = decode(&bytes);
         if let Some(source) = as_proto3(&source) {
             return edition_file(name, &source);

@@ -54,12 +54,12 @@ impl Services {
     }
 
     fn add_package(&mut self, context: &Context<'_>, package: &str, drafts: &[Draft], report: &mut Report) {
-        let (types, options) = (descriptor::types(context.pool, package), context.settings.options);
+        let types = descriptor::types(context.pool, package);
+        let options = context.settings.options;
+        let versions = clashes::resolve(drafts, &types, options);
 
         let mut services = Vec::new();
-        for (draft, Version { service, warnings }) in
-            drafts.iter().zip(clashes::resolve(drafts, &types, options))
-        {
+        for (draft, Version { service, warnings }) in drafts.iter().zip(versions) {
             report.warnings.extend(warnings);
             let Some(service) = service else { continue };
 
@@ -70,12 +70,8 @@ impl Services {
             services.push(service);
         }
 
-        report.mistakes.extend(validate::package_with_help(
-            &services,
-            &types,
-            options,
-            descriptor::rename_help,
-        ));
+        let mistakes = validate::package_with_help(&services, &types, options, descriptor::rename_help);
+        report.mistakes.extend(mistakes);
         self.checked.extend(services);
     }
 }

@@ -86,9 +86,8 @@ impl Settings {
             })?;
 
             let names = service.methods.iter().map(|method| service.wire_name(method));
-            codecs.extend(
-                names.filter(|name| path_matches(path, name)).map(|name| (name, codec.to_token_stream())),
-            );
+            let matching = names.filter(|name| path_matches(path, name));
+            codecs.extend(matching.map(|name| (name, codec.to_token_stream())));
         }
         Ok(codecs)
     }
@@ -111,7 +110,7 @@ mod tests {
     use super::path_matches;
 
     #[test]
-    fn paths_match_as_in_prost() {
+    fn path_matching_follows_prost_rules() {
         let matching = [".", ".a", ".a.B", ".a.B.C", "C", "B.C", "a.B.C"];
         assert_eq!(matching.map(|path| path_matches(path, "a.B.C")), [true; 7]);
 

@@ -103,7 +103,9 @@ pub(crate) fn reserved_name(method: &Method) -> Option<Mistake> {
 
 /// Returns the diagnostic for a method whose constant has the same name as the constant for `first`.
 pub(crate) fn same_name(first: &Method, method: &Method) -> Mistake {
-    let (one, other, constant) = (&first.written_name, &method.written_name, method.const_ident());
+    let one = &first.written_name;
+    let other = &method.written_name;
+    let constant = method.const_ident();
     let problem = format!("`{one}` and `{other}` would both become `{constant}` in Rust");
     Mistake::of_method(method, problem, &method.rename_help)
 }

@@ -65,7 +65,7 @@ fn main() -> ExitCode {
 
     let result = match arguments.as_slice() {
         [] if io::stdin().is_terminal() => Ok(usage("this is a plugin of protoc")),
-        [] => answer(),
+        [] => run_plugin(),
         ["--print-proto"] => print(PROTO.as_bytes()),
         ["--print-go-features"] => print(GO_FEATURES.as_bytes()),
         ["--version" | "-V"] => print(VERSION.as_bytes()),
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) => {
-            complain(&error.to_string());
+            report(&error.to_string());
             ExitCode::FAILURE
         }
     }
@@ -86,7 +86,7 @@ const VERSION: &str = concat!("protoc-gen-gorums ", env!("CARGO_PKG_VERSION"), "
 
 /// Runs the plugin on stdin and stdout. Generation errors are reported in the response, so the process still
 /// exits successfully.
-fn answer() -> io::Result<ExitCode> {
+fn run_plugin() -> io::Result<ExitCode> {
     // Silence the panic hook, because prost's panics are also reported in the response.
     panic::set_hook(Box::new(|_| {}));
 
@@ -95,7 +95,7 @@ fn answer() -> io::Result<ExitCode> {
 
     let output = plugin::run(&request);
     for warning in &output.warnings {
-        complain(&format!("warning: {warning}"));
+        report(&format!("warning: {warning}"));
     }
     print(&output.response)
 }
@@ -108,10 +108,10 @@ fn print(bytes: &[u8]) -> io::Result<ExitCode> {
 }
 
 fn usage(problem: &str) -> ExitCode {
-    complain(&format!("{problem}; see protoc-gen-gorums --help"));
+    report(&format!("{problem}; see protoc-gen-gorums --help"));
     ExitCode::from(2)
 }
 
-fn complain(text: &str) {
+fn report(text: &str) {
     eprintln!("protoc-gen-gorums: {text}");
 }

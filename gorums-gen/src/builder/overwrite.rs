@@ -20,9 +20,9 @@ thread_local! {
 pub(super) struct EarlierFiles(BTreeMap<PathBuf, String>);
 
 impl EarlierFiles {
-    pub(super) fn read(folder: &Path, descriptors: &Descriptors, without_package: &str) -> Self {
+    pub(super) fn read(directory: &Path, descriptors: &Descriptors, without_package: &str) -> Self {
         let modules = descriptors.files.iter().map(|file| Module::from_protobuf_package_name(file.package()));
-        let paths = modules.map(|module| folder.join(module.to_file_name_or(without_package)));
+        let paths = modules.map(|module| directory.join(module.to_file_name_or(without_package)));
         Self(paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap_or_default())).collect())
     }
 
@@ -34,7 +34,7 @@ impl EarlierFiles {
             let after = fs::read_to_string(&path).unwrap_or_default();
             let mut lost: Vec<_> = items(&before).difference(&items(&after)).copied().collect();
 
-            let (source, remedy) = if is_second_call {
+            let (source, advice) = if is_second_call {
                 ("an earlier call of gorums_gen", "pass all files of the package to one call")
             } else if is_from_tonic(&before) {
                 // Other items may be left over from an earlier build, if the user has since removed them from
@@ -51,7 +51,7 @@ impl EarlierFiles {
 
             if !lost.is_empty() {
                 warnings.push(format!(
-                    "{}: this call has overwritten code from {source}: `{}`; {remedy}, or give each call its own `out_dir`",
+                    "{}: this call has overwritten code from {source}: `{}`; {advice}, or give each call its own `out_dir`",
                     path.display(),
                     lost.join("`, `"),
                 ));

@@ -131,7 +131,8 @@ impl Builder {
     /// Uses existing Rust types for a message or a package:
     /// `.extern_path(".acme.ids", "::acme_ids")`.
     pub fn extern_path(mut self, path: impl Into<String>, rust_path: impl Into<String>) -> Self {
-        let (path, rust_path) = (path.into(), rust_path.into());
+        let path = path.into();
+        let rust_path = rust_path.into();
         self.settings.extern_paths.push((path.clone(), rust_path.clone()));
         self.set(|config| config.extern_path(path, rust_path))
     }

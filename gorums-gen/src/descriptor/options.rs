@@ -31,7 +31,9 @@ impl MethodOption {
         let Self(name, number) = self;
         let options = method.options();
         let mut extensions = options.extensions();
-        extensions.find(|(option, _)| option.full_name() == name && option.number() == number)?.1.as_bool()
+        let (_, value) =
+            extensions.find(|(option, _)| option.full_name() == name && option.number() == number)?;
+        value.as_bool()
     }
 }
 

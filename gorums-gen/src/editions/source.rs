@@ -10,8 +10,8 @@ pub(crate) fn as_proto3(source: &str) -> Option<String> {
     let (keyword, value) = statement.split_once('=')?;
     let edition = value.trim().trim_matches(['"', '\'']);
 
-    let known = keyword.trim() == "edition" && matches!(edition, "2023" | "2024");
-    known.then(|| {
+    let is_supported = keyword.trim() == "edition" && matches!(edition, "2023" | "2024");
+    is_supported.then(|| {
         // Keep the statement's line breaks, so that error messages report the right lines.
         let lines = "\n".repeat(statement.matches('\n').count());
         format!("{}syntax = \"proto3\"{lines};{rest}", &source[..start])
@@ -26,7 +26,9 @@ pub(crate) fn as_proto2(source: &str) -> String {
     // One entry per open brace, which says whether the fields in that scope need a label.
     let mut scopes = Vec::new();
     // The index of the current statement's first token.
-    let (mut start, mut brackets) = (0, 0);
+    let mut start = 0;
+    // The nesting depth of the square brackets around field options.
+    let mut brackets = 0;
 
     for (at, (gap, &token)) in gaps.iter().zip(&tokens).enumerate() {
         output.push_str(gap);
@@ -121,28 +123,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_edition_is_found_behind_comments() {
+    fn finds_edition_after_comments() {
         let source = "// edition = \"1\";\n/* a\n */\nedition = \"2023\";\nmessage M {}\n";
         let proto3 = "// edition = \"1\";\n/* a\n */\nsyntax = \"proto3\";\nmessage M {}\n";
         assert_eq!(as_proto3(source).as_deref(), Some(proto3));
     }
 
     #[test]
-    fn lines_stay_where_they_are() {
+    fn preserves_line_numbers() {
         let source = as_proto3("edition\n=\n'2024';\nmessage M {}\n");
         assert_eq!(source.as_deref(), Some("syntax = \"proto3\"\n\n;\nmessage M {}\n"));
     }
 
     proptest::proptest! {
         #[test]
-        fn broken_sources_keep_their_lines(source in r#"(message |local |reserved |//|/\*|[a-c{};=\[\]"'\\é \n]){0,40}"#) {
+        fn malformed_source_keeps_its_line_count(source in r#"(message |local |reserved |//|/\*|[a-c{};=\[\]"'\\é \n]){0,40}"#) {
             let source = format!("{source}\nend");
             assert_eq!(as_proto2(&source).lines().count(), source.lines().count());
         }
     }
 
     #[test]
-    fn other_files_are_left_alone() {
+    fn ignores_files_without_a_supported_edition() {
         for source in ["", "syntax = \"proto3\";", "edition = \"2099\";", "/* open", "édition=';"] {
             assert_eq!(as_proto3(source), None, "{source}");
         }

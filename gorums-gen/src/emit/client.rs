@@ -39,7 +39,7 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
     let mut in_trait = TokenStream::new();
     let mut in_impl = TokenStream::new();
     for method in service.methods_on(target) {
-        in_trait.extend(docs_and(&method.docs, &what_it_does(service, method, target)));
+        in_trait.extend(docs_and(&method.docs, &summary(service, method, target)));
         in_trait.extend(method.deprecated.clone());
 
         let definition = definition(service, declaration, method, &bindings.signature(method), target);
@@ -139,7 +139,7 @@ fn target_trait(service: &Service, target: Target) -> TokenStream {
 }
 
 /// Returns the generated documentation line for a client method.
-fn what_it_does(service: &Service, method: &Method, target: Target) -> String {
+fn summary(service: &Service, method: &Method, target: Target) -> String {
     let name = service.wire_name(method);
     match (method.call_type, target) {
         (CallType::QuorumCall, Target::Configuration) => {

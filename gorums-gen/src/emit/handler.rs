@@ -29,7 +29,7 @@ pub(super) fn head(service: &Service, method: &Method, signature: &Signature) ->
     let Service { runtime, .. } = service;
     let Method { ident, response, .. } = method;
 
-    let (context, updates) = (context(), updates());
+    let context = context();
     let context = signature.has_context.then(|| quote!(, #context: &#runtime::codegen::ServerContext));
     let arguments = signature.arguments.iter().map(|(name, ty)| {
         if method.call_type.is_upload() {
@@ -38,6 +38,7 @@ pub(super) fn head(service: &Service, method: &Method, signature: &Signature) ->
             quote!(#name: #ty)
         }
     });
+    let updates = updates();
     let updates =
         method.call_type.is_streaming().then(|| quote!(, #updates: #runtime::codegen::Updates<#response>));
 
@@ -53,7 +54,8 @@ pub(super) fn closure(
     implementation: &TokenStream,
 ) -> TokenStream {
     let ident = &method.ident;
-    let (context, request) = (context(), signature.request());
+    let context = context();
+    let request = signature.request();
     let inner = Ident::new("inner", Span::mixed_site());
     let updates = method.call_type.is_streaming().then(updates).map(|updates| quote!(, #updates));
     let passed = signature.has_context.then(|| quote!(, &#context));
@@ -75,7 +77,9 @@ pub(super) fn closure(
 /// Returns the `HandlerResult` path that converts the method's custom return type to and from a `Status`
 /// result, if it has such a type.
 pub(super) fn conversion(service: &Service, method: &Method, signature: &Signature) -> Option<TokenStream> {
-    let (runtime, output, reply) = (&service.runtime, signature.output.as_ref()?, reply(method));
+    let runtime = &service.runtime;
+    let output = signature.output.as_ref()?;
+    let reply = reply(method);
     Some(quote!(<#output as #runtime::codegen::HandlerResult<#reply>>))
 }
 
@@ -91,7 +95,8 @@ pub(super) fn updates() -> Ident {
 }
 
 fn future(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
-    let (runtime, reply) = (&service.runtime, reply(method));
+    let runtime = &service.runtime;
+    let reply = reply(method);
     let output = match &signature.output {
         Some(output) => output.clone(),
         None if method.call_type.is_one_way() => quote!(()),

@@ -16,9 +16,11 @@ pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codec
     let (fields, implementations) = if let Some(marker) = declaration.generics.marker() {
         let names = declaration.generics.names();
         let implementations = service.methods.iter().map(|method| {
-            let own = declaration.signature(method).generics;
-            let (generics, where_clause) = (own.list(), own.where_clause());
-            let (owner, constant) = (owner(service, declaration, method), constant(method));
+            let method_generics = declaration.signature(method).generics;
+            let generics = method_generics.list();
+            let where_clause = method_generics.where_clause();
+            let owner = owner(service, declaration, method);
+            let constant = constant(method);
             quote!(#allow impl #generics #owner #where_clause { #constant })
         });
         (Some(quote!(<#(#names = ()),*>(#marker))), implementations.collect())
@@ -40,20 +42,22 @@ pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codec
 
 /// Returns the path of a method's constant, such as `StorageMethods::READ`.
 pub(super) fn path(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
-    let (owner, constant) = (owner(service, declaration, method), method.const_ident());
+    let owner = owner(service, declaration, method);
+    let constant = method.const_ident();
     quote!(#owner::#constant)
 }
 
 /// Returns the type that defines a method's constant. Type parameters that the method does not use are set to
 /// `()`.
 fn owner(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
-    let (ident, names) = (service.methods_ident(), declaration.generics.names());
+    let ident = service.methods_ident();
+    let names = declaration.generics.names();
     if names.is_empty() {
         return quote!(#ident);
     }
 
-    let own = declaration.signature(method).generics;
-    let types = names.iter().map(|name| if own.names().contains(name) { quote!(#name) } else { quote!(()) });
+    let used = declaration.signature(method).generics;
+    let types = names.iter().map(|name| if used.names().contains(name) { quote!(#name) } else { quote!(()) });
     quote!(#ident::<#(#types),*>)
 }
 
@@ -73,8 +77,8 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
     let custom = codecs.get(&wire_name);
     // A one-way method sends no reply, so its codec need not support `()`.
     let reply_codec = custom.filter(|_| !method.call_type.is_one_way());
-    let has_several = declaration.signature(method).arguments.len() > 1;
-    let request_codec = if has_several { arguments_codec } else { codec };
+    let has_several_arguments = declaration.signature(method).arguments.len() > 1;
+    let request_codec = if has_several_arguments { arguments_codec } else { codec };
     let codecs = [request_codec(service, custom, request), codec(service, reply_codec, &reply)];
 
     let is_upload = method.call_type.is_upload();
@@ -117,7 +121,8 @@ fn codec(service: &Service, custom: Option<&TokenStream>, message: &TokenStream)
 
 /// Generates the codec for the argument tuple of a method with several arguments.
 fn arguments_codec(service: &Service, custom: Option<&TokenStream>, tuple: &TokenStream) -> TokenStream {
-    let (runtime, place) = (&service.runtime, place(tuple));
+    let runtime = &service.runtime;
+    let place = place(tuple);
     match (custom, service.codec) {
         (Some(custom), _) => {
             quote_spanned!(place=> #runtime::codegen::custom_arguments::<#custom, #tuple, _>())

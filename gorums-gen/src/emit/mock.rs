@@ -17,7 +17,8 @@ pub(super) fn items(
 ) -> TokenStream {
     let structure = structure(service, declaration, condition);
 
-    let (generics, mock) = (declaration.generics.list(), mock_type(service, declaration));
+    let generics = declaration.generics.list();
+    let mock = mock_type(service, declaration);
     let register = |Method { ident, .. }: &Method| quote!(self.#ident.register(methods););
     let registration = server::registration(service, &quote!(#generics), &mock, register);
 
@@ -28,7 +29,8 @@ pub(super) fn items(
 /// Returns the mock's type, followed by its `where` clause.
 fn mock_type(service: &Service, declaration: &Declaration) -> TokenStream {
     let ident = service.mock_ident();
-    let (generics, where_clause) = (declaration.generics.list(), declaration.generics.where_clause());
+    let generics = declaration.generics.list();
+    let where_clause = declaration.generics.where_clause();
     quote!(#ident #generics #where_clause)
 }
 
@@ -43,7 +45,8 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
     let allow = allow_lints(service);
 
     let fields = service.methods.iter().map(|method| field(service, method));
-    let (generics, mock) = (declaration.generics.list(), mock_type(service, declaration));
+    let generics = declaration.generics.list();
+    let mock = mock_type(service, declaration);
     let marker_field = declaration.generics.marker().map(|marker| quote!(__types: #marker,));
     let marker = marker_field.as_ref().map(|_| quote!(__types: ::core::marker::PhantomData,));
 
@@ -64,7 +67,8 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
     });
 
     let new = service.methods.iter().map(|method| {
-        let (ident, fake) = (&method.ident, fake(method.call_type));
+        let ident = &method.ident;
+        let fake = fake(method.call_type);
         let constant = methods::path(service, declaration, method);
         let request = recorded(method);
         let new = if method.call_type.is_upload() { quote!(of_upload) } else { quote!(with_printer) };
@@ -142,7 +146,8 @@ fn fake(call_type: CallType) -> TokenStream {
 
 /// Implements the service trait for the mock, so that it can stand in for a real implementation.
 fn implementation(service: &Service, declaration: &Declaration, condition: &TokenStream) -> TokenStream {
-    let (ident, mock) = (&service.ident, service.mock_ident());
+    let ident = &service.ident;
+    let mock = service.mock_ident();
     let allow = allow_lints(service);
 
     let Declaration { generics, supertraits, .. } = declaration;
@@ -150,7 +155,8 @@ fn implementation(service: &Service, declaration: &Declaration, condition: &Toke
     // implement the service trait.
     let mut generics = generics.clone();
     generics.predicates.extend(supertraits.iter().map(|bound| quote!(for<'__mock> Self: #bound)));
-    let (list, where_clause) = (generics.list(), generics.where_clause());
+    let list = generics.list();
+    let where_clause = generics.where_clause();
 
     let bindings = Bindings::new(service, declaration);
     let methods = service.methods.iter().map(|method| forward(service, method, &bindings.signature(method)));
@@ -170,9 +176,10 @@ fn forward(service: &Service, method: &Method, signature: &Signature) -> TokenSt
     let head = handler::head(service, method, signature);
     let request = signature.request();
 
-    let (context, updates) = (handler::context(), handler::updates());
+    let context = handler::context();
     let context =
         if signature.has_context { quote!(#context) } else { quote!(&#runtime::codegen::TestContext::new()) };
+    let updates = handler::updates();
     let updates = method.call_type.is_streaming().then(|| quote!(, #updates));
     let handle = if method.call_type.is_upload() { quote!(handle_upload) } else { quote!(handle) };
 

@@ -61,8 +61,11 @@ fn implementation(declaration: &Declaration) -> TokenStream {
 /// Returns the generics for the server's `impl` blocks, and the server's type: `<T: Storage>` and
 /// `StorageServer<T>`.
 fn server_type(service: &Service, declaration: &Declaration) -> (TokenStream, TokenStream) {
-    let (ident, server, inner) = (&service.ident, service.server_ident(), implementation(declaration));
-    let (names, list) = (declaration.generics.names(), declaration.generics.list());
+    let ident = &service.ident;
+    let server = service.server_ident();
+    let inner = implementation(declaration);
+    let names = declaration.generics.names();
+    let list = declaration.generics.list();
     (quote!(<#inner: #ident #list #(, #names)*>), quote!(#server<#inner #(, #names)*>))
 }
 
@@ -72,7 +75,8 @@ fn server(service: &Service, declaration: &Declaration) -> TokenStream {
     let allow = allow_lints(service);
     let name = service.server_ident().to_string();
 
-    let (inner, names) = (implementation(declaration), declaration.generics.names());
+    let inner = implementation(declaration);
+    let names = declaration.generics.names();
     let unbounded = quote!(<#inner #(, #names)*>);
     let (bounded, server) = server_type(service, declaration);
     let where_clause = declaration.generics.where_clause();
@@ -163,7 +167,9 @@ fn register(
         CallType::Upload | CallType::QuorumUpload => quote!(upload),
     };
 
-    let (ident, list, mut inner) = (&service.ident, declaration.generics.list(), implementation(declaration));
+    let ident = &service.ident;
+    let list = declaration.generics.list();
+    let mut inner = implementation(declaration);
     // A supertrait may have a method of the same name.
     if list.is_some() || !declaration.supertraits.is_empty() {
         inner = quote!(<#inner as #ident #list>);

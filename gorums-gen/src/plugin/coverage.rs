@@ -30,7 +30,7 @@ impl Coverage<'_> {
                 package => format!("the package `{package}`"),
             };
             format!(
-                "{}: this run generates {owner} without this file, so the output is incomplete; {REMEDY}",
+                "{}: this run generates {owner} without this file, so the output is incomplete; {ADVICE}",
                 file.name()
             )
         };
@@ -57,7 +57,7 @@ impl Coverage<'_> {
             let missing = Vec::from_iter(missing).join("`, `");
             format!(
                 "include_file: `{include_file}` lacks imported packages that this run does not generate: `{missing}`; \
-                 {REMEDY}, or name the crate that has their code with `extern_path`"
+                 {ADVICE}, or name the crate that has their code with `extern_path`"
             )
         })
     }
@@ -97,15 +97,14 @@ impl Coverage<'_> {
         }
 
         for service in self.pool.services() {
-            if (self.wanted)(service.parent_file().name()) && !self.settings.is_grpc_only(service.full_name())
-            {
-                kinds.extend(
-                    service.methods().flat_map(|method| [method.input(), method.output()]).map(Kind::Message),
-                );
+            let is_wanted = (self.wanted)(service.parent_file().name());
+            if is_wanted && !self.settings.is_grpc_only(service.full_name()) {
+                let messages = service.methods().flat_map(|method| [method.input(), method.output()]);
+                kinds.extend(messages.map(Kind::Message));
             }
         }
         kinds
     }
 }
 
-const REMEDY: &str = "pass all files in one run (with buf, set `strategy: all` and leave out `--path`)";
+const ADVICE: &str = "pass all files in one run (with buf, set `strategy: all` and leave out `--path`)";

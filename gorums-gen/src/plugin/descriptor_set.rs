@@ -36,7 +36,8 @@ impl DescriptorSets {
         let mut sets = Self::default();
         for (index, file) in encoded.iter().enumerate() {
             let mut file = utf8::decode_file(file)?;
-            let (name, package) = (text(&file, "name"), text(&file, "package"));
+            let name = text(&file, "name");
+            let package = text(&file, "package");
 
             let imports = file.get_field_by_name("dependency");
             let imports = imports.iter().filter_map(|list| list.as_list()).flatten();

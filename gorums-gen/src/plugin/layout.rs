@@ -37,9 +37,11 @@ impl Layout {
         without_package: &str,
         include_file: Option<&str>,
     ) -> Vec<File> {
-        let (mut files, mut tree) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut tree = Vec::new();
         for package in packages {
-            let (folder, main) = (self.folder(&package), self.main_file(&package, without_package));
+            let directory = self.directory(&package);
+            let main = self.main_file(&package, without_package);
             let name = if has_messages {
                 main.clone()
             } else {
@@ -47,13 +49,13 @@ impl Layout {
             };
 
             let code = format!("{}// @@protoc_insertion_point({INSERTION_POINT})\n", package.code);
-            files.push(file(format!("{folder}{name}"), code));
+            files.push(file(format!("{directory}{name}"), code));
 
             if self.insert_include {
-                let include = file(format!("{folder}{main}"), format!("include!({name:?});\n"));
+                let include = file(format!("{directory}{main}"), format!("include!({name:?});\n"));
                 files.push(File { insertion_point: Some(INSERTION_POINT.to_owned()), ..include });
             }
-            tree.push((package.module, format!("{folder}{name}")));
+            tree.push((package.module, format!("{directory}{name}")));
         }
 
         files.extend(include_file.map(|name| file(name.to_owned(), include_tree(&tree))));
@@ -65,7 +67,7 @@ impl Layout {
     }
 
     /// Returns the package's output directory, which is either empty or ends with a slash.
-    fn folder(&self, package: &Package<'_>) -> String {
+    fn directory(&self, package: &Package<'_>) -> String {
         if !self.follows_prost() || self.flat_output_dir == Some(true) {
             return String::new();
         }

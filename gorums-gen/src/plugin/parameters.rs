@@ -133,9 +133,9 @@ fn file_name(value: &str) -> Result<String, String> {
 /// Parses a path that stays inside the output directory, as `protoc` requires.
 fn relative(value: &str) -> Result<&str, String> {
     let value = value.trim_end_matches('/');
-    let stays = value.split('/').all(|part| !matches!(part, "" | "." | ".."));
-    let plain = !value.contains('\\') && !value.contains(':');
-    if stays && plain {
+    let stays_inside = value.split('/').all(|part| !matches!(part, "" | "." | ".."));
+    let is_portable = !value.contains('\\') && !value.contains(':');
+    if stays_inside && is_portable {
         Ok(value)
     } else {
         Err("the value must be a path in the output folder, without `.` and `..`".to_owned())
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     fn problems(text: &str) -> String {
-        Parameters::parse(text).expect_err("a parameter is wrong").to_string()
+        Parameters::parse(text).expect_err("a parameter should be invalid").to_string()
     }
 
     #[test]
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_help_has_every_parameter() {
+    fn help_lists_every_setter() {
         let help = include_str!("../bin/protoc-gen-gorums.rs");
         for (name, _) in SETTERS {
             assert!(help.contains(&format!(" {name}=")), "{name}");
@@ -186,15 +186,15 @@ mod tests {
     }
 
     #[test]
-    fn a_key_alone_switches_on() {
+    fn key_without_value_means_true() {
         assert!(Parameters::parse("messages").expect("valid").messages);
         assert!(!Parameters::parse(" messages = false ").expect("valid").messages);
     }
 
     #[test]
-    fn all_problems_are_told() {
-        let told = problems("client=maybe,extern_path=.a,colour=red,out_dir=../up,include_file=a/mod.rs");
-        let lines: Vec<_> = told.lines().collect();
+    fn reports_all_invalid_parameters() {
+        let error = problems("client=maybe,extern_path=.a,colour=red,out_dir=../up,include_file=a/mod.rs");
+        let lines: Vec<_> = error.lines().collect();
 
         assert_eq!(lines[0], "parameter `client=maybe`: the value must be `true` or `false`");
         assert_eq!(lines[1], "parameter `extern_path=.a`: the value must be `PATH=VALUE`");
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_stay_in_the_output_folder() {
+    fn rejects_paths_outside_output_directory() {
         for path in ["", "/", "/a", "a/../b", ".", "a//b", "c:\\a", "a\\b"] {
             assert!(relative(path).is_err(), "{path}");
         }
