@@ -1,4 +1,4 @@
-//! The arguments of the macro: `#[service(package = "..", crate = "..")]`.
+//! Parses the macro's arguments: `#[service(package = "..", crate = "..")]`.
 
 use gorums_gen::model::Codec;
 use proc_macro2::TokenStream;
@@ -11,20 +11,21 @@ use syn::{Ident, LitStr, Path, Token, Type, parenthesized};
 
 use crate::errors::Errors;
 
-/// What the macro was told.
+/// The parsed arguments of `#[service]`.
 pub(crate) struct Arguments {
     pub(crate) package: String,
-    /// The path of the runtime.
+    /// The path of the runtime crate.
     pub(crate) runtime: TokenStream,
     pub(crate) codec: CodecChoice,
-    /// When there is a mock, as in `#[cfg(..)]`.
+    /// The mock's `#[cfg(..)]` condition, or `None` to generate no mock.
     pub(crate) mock: Option<TokenStream>,
 }
 
 impl Arguments {
-    /// Takes the default for what is wrong.
+    /// Parses the arguments. An invalid argument is reported and replaced by its default.
     pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Self {
         let (mut package, mut runtime, mut chosen, mut mock) = (None, None, None, None);
+
         let list = Punctuated::<Argument, Token![,]>::parse_terminated.parse2(tokens);
         for Argument { key, value } in errors.keep(list).unwrap_or_default() {
             let name = key.to_string();
@@ -48,6 +49,7 @@ impl Arguments {
             };
             errors.keep(result);
         }
+
         Self {
             package: package.unwrap_or_default(),
             runtime: runtime.unwrap_or_else(|| quote!(::gorums)),
@@ -74,12 +76,12 @@ impl CodecChoice {
         }
     }
 
-    /// The codec, if the model of a service can name it.
+    /// Returns the codec if it is one of the service model's built-in codecs.
     pub(crate) fn builtin(&self) -> Option<Codec> {
         if let Self::Builtin(codec) = self { Some(*codec) } else { None }
     }
 
-    /// The type that implements `gorums::Codec`.
+    /// Returns the type that implements `gorums::Codec`.
     pub(crate) fn to_type(&self, runtime: &TokenStream) -> TokenStream {
         match self {
             Self::Builtin(Codec::Postcard) => quote!(#runtime::codegen::Postcard),
@@ -90,7 +92,7 @@ impl CodecChoice {
     }
 }
 
-/// Sets what may be given once.
+/// Stores an argument's value, or fails if the argument was already given.
 pub(crate) fn set_once<T>(
     slot: &mut Option<T>,
     key: &Ident,
@@ -103,13 +105,13 @@ pub(crate) fn set_once<T>(
     Ok(())
 }
 
-/// Whether protobuf would take it for the name of something.
+/// Returns whether `name` is a valid protobuf identifier.
 pub(crate) fn is_proto_name(name: &str) -> bool {
     let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     starts_well && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// `key`, `key = "value"`, `codec = Type` or `key(..)`
+/// A single argument: `key`, `key = "value"`, `codec = Type` or `key(..)`.
 pub(crate) struct Argument {
     pub(crate) key: Ident,
     pub(crate) value: Value,
@@ -130,6 +132,7 @@ impl Parse for Argument {
             parenthesized!(list in input);
             return Ok(Self { key, value: Value::List(list.parse()?) });
         }
+
         let value = match input.parse::<Option<Token![=]>>()? {
             None => Value::None,
             Some(_) if input.is_empty() => return Err(no_value(&key)),
@@ -159,7 +162,8 @@ fn crate_path(value: &LitStr) -> syn::Result<TokenStream> {
     path.map(Path::into_token_stream).map_err(|_| syn::Error::new_spanned(value, help))
 }
 
-/// The codec of this name, where the runtime may have been built without the feature for it.
+/// Looks up a built-in codec by name. `postcard` is whether the runtime was built with the `postcard`
+/// feature.
 pub(crate) fn codec(value: &LitStr, postcard: bool) -> syn::Result<Codec> {
     let error = |message: String| Err(syn::Error::new_spanned(value, message));
     match value.value().as_str() {

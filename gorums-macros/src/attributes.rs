@@ -1,4 +1,4 @@
-//! The attributes of the trait and of its methods.
+//! Parses the attributes on the trait and its methods.
 
 use gorums_gen::model::CallType;
 use proc_macro2::TokenStream;
@@ -10,14 +10,14 @@ use syn::{Attribute, Expr, ExprLit, Ident, Lit, LitStr, Meta, Token};
 use crate::arguments::{Argument, CodecChoice, Value, is_proto_name, set_once};
 use crate::errors::Errors;
 
-/// The attributes that go on to the generated code.
+/// The attributes that are copied to the generated code.
 #[derive(Default)]
 pub(crate) struct Common {
     pub(crate) docs: Vec<String>,
     pub(crate) deprecated: Option<TokenStream>,
 }
 
-/// What the attributes of a method say.
+/// The parsed attributes of a method.
 pub(crate) struct OfMethod {
     pub(crate) common: Common,
     pub(crate) call_type: CallType,
@@ -43,7 +43,7 @@ pub(crate) fn of_service(attributes: &[Attribute], errors: &mut Errors) -> Commo
     common
 }
 
-/// A habit from before traits could have an `async fn`.
+/// Detects `#[async_trait]`, which users may add out of habit although traits now support `async fn`.
 fn is_async_trait(attribute: &Attribute) -> bool {
     attribute.path().segments.last().is_some_and(|segment| segment.ident == "async_trait")
 }
@@ -59,6 +59,7 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
         if common.takes(attribute) {
             continue;
         }
+
         let Some(call) = CallAttribute::parse(attribute, errors) else { continue };
         match &chosen {
             Some(first) => errors.at(
@@ -71,6 +72,7 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
             None => chosen = Some(call),
         }
     }
+
     let (call_type, arguments) = match chosen {
         Some(call) => (call.call_type, call.arguments),
         None => (CallType::Rpc, Arguments::default()),
@@ -87,24 +89,25 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
 }
 
 impl Common {
-    /// Whether the attribute is one of these.
+    /// Records the attribute if it is a doc comment or `#[deprecated]`, and returns whether it did.
     fn takes(&mut self, attribute: &Attribute) -> bool {
         if attribute.path().is_ident("deprecated") {
             self.deprecated = Some(attribute.to_token_stream());
             return true;
         }
+
         let Meta::NameValue(meta) = &attribute.meta else { return false };
         let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = &meta.value else { return false };
         let is_doc = meta.path.is_ident("doc");
         if is_doc {
-            // A block comment is one attribute of many lines.
+            // A block comment is a single attribute that can span several lines.
             self.docs.extend(text.value().split('\n').map(str::to_owned));
         }
         is_doc
     }
 }
 
-/// `#[quorumcall(stream)]`
+/// A call type attribute, such as `#[quorumcall(stream)]`.
 struct CallAttribute {
     key: Ident,
     call_type: CallType,
@@ -131,6 +134,7 @@ impl CallAttribute {
             );
             return None;
         };
+
         let arguments = match &attribute.meta {
             Meta::Path(_) => Arguments::default(),
             Meta::List(list) => Arguments::parse(list.tokens.clone(), call_type, errors),
@@ -139,6 +143,7 @@ impl CallAttribute {
                 Arguments::default()
             }
         };
+
         if arguments.upload.is_some() {
             if arguments.stream.is_some() {
                 errors.at(
@@ -151,11 +156,13 @@ impl CallAttribute {
             let is_rpc = call_type == CallType::Rpc;
             call_type = if is_rpc { CallType::StreamingRpc } else { CallType::StreamingQuorumCall };
         }
+
         Some(Self { key, call_type, arguments })
     }
 }
 
-/// `(stream, upload, idempotent, concurrent, parallel, codec = .., name = "..")`
+/// The arguments of a call type attribute: `(stream, upload, idempotent, concurrent, parallel, codec = ..,
+/// name = "..")`.
 #[derive(Default)]
 struct Arguments {
     stream: Option<()>,
@@ -171,6 +178,7 @@ impl Arguments {
     fn parse(tokens: TokenStream, call_type: CallType, errors: &mut Errors) -> Self {
         let mut arguments = Self::default();
         let list = Punctuated::<Argument, Token![,]>::parse_terminated.parse2(tokens);
+
         for Argument { key, value } in errors.keep(list).unwrap_or_default() {
             let result = match (key.to_string().as_str(), value) {
                 ("stream", Value::None) if !call_type.is_one_way() => {
@@ -199,6 +207,7 @@ impl Arguments {
             };
             errors.keep(result);
         }
+
         arguments
     }
 }

@@ -1,7 +1,8 @@
-//! `#[cfg]` and `#[cfg_attr]` on methods.
+//! Supports `#[cfg]` and `#[cfg_attr]` on methods.
 //!
-//! A macro cannot evaluate a condition. So it expands to two services, one for each answer, and the compiler drops one
-//! before it expands the other. The compiler has already evaluated the conditions on the trait itself.
+//! A macro cannot evaluate a `cfg` condition, so it expands to two copies of the service, one for each
+//! outcome. The compiler discards one copy before it expands the other. Conditions on the trait itself have
+//! already been evaluated.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::quote;
@@ -12,23 +13,26 @@ use syn::{Attribute, ItemTrait, Meta, Token, TraitItem};
 use crate::arguments::Arguments;
 use crate::errors::Errors;
 
-/// The two services for the first condition, if there is one. Other mistakes are left to the parser.
+/// Splits the service in two on the first method condition, if there is one. Unrelated mistakes are left for
+/// the parser to report.
 pub(crate) fn split(arguments: &TokenStream, item: &ItemTrait) -> syn::Result<Option<TokenStream>> {
     let first = item.items.iter().find_map(|item| match item {
         TraitItem::Fn(method) => method.attrs.iter().find_map(parts),
         _ => None,
     });
     let Some((condition, _)) = first else { return Ok(None) };
+
     let runtime = Arguments::parse(arguments.clone(), &mut Errors::default()).runtime;
     let text = condition.to_string();
     let (with, without) = (assume(item.clone(), &text, true)?, assume(item.clone(), &text, false)?);
+
     Ok(Some(quote! {
         #[cfg(#condition)] #[#runtime::service(#arguments)] #with
         #[cfg(not(#condition))] #[#runtime::service(#arguments)] #without
     }))
 }
 
-/// The condition of a `cfg` or `cfg_attr`, and what follows it.
+/// Splits a `cfg` or `cfg_attr` attribute into its condition and the remaining tokens.
 fn parts(attribute: &Attribute) -> Option<(TokenStream, TokenStream)> {
     let list = attribute.meta.require_list().ok()?;
     (list.path.is_ident("cfg") || list.path.is_ident("cfg_attr")).then(|| {
@@ -38,7 +42,7 @@ fn parts(attribute: &Attribute) -> Option<(TokenStream, TokenStream)> {
     })
 }
 
-/// The trait as it is when the condition has this answer.
+/// Rewrites the trait on the assumption that `condition` evaluates to `holds`.
 fn assume(mut service: ItemTrait, condition: &str, holds: bool) -> syn::Result<ItemTrait> {
     'items: for mut item in std::mem::take(&mut service.items) {
         if let TraitItem::Fn(method) = &mut item {

@@ -1,4 +1,4 @@
-//! Collects errors, so that all are told at once.
+//! Collects errors, so that they can all be reported together.
 
 use std::fmt::Display;
 
@@ -8,7 +8,7 @@ use quote::ToTokens;
 #[derive(Default)]
 pub(crate) struct Errors {
     all: Vec<syn::Error>,
-    /// How many of them have been turned into code.
+    /// The number of errors that have already been emitted as code.
     emitted: usize,
 }
 
@@ -22,12 +22,12 @@ impl Errors {
         self.all.extend(error);
     }
 
-    /// The value of a result, whose error is added.
+    /// Returns the result's value, or records its error and returns `None`.
     pub(crate) fn keep<T>(&mut self, result: syn::Result<T>) -> Option<T> {
         result.map_err(|error| self.push(error)).ok()
     }
 
-    /// Runs `read`, and also returns whether it has added no error.
+    /// Runs `read`, and returns its result along with `true` if it added no errors.
     pub(crate) fn watch<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> (T, bool) {
         let before = self.all.len();
         let value = read(self);
@@ -38,7 +38,7 @@ impl Errors {
         &self.all
     }
 
-    /// A `compile_error!` for each error that has not been emitted yet.
+    /// Generates a `compile_error!` for each error that has not been emitted yet.
     pub(crate) fn emit(&mut self) -> TokenStream {
         let start = std::mem::replace(&mut self.emitted, self.all.len());
         self.all[start..].iter().map(syn::Error::to_compile_error).collect()

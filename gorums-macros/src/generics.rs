@@ -1,4 +1,4 @@
-//! The type parameters and supertraits of a service.
+//! Parses a service's type parameters and supertraits.
 
 use gorums_gen::model::{Declaration, Generics};
 use proc_macro2::{Ident, TokenStream, TokenTree};
@@ -7,11 +7,12 @@ use syn::{GenericParam, ItemTrait, Type, WherePredicate};
 
 use crate::errors::Errors;
 
-/// The declaration of a trait, without signatures yet.
+/// Builds the trait's declaration. The method signatures are added later.
 pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration {
     let mut declaration = Declaration::default();
     let Declaration { generics, supertraits, .. } = &mut declaration;
     supertraits.extend(item.supertraits.iter().map(ToTokens::to_token_stream));
+
     for parameter in &item.generics.params {
         match parameter {
             GenericParam::Type(syn::TypeParam { attrs, ident, bounds, default, .. }) => {
@@ -34,6 +35,7 @@ pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration 
             }
         }
     }
+
     for predicate in item.generics.where_clause.iter().flat_map(|clause| &clause.predicates) {
         match predicate {
             WherePredicate::Type(bound) if bound.lifetimes.is_none() && is_self(&bound.bounded_ty) => {
@@ -42,19 +44,23 @@ pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration 
             other => generics.predicates.push(other.to_token_stream()),
         }
     }
+
     for predicate in generics.predicates.iter().filter(|predicate| mentions(predicate, "Self")) {
         errors.at(predicate, "callers share the bounds of a service, and have no `Self`; name the type");
     }
+
     declaration
 }
 
-/// The parameters that these types need, with their bounds: those that the types mention, and those in the bounds of these.
+/// Returns the type parameters that `types` need, with their bounds. This includes parameters that appear
+/// only in the bounds of other needed parameters.
 pub(crate) fn needed_by(types: &TokenStream, all: &Generics) -> Generics {
     let mentioned = |tokens: &TokenStream| -> Vec<&Ident> {
         all.names().into_iter().filter(|name| mentions(tokens, &name.to_string())).collect()
     };
+
     let mut needed = mentioned(types);
-    // Each round adds a parameter, or nothing is left to add.
+    // Each round adds at least one parameter until none are left, so one round per parameter is enough.
     for _ in &all.parameters {
         for predicate in &all.predicates {
             if mentioned(&bounded_type(predicate)).iter().any(|name| needed.contains(name)) {
@@ -62,6 +68,7 @@ pub(crate) fn needed_by(types: &TokenStream, all: &Generics) -> Generics {
             }
         }
     }
+
     let mut generics = all.clone();
     generics.parameters.retain(|(name, _)| needed.contains(&name));
     generics.predicates.retain(|predicate| mentioned(predicate).iter().all(|name| needed.contains(name)));
@@ -75,7 +82,7 @@ fn bounded_type(predicate: &TokenStream) -> TokenStream {
     }
 }
 
-/// Whether a path in the tokens starts with this name.
+/// Returns whether any path in the tokens starts with `name`.
 fn mentions(tokens: &TokenStream, name: &str) -> bool {
     let mut follows_colon = false;
     tokens.clone().into_iter().any(|token| {

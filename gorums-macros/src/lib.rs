@@ -39,9 +39,9 @@ pub fn service(arguments: proc_macro::TokenStream, item: proc_macro::TokenStream
     quote!(#errors #code).into()
 }
 
-/// Generates as much of the service as its errors allow, so that the code that uses it gets no errors of its own.
+/// Generates as much of the service as its errors allow, to avoid follow-on errors in the code that uses it.
 ///
-/// `testing` says whether the runtime was built with the feature for mocks.
+/// `testing` is whether the runtime was built with the `testing` feature, which mocks require.
 fn expand(
     arguments: TokenStream,
     item: TokenStream,
@@ -52,26 +52,31 @@ fn expand(
     if let Some(services) = errors.keep(conditions::split(&arguments, &item))? {
         return Some(services);
     }
+
     let Parsed { mut service, mut declaration, codecs, type_checks, builtin } =
         parse::service(arguments, item, errors)?;
     let no_mock = if testing { None } else { service.mock.take().as_ref().map(needs_testing) };
+
     let options = Options::default();
     let types = message_names(&service, &declaration);
     let mistakes = |service: &Service| validate::package(std::slice::from_ref(service), &types, options);
-    // A misspelled call type can make a name clash, so clashes are reported last.
+    // A misspelled call type can cause a name clash, so report clashes only if there are no other errors.
     if errors.all().is_empty() {
         for mistake in mistakes(&service) {
             errors.push(syn::Error::new(mistake.span, mistake.message()));
         }
     }
+
+    // Remove or replace the methods whose names clash, so that the rest of the service still compiles.
     recovery::remove_ambiguous_methods(&mut service);
     let unknown = recovery::unknown_type(&service.ident);
     for mistake in mistakes(&service) {
-        // If the name of the service itself clashes, nothing can be generated.
+        // If the service's own name clashes, nothing can be generated.
         let method = service.methods.iter_mut().find(|method| method.place == mistake.place)?;
         let signature = declaration.signatures.get_mut(&method.proto_name)?;
         *signature = recovery::placeholder(method, &Outline::of_model(method, signature), &unknown);
     }
+
     let mut code = emit::declared_service(&service, options, &codecs, &declaration);
     code.extend(type_checks);
     let mut code = errors.keep(builtin.apply(&service, code))?;
@@ -80,14 +85,15 @@ fn expand(
     Some(code)
 }
 
-/// An error in place of a mock, where the mock would be compiled.
+/// Generates a compile error to replace the mock, under the same `cfg` condition.
 fn needs_testing(condition: &TokenStream) -> TokenStream {
     let help = "`mock` needs the feature `testing` of the crate `gorums`: add it to the [dev-dependencies] in Cargo.toml, as \
                 `gorums = { version = \"..\", features = [\"testing\"] }`";
     quote!(#[cfg(#condition)] ::core::compile_error!(#help);)
 }
 
-/// The messages that are named without a path: they share the module with the generated items.
+/// Maps each message type to its description in diagnostics. Types written without a path can clash with
+/// generated items.
 fn message_names(service: &Service, declaration: &Declaration) -> BTreeMap<String, String> {
     let types = service.methods.iter().flat_map(|method| [&method.request, &method.response]);
     let arguments = declaration.signatures.values().flat_map(|signature| &signature.arguments);

@@ -18,7 +18,7 @@ use crate::signature::{self, Output, Signature};
 use crate::syntax;
 use crate::type_check;
 
-/// A service, and code that checks the types that the user wrote.
+/// A parsed service, along with the code that checks the types the user wrote.
 pub(crate) struct Parsed {
     pub(crate) service: Service,
     pub(crate) declaration: Declaration,
@@ -27,25 +27,28 @@ pub(crate) struct Parsed {
     pub(crate) builtin: Builtin,
 }
 
-/// A method with a mistake becomes a [placeholder](recovery::placeholder). Returns `None` if the trait's type parameters
-/// have a mistake, because any method may depend on them.
+/// Parses a service trait. An invalid method becomes a [placeholder](recovery::placeholder). Returns `None`
+/// if the trait's type parameters are invalid, because any method may depend on them.
 pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut Errors) -> Option<Parsed> {
     let unknown = recovery::unknown_type(&item.ident);
     let (mut arguments, has_valid_arguments) = errors.watch(|errors| Arguments::parse(arguments, errors));
     if !has_valid_arguments {
-        // The default codec might reject every message.
+        // Do not fall back to the default codec, which might reject every message.
         arguments.codec = CodecChoice::Type(unknown.clone());
     }
+
     let builtin = Builtin::take(&mut item);
     plain_trait(&item, errors);
     let (mut declaration, has_valid_generics) = errors.watch(|errors| generics::declaration(&item, errors));
     let common = attributes::of_service(&item.attrs, errors);
+
     let (mut methods, mut codecs, mut signatures) = (Vec::new(), Vec::new(), Vec::new());
     for item in &item.items {
         let TraitItem::Fn(function) = item else {
             errors.at(item, "a service has only methods; move this out of the trait");
             continue;
         };
+
         let ((attributes, signature), is_valid) = errors.watch(|errors| read(function, errors));
         let mut method = method(function, &attributes, errors);
         let mut codec = None;
@@ -60,11 +63,13 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
             recovery::placeholder(&mut method, &signature::outline(&function.sig), &unknown)
         };
         declaration.parallel.extend(attributes.parallel.then(|| method.proto_name.clone()));
-        // Of two methods with the same name, the first is generated.
+
+        // If two methods have the same name, only the first is generated.
         declaration.signatures.entry(method.proto_name.clone()).or_insert(declared);
         methods.push(method);
         codecs.push(codec);
     }
+
     let name = wire_name(&item.ident, errors);
     let type_checks = type_check::all(&arguments.runtime, &declaration.generics, &signatures);
     let service = Service {
@@ -80,12 +85,13 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
         methods,
         ident: item.ident,
     };
+
     let codecs = service.methods.iter().zip(codecs);
     let codecs = codecs.filter_map(|(method, codec)| Some((service.wire_name(method), codec?))).collect();
     has_valid_generics.then_some(Parsed { service, declaration, codecs, type_checks, builtin })
 }
 
-/// Rejects what a trait may have and a service may not.
+/// Rejects `unsafe` and `auto`, which are valid on a trait but not on a service.
 fn plain_trait(item: &ItemTrait, errors: &mut Errors) {
     if let Some(token) = &item.unsafety {
         errors.at(token, "a service is not unsafe; remove this");
@@ -95,7 +101,7 @@ fn plain_trait(item: &ItemTrait, errors: &mut Errors) {
     }
 }
 
-/// Reads the attributes and the signature of a method.
+/// Parses a method's attributes and signature.
 fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::OfMethod, Option<Signature>) {
     let (attributes, are_valid) = errors.watch(|errors| attributes::of_method(&function.attrs, errors));
     // The rules for a signature depend on the call type.
@@ -106,19 +112,21 @@ fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::OfMethod, O
     (attributes, signature)
 }
 
-/// The method without its types.
+/// Builds the model of a method, leaving its request and response types empty.
 fn method(function: &TraitItemFn, attributes: &attributes::OfMethod, errors: &mut Errors) -> Method {
     let ident = function.sig.ident.clone();
     let written_name = ident.to_string();
     let proto_name = attributes.name.clone().unwrap_or_else(|| {
         let name = ident.unraw().to_string();
         let camel = name.to_upper_camel_case();
-        // `_1` has no letters to put in upper case.
+        // Keep the original name if camel case makes it invalid, as when `_1` becomes `1`.
         if is_proto_name(&camel) || !is_proto_name(&name) { camel } else { name }
     });
+
     if !is_proto_name(&proto_name) {
         errors.at(&ident, "protobuf does not allow this name; choose another with `name = \"..\"`");
     }
+
     Method {
         place: format!("fn {written_name}"),
         rename_help: format!("rename it; to keep its name on the wire, add `name = \"{proto_name}\"`"),
@@ -135,14 +143,14 @@ fn method(function: &TraitItemFn, attributes: &attributes::OfMethod, errors: &mu
     }
 }
 
-/// The type of a method's codec, unless that is the built-in codec of the service.
+/// Returns the type of a method's codec, or `None` if the method uses the service's built-in codec.
 fn custom_codec(method: &attributes::OfMethod, service: &Arguments) -> Option<TokenStream> {
     let codec = method.codec.as_ref().unwrap_or(&service.codec);
     let is_custom = codec.builtin() != Some(service.codec.builtin().unwrap_or_default());
     is_custom.then(|| codec.to_type(&service.runtime))
 }
 
-/// The signature of a method in the model.
+/// Converts a parsed signature to the model's representation.
 fn declared(
     function: &TraitItemFn,
     method: &Method,
@@ -166,7 +174,7 @@ fn declared(
     declared
 }
 
-/// The name of the service on the wire.
+/// Returns the service's wire name, and reports an error if protobuf does not allow it.
 fn wire_name(ident: &syn::Ident, errors: &mut Errors) -> String {
     let name = ident.unraw().to_string();
     if !is_proto_name(&name) {

@@ -1,8 +1,9 @@
-//! Keeps the rest of a service usable while a part of it has a mistake.
+//! Keeps the rest of a service usable when part of it is invalid.
 //!
-//! What cannot be read gets the *unknown type*: a path that does not resolve, into a module that holds only the macro's errors.
-//! Neither rustc nor rust-analyzer checks an unresolved type any further, so a method with a mistake can still be implemented
-//! and called. Recent versions of rustc do not report a name that is missing from such a module; older ones add one error.
+//! Anything that cannot be parsed gets the *unknown type*: an unresolvable path into a module that contains
+//! only the macro's errors. Neither rustc nor rust-analyzer checks an unresolved type any further, so an
+//! invalid method can still be implemented and called. Recent versions of rustc do not report a name that is
+//! missing from such a module; older ones report one extra error.
 
 use std::collections::HashSet;
 
@@ -14,7 +15,7 @@ use quote::{format_ident, quote};
 /// The parameters of a method, without their types.
 pub(crate) struct Outline {
     pub(crate) has_context: bool,
-    /// How many the caller passes.
+    /// The number of arguments that the caller passes.
     pub(crate) arguments: usize,
     pub(crate) has_updates: bool,
 }
@@ -26,21 +27,22 @@ impl Outline {
     }
 }
 
-/// The path of a service's unknown type.
+/// Returns the path of a service's unknown type.
 pub(crate) fn unknown_type(service: &Ident) -> TokenStream {
     let module = module_name(service);
     quote!(#module::Unknown)
 }
 
-/// The module of the unknown type, unless there are no errors.
+/// Generates the module that the unknown type points into, or returns `None` if there are no errors.
 pub(crate) fn module_with_errors(service: &Ident, errors: &TokenStream) -> Option<TokenStream> {
     let module = module_name(service);
     (!errors.is_empty()).then(|| quote!(#[allow(non_snake_case)] mod #module { #errors }))
 }
 
-/// Turns a method with a mistake into one with as many parameters, all of the unknown type, and returns its signature.
+/// Replaces an invalid method with a placeholder, and returns its signature. The placeholder has the same
+/// number of parameters, all of the unknown type.
 ///
-/// It has a default body, because a new method is not implemented yet.
+/// It also has a default body, because the user may not have implemented a new method yet.
 pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &TokenStream) -> model::Signature {
     method.call_type = match (method.call_type.target(), outline.has_updates) {
         (Target::Node, false) => CallType::Rpc,
@@ -49,12 +51,14 @@ pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &Toke
         (_, true) => CallType::StreamingQuorumCall,
     };
     (method.request, method.response) = (unknown.clone(), unknown.clone());
+
     let mut signature = model::Signature::plain(method);
     signature.has_context = outline.has_context;
     let names =
         (1..=outline.arguments).map(|number| format_ident!("argument_{number}", span = Span::mixed_site()));
     signature.arguments = names.map(|name| (name, unknown.clone())).collect();
     signature.output = Some(unknown.clone());
+
     let count = usize::from(outline.has_context) + outline.arguments + usize::from(outline.has_updates);
     let types = std::iter::repeat_n(unknown, count);
     signature.default = Some((quote!(&self #(, _: #types)*), quote!({ loop {} })));

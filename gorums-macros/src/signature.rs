@@ -1,4 +1,4 @@
-//! The signature of a method: what it must look like, and its parameters.
+//! Parses and validates method signatures.
 
 mod output;
 mod types;
@@ -14,28 +14,30 @@ use self::types::{check_message, is_named, last_segment, type_arguments, ungroup
 use crate::errors::Errors;
 use crate::recovery::Outline;
 
-/// The arguments travel as a tuple, and the standard library implements its traits for tuples up to this length.
+/// Arguments are sent as a tuple, and the standard library implements its traits only for tuples up to this
+/// length.
 const MAX_ARGUMENTS: usize = 12;
 
-/// The types of a method, as the user wrote them.
+/// The types in a method's signature, as the user wrote them.
 pub(crate) struct Signature {
     pub(crate) call_type: CallType,
-    /// `&ServerContext`
+    /// The type of the `&ServerContext` parameter, if any.
     pub(crate) context: Option<Type>,
-    /// The names and types of what the caller passes. For an upload, the type is that of one of its requests.
+    /// The names and types of the caller's arguments. For an upload, this is the type of a single request.
     pub(crate) arguments: Vec<(Ident, Type)>,
-    /// The only argument, or else the tuple of all.
+    /// The type of the only argument, or a tuple of all argument types.
     pub(crate) request: TokenStream,
     pub(crate) response: Type,
-    /// `Requests<Request>`
+    /// The type of an upload's `Requests<Request>` parameter.
     pub(crate) requests: Option<Type>,
-    /// `Updates<Response>`
+    /// The type of a streaming method's `Updates<Response>` parameter.
     pub(crate) updates: Option<Type>,
     pub(crate) output: Output,
 }
 
 impl Signature {
-    /// `None`, and at least one error, if it is not that of a method of this call type.
+    /// Parses a method's signature. Returns `None`, after reporting at least one error, if it does not fit
+    /// `call_type`.
     pub(crate) fn parse(function: &TraitItemFn, call_type: CallType, errors: &mut Errors) -> Option<Self> {
         let syntax = &function.sig;
         if is_rewritten(syntax) {
@@ -44,12 +46,14 @@ impl Signature {
             errors.at(&syntax.ident, help);
             return None;
         }
+
         qualifiers(syntax, errors);
         check_receiver(syntax, errors);
         let mut inputs = parameters(syntax);
         for input in &inputs {
             check_pattern(input, function.default.is_some(), errors);
         }
+
         let has_context = inputs.first().is_some_and(|first| names_context(&first.ty));
         let context = has_context.then(|| context(inputs.remove(0), errors));
         let updates = call_type.is_streaming().then(|| updates(syntax, &mut inputs, errors));
@@ -58,11 +62,13 @@ impl Signature {
         } else {
             arguments(&inputs, has_context, errors)
         };
+
         let (output, reply) = output::parse(syntax, call_type, errors)?;
         let (response, updates) = match updates {
             Some(parsed) => parsed.map(|(response, updates)| (response, Some(updates)))?,
             None => (reply, None),
         };
+
         let arguments = arguments?;
         let request = if let [(_, only)] = arguments.as_slice() {
             only.to_token_stream()
@@ -75,7 +81,7 @@ impl Signature {
     }
 }
 
-/// Counts the parameters of a method whose signature may have mistakes.
+/// Counts a method's parameters, even if its signature is invalid.
 pub(crate) fn outline(syntax: &Syntax) -> Outline {
     let inputs = parameters(syntax);
     let has_context = inputs.iter().any(|input| names_context(&input.ty));
@@ -87,7 +93,7 @@ pub(crate) fn outline(syntax: &Syntax) -> Outline {
     }
 }
 
-/// The parameters other than `self`.
+/// Returns the parameters other than `self`.
 fn parameters(syntax: &Syntax) -> Vec<&PatType> {
     let typed = syntax.inputs.iter().filter_map(|input| match input {
         FnArg::Typed(input) => Some(input),
@@ -96,7 +102,7 @@ fn parameters(syntax: &Syntax) -> Vec<&PatType> {
     typed.collect()
 }
 
-/// Rejects what a function may have and a method of a service may not.
+/// Rejects the qualifiers and generics that are valid on a function but not on a service method.
 fn qualifiers(syntax: &Syntax, errors: &mut Errors) {
     if syntax.asyncness.is_none() {
         errors.at(syntax.fn_token, "a method of a service must be `async`; write `async fn`");
@@ -136,7 +142,7 @@ fn missing<T>(syntax: &Syntax, what: &str, example: &str, errors: &mut Errors) -
     None
 }
 
-/// Whether the type is `ServerContext`, or any reference to it.
+/// Returns whether the type is `ServerContext`, or any reference to it.
 fn names_context(ty: &Type) -> bool {
     match ungrouped(ty) {
         Type::Reference(reference) => names_context(&reference.elem),
@@ -144,7 +150,7 @@ fn names_context(ty: &Type) -> bool {
     }
 }
 
-/// `ctx: &ServerContext`
+/// Checks that the context parameter has the form `ctx: &ServerContext`, and returns its type.
 fn context(input: &PatType, errors: &mut Errors) -> Type {
     let is_shared = matches!(
         ungrouped(&input.ty),
@@ -156,19 +162,22 @@ fn context(input: &PatType, errors: &mut Errors) -> Type {
     (*input.ty).clone()
 }
 
-/// The parameters that the caller passes.
+/// Checks the arguments that the caller passes, and returns their names and types.
 fn arguments(inputs: &[&PatType], has_context: bool, errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
     if let Some(surplus) = inputs.get(MAX_ARGUMENTS) {
         errors.at(surplus, format!("a method has at most {MAX_ARGUMENTS} arguments; put some into a struct"));
     }
+
     let is_alone = inputs.len() == 1;
     let checked = inputs.iter().enumerate().map(|(index, input)| {
-        // Released traits have a context and one request, which may be a message of the user with a name such as `Updates`.
+        // For compatibility with earlier releases, a single request after the context may have any type name,
+        // even `Updates`.
         let has_any_name = has_context && is_alone && last_segment(&input.ty).is_some();
         if let Some(help) = misplaced(&input.ty).filter(|_| !has_any_name) {
             errors.at(input, help);
             return None;
         }
+
         let name = match &*input.pat {
             pattern if is_alone => only_name(pattern),
             Pat::Ident(pattern) => pattern.ident.clone(),
@@ -176,11 +185,12 @@ fn arguments(inputs: &[&PatType], has_context: bool, errors: &mut Errors) -> Opt
         };
         Some((name, check_message(&input.ty, "request", errors)?))
     });
-    // In two steps, so that every argument is checked.
+
+    // Collect into a `Vec` first, so that checking does not stop at the first invalid argument.
     checked.collect::<Vec<_>>().into_iter().collect()
 }
 
-/// What to do about a type of gorums that stands among the arguments.
+/// Returns advice if `ty` is a gorums type that does not belong among the caller's arguments.
 fn misplaced(ty: &Type) -> Option<&'static str> {
     let is_generic =
         |name| is_named(ty, name) && last_segment(ty).is_some_and(|last| !last.arguments.is_none());
@@ -197,7 +207,8 @@ fn misplaced(ty: &Type) -> Option<&'static str> {
     }
 }
 
-/// The name of a method's only argument. One that is not snake case would cause a warning in the generated code.
+/// Returns the name for a method's only argument. Falls back to `request` unless the name is snake case, to
+/// avoid a warning in the generated code.
 fn only_name(pattern: &Pat) -> Ident {
     let is_snake_case =
         |name: &str| !name.trim_matches('_').contains("__") && !name.contains(char::is_uppercase);
@@ -207,11 +218,12 @@ fn only_name(pattern: &Pat) -> Ident {
     }
 }
 
-/// `requests: Requests<Request>`, the only argument of an upload.
+/// Parses an upload's only argument, `requests: Requests<Request>`.
 fn uploaded(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
     if inputs.is_empty() {
         return missing(syntax, "the stream of requests", "requests: Requests<Chunk>", errors);
     }
+
     let position = inputs.iter().position(|input| is_named(&input.ty, "Requests")).unwrap_or(0);
     for (_, other) in inputs.iter().enumerate().filter(|(index, _)| *index != position) {
         errors.at(
@@ -219,6 +231,7 @@ fn uploaded(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) -> Option
             "an upload has only its stream of requests; send this in the first of them, or as metadata",
         );
     }
+
     let input = inputs[position];
     let Some(request) = item_of(&input.ty, "Requests") else {
         errors.at(&input.ty, "an upload takes a stream of requests; write `requests: Requests<Chunk>`");
@@ -227,15 +240,18 @@ fn uploaded(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) -> Option
     Some(vec![(only_name(&input.pat), check_message(&request, "request", errors)?)])
 }
 
-/// Takes `updates: Updates<Response>` off the parameters. Returns the type of the replies, and the whole.
+/// Removes `updates: Updates<Response>` from the parameters. Returns the `Response` type and the parameter's
+/// full type.
 fn updates(syntax: &Syntax, inputs: &mut Vec<&PatType>, errors: &mut Errors) -> Option<(Type, Type)> {
     let Some(position) = inputs.iter().rposition(|input| is_named(&input.ty, "Updates")) else {
         return missing(syntax, "the sender of the replies", "updates: Updates<ReadResponse>", errors);
     };
+
     let input = inputs.remove(position);
     if position < inputs.len() {
         errors.at(input, "the sender of the replies must be the last parameter; move it there");
     }
+
     let Some(response) = item_of(&input.ty, "Updates") else {
         errors.at(&input.ty, "the type of the replies is missing; write `updates: Updates<ReadResponse>`");
         return None;
@@ -243,24 +259,26 @@ fn updates(syntax: &Syntax, inputs: &mut Vec<&PatType>, errors: &mut Errors) -> 
     Some((check_message(&response, "reply", errors)?, (*input.ty).clone()))
 }
 
-/// The `T` of `Name<T>`.
+/// Returns the `T` in `Name<T>`.
 fn item_of(ty: &Type, name: &str) -> Option<Type> {
     let segment = last_segment(ty).filter(|segment| segment.ident == name)?;
     <[Type; 1]>::try_from(type_arguments(segment)).ok().map(|[item]| item)
 }
 
-/// Whether `#[async_trait]`, written above the service's attribute, has been here before.
+/// Returns whether an `#[async_trait]` above the service attribute has already rewritten this method.
 fn is_rewritten(syntax: &Syntax) -> bool {
     syntax.generics.lifetimes().any(|parameter| parameter.lifetime.ident == "async_trait")
 }
 
-/// Without a body, parameters are only names; what a message is taken apart to is up to the implementation.
+/// Rejects attributes on a parameter, and patterns in a method without a body. Only an implementation can
+/// destructure a message.
 fn check_pattern(input: &PatType, has_body: bool, errors: &mut Errors) {
     let plain = match &*input.pat {
         Pat::Ident(pattern) => pattern.by_ref.is_none() && pattern.mutability.is_none(),
         Pat::Wild(_) => true,
         _ => false,
     };
+
     if !plain && !has_body {
         errors.at(&input.pat, "a parameter must have a plain name; write one here");
     }

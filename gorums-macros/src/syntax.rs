@@ -1,4 +1,5 @@
-//! Parses a trait in spite of syntax errors in its methods. An editor expands the macro after every keystroke.
+//! Parses a trait even if its methods have syntax errors, because an editor expands the macro after every
+//! keystroke.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::quote;
@@ -18,12 +19,13 @@ pub(crate) fn parse_trait(tokens: TokenStream, errors: &mut Errors) -> Option<It
     })
 }
 
-/// Whether only the signature of a method could be parsed. The syntax error has been reported.
+/// Returns whether only the method's signature could be parsed. In that case, the syntax error has already
+/// been reported.
 pub(crate) fn is_unfinished(function: &TraitItemFn) -> bool {
     function.default.is_none() && function.semi_token.is_none()
 }
 
-/// Skips one token at a time wherever no method starts.
+/// Parses as many methods as possible, skipping any token that does not start one.
 fn methods(input: ParseStream<'_>) -> syn::Result<Vec<TraitItem>> {
     let mut methods = Vec::new();
     while !input.is_empty() {

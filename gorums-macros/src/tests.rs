@@ -1,4 +1,4 @@
-//! The macro without a compiler around it.
+//! Unit tests that expand the macro without compiling its output.
 
 mod editor;
 
@@ -9,7 +9,7 @@ use quote::quote;
 use crate::errors::Errors;
 use crate::{arguments, parse};
 
-/// The generated code, and one text for each mistake.
+/// Returns the generated code and all error messages.
 fn expand_with_errors(arguments: TokenStream, item: TokenStream) -> (Option<TokenStream>, Vec<String>) {
     let mut errors = Errors::default();
     let code = crate::expand(arguments, item, true, &mut errors);
@@ -29,7 +29,7 @@ fn formatted(code: TokenStream) -> String {
     prettyplease::unparse(&syn::parse2(code).unwrap())
 }
 
-/// The service of `gorums-gen/tests/golden/storage.proto`.
+/// Returns the macro arguments and the trait that correspond to `gorums-gen/tests/golden/storage.proto`.
 fn storage() -> (TokenStream, TokenStream) {
     let item = quote! {
         /// Storage keeps values by key.
@@ -75,7 +75,7 @@ fn a_trait_gives_the_tokens_of_the_proto() {
     let parsed = parse::service(arguments, syn::parse2(item).unwrap(), &mut Errors::default()).unwrap();
     let of_trait = formatted(emit::service(&parsed.service, Options::default()));
 
-    // Behind the messages, which a trait does not have.
+    // Skip the messages, which are not generated for a trait.
     let (_, services) = of_proto.split_once("/// Storage keeps values by key.").unwrap();
     assert_eq!(of_trait, format!("/// Storage keeps values by key.{services}"));
 }
@@ -84,8 +84,9 @@ fn a_trait_gives_the_tokens_of_the_proto() {
 fn the_types_that_were_written_are_checked_once_each() {
     let (arguments, item) = storage();
     let code = expand(arguments, item).unwrap().to_string();
+
     let checks = code.split("const _ : () =").last().unwrap();
-    // Two spellings of the context, three of the replies, the updates, and their result.
+    // Expect checks for two spellings of the context type, three result types, and `Updates`.
     assert_eq!(checks.matches("| value | value").count(), 6, "{checks}");
 }
 
@@ -99,7 +100,9 @@ fn names_on_the_wire_are_in_camel_case() {
             async fn __(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
         }
     };
+
     let code = expand(quote!(), item).unwrap().to_string();
+
     for name in ["\"Names.ReadIt2\"", "\"Names.Type\"", "\"Names._1\"", "\"Names.__\""] {
         assert!(code.contains(name), "{name} in {code}");
     }
@@ -112,7 +115,9 @@ fn visibility_and_path_are_passed_on() {
             async fn read(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
         }
     };
+
     let code = expand(quote!(crate = "crate::runtime"), item).unwrap().to_string();
+
     assert!(code.contains("pub (in super :: above) struct StorageServer"), "{code}");
     assert!(code.contains("crate :: runtime :: codegen :: Service"), "{code}");
     assert!(!code.contains(":: gorums"), "{code}");
@@ -141,6 +146,7 @@ fn mistakes_of_all_kinds_are_told_at_once() {
             fn b(ctx: &ServerContext);
         }
     };
+
     assert_eq!(
         errors(quote!(package = "", color = "red"), item),
         [
@@ -168,6 +174,7 @@ fn what_the_model_finds_is_told_at_once() {
             async fn nodes(&self, ctx: &ServerContext, req: M);
         }
     };
+
     assert_eq!(
         errors(quote!(), item),
         [
@@ -196,6 +203,7 @@ fn mistakes_of_uploads() {
             async fn c(&self, ctx: &ServerContext, req: Requests<M>) -> Result<M, Status>;
         }
     };
+
     assert_eq!(
         errors(quote!(), item),
         [
@@ -210,11 +218,13 @@ fn mistakes_of_uploads() {
 fn a_codec_whose_feature_is_off_says_so() {
     let value = syn::parse_quote!("postcard");
     let error = arguments::codec(&value, false).expect_err("the feature is off");
+
     assert_eq!(
         error.to_string(),
         "messages that are plain serde types need the feature `postcard` of the crate `gorums`: add \
          `features = [\"postcard\"]` to it in Cargo.toml"
     );
+
     assert_eq!(arguments::codec(&value, true).unwrap(), gorums_gen::model::Codec::Postcard);
     assert_eq!(
         arguments::codec(&syn::parse_quote!("prost"), false).unwrap(),
@@ -230,14 +240,18 @@ fn a_mock_is_under_its_condition() {
         }
     };
     let code = |arguments| expand(arguments, item.clone()).unwrap().to_string();
+
     assert!(!code(quote!()).contains("StorageMock"));
+
     for (arguments, condition) in [
         (quote!(mock), "# [cfg (test)]"),
         (quote!(mock(any(test, feature = "mocks"))), "# [cfg (any (test , feature = \"mocks\"))]"),
     ] {
         let code = code(arguments);
-        // The struct, its constructor, its default, the service, and the trait.
+        // The mock has five items: the struct, its constructor, and the impls of `Default`, `Service` and the
+        // service trait.
         assert_eq!(code.matches(condition).count(), 5, "{code}");
+        // The name also appears once in the mock's documentation.
         assert_eq!(code.matches("StorageMock").count(), 5 + 1, "{code}");
     }
 }
@@ -250,8 +264,10 @@ fn a_mock_whose_feature_is_off_says_so_where_it_would_be() {
     let code = |arguments| {
         crate::expand(arguments, item.clone(), false, &mut Errors::default()).unwrap().to_string()
     };
+
     let with_mock = code(quote!(mock(feature = "mocks")));
     let error = with_mock.strip_prefix(&code(quote!())).expect("all else is the same");
+
     assert!(error.contains("# [cfg (feature = \"mocks\")] :: core :: compile_error !"), "{error}");
     assert!(error.contains("needs the feature `testing` of the crate `gorums`"), "{error}");
 }
@@ -267,6 +283,7 @@ fn docs_of_every_form_keep_their_order_and_reach_the_clients() {
             async fn a(&self, ctx: &ServerContext, req: M);
         }
     };
+
     let docs = quote!(#[doc = "one"] #[doc = concat!("two")] #[doc(alias = "three")]);
     assert_eq!(expand(quote!(), item).unwrap().to_string().matches(&docs.to_string()).count(), 3);
 }
@@ -279,6 +296,7 @@ fn a_cfg_with_two_conditions_is_refused() {
             async fn a(&self, ctx: &ServerContext, req: M);
         }
     );
+
     assert_eq!(
         errors(quote!(), item),
         ["`cfg` takes one condition; combine them with `all(..)` or `any(..)`"]

@@ -1,7 +1,7 @@
-//! Code that checks the types that the user wrote in the trait.
+//! Generates code that checks the types the user wrote in the trait.
 //!
-//! The generated trait has the runtime's own types in place of them. So this says where a
-//! `ServerContext` is another one, and keeps the imports of the user's types in use.
+//! The generated trait replaces those types with the runtime's own. These checks catch a mismatch, such as an
+//! unrelated type named `ServerContext`, and keep the user's imports from being reported as unused.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ use syn::spanned::Spanned;
 
 use crate::signature::{Output, Signature};
 
-/// One check for each type that occurs.
+/// Generates one check for each distinct type in the signatures.
 pub(crate) fn all(runtime: &TokenStream, generics: &Generics, signatures: &[Signature]) -> TokenStream {
     let mut seen = HashSet::new();
     let checks = signatures.iter().flat_map(|signature| of_signature(runtime, signature));
@@ -21,11 +21,13 @@ pub(crate) fn all(runtime: &TokenStream, generics: &Generics, signatures: &[Sign
     if checks.is_empty() {
         return TokenStream::new();
     }
+
     let mut checks = quote!(#(#checks)*);
     if let Some(list) = generics.list() {
         let where_clause = generics.where_clause();
         checks = quote!(fn _check #list() #where_clause { #checks });
     }
+
     quote! {
         #[allow(clippy::all, clippy::pedantic)]
         const _: () = {
@@ -37,6 +39,7 @@ pub(crate) fn all(runtime: &TokenStream, generics: &Generics, signatures: &[Sign
 fn of_signature(runtime: &TokenStream, signature: &Signature) -> Vec<TokenStream> {
     let Signature { call_type, context, request, response, requests, updates, output, .. } = signature;
     let mut checks = Vec::new();
+
     if let Some(context) = context {
         checks.push(is(context, &quote!(&#runtime::codegen::ServerContext)));
     }
@@ -46,6 +49,7 @@ fn of_signature(runtime: &TokenStream, signature: &Signature) -> Vec<TokenStream
     if let Some(updates) = updates {
         checks.push(is(updates, &quote!(#runtime::codegen::Updates<#response>)));
     }
+
     let reply = if call_type.is_streaming() { quote!(()) } else { quote!(#response) };
     if let Output::Plain(output) = output {
         let expected = quote!(::core::result::Result<#reply, #runtime::codegen::Status>);
@@ -54,7 +58,8 @@ fn of_signature(runtime: &TokenStream, signature: &Signature) -> Vec<TokenStream
     checks
 }
 
-/// Compiles only if both are the same type; the error points at the one that the user wrote.
+/// Generates a statement that compiles only if both types are the same. The error points at the type that the
+/// user wrote.
 fn is(written: &Type, expected: &TokenStream) -> TokenStream {
     let span = written.span().resolved_at(Span::mixed_site());
     quote_spanned!(span=> let _: fn(#written) -> #expected = |value| value;)

@@ -1,4 +1,4 @@
-//! What a method returns.
+//! Parses a method's return type.
 
 use gorums_gen::model::CallType;
 use quote::ToTokens;
@@ -7,17 +7,18 @@ use syn::{ReturnType, Type, parse_quote};
 use super::types::{check_message, is_named, is_unit, last_segment, owned_name, type_arguments, unnamed};
 use crate::errors::Errors;
 
-/// What is written behind the arrow.
+/// A method's return type, as the user wrote it.
 pub(crate) enum Output {
     /// A one-way method returns nothing.
     Nothing,
-    /// `Result<Reply, Status>`
+    /// The standard return type, `Result<Reply, Status>`.
     Plain(Type),
-    /// An alias, or a result with an error of the user.
+    /// A type alias, or a `Result` with a user-defined error type.
     Own(Type),
 }
 
-/// The output, and the type of the reply in it. For a streaming method, that is `()`.
+/// Parses the return type, and extracts the reply type from it. For a streaming method, the reply type is
+/// `()`.
 pub(super) fn parse(
     syntax: &syn::Signature,
     call_type: CallType,
@@ -29,6 +30,7 @@ pub(super) fn parse(
         ReturnType::Type(_, output) if is_unit(output) && !streaming => None,
         ReturnType::Type(_, output) => Some(&**output),
     };
+
     if call_type.is_one_way() {
         if let Some(output) = output {
             errors.at(output, format!("{name} has no reply, so its method returns nothing; remove this"));
@@ -36,11 +38,13 @@ pub(super) fn parse(
         }
         return Some((Output::Nothing, parse_quote!(())));
     }
+
     let Some(output) = output else {
         errors.at(&syntax.ident, no_output_help(call_type));
         return None;
     };
-    // A macro cannot look into an alias, so it goes by the name.
+
+    // A macro cannot resolve type aliases, so accept any name that ends in `Result`.
     let segment = last_segment(output).filter(|segment| segment.ident.to_string().ends_with("Result"));
     let arguments = segment.map(type_arguments).unwrap_or_default();
     let Some((reply, others)) = arguments.split_first() else {
@@ -53,8 +57,10 @@ pub(super) fn parse(
         errors.at(error, help);
         return None;
     }
+
     let is_plain = is_named(output, "Result") && matches!(others, [error] if is_named(error, "Status"));
     let output = if is_plain { Output::Plain(output.clone()) } else { Output::Own(output.clone()) };
+
     if !streaming {
         return Some((output, check_message(reply, "reply", errors)?));
     }
@@ -65,7 +71,7 @@ pub(super) fn parse(
     Some((output, reply.clone()))
 }
 
-/// What to do about a method that has to reply, but returns nothing.
+/// Returns advice for a method that must reply, but has no return type.
 fn no_output_help(call_type: CallType) -> String {
     let one_way = match call_type {
         CallType::Rpc => ", or use `#[unicast]` to send no reply",
@@ -75,7 +81,7 @@ fn no_output_help(call_type: CallType) -> String {
     format!("{} replies; return a `Result<(), Status>`{one_way}", call_type.with_article())
 }
 
-/// What to do about an output that is not a `Result`. Most likely, it is the reply.
+/// Returns advice for a return type that is not a `Result`. The user most likely wrote just the reply type.
 fn no_result_help(output: &Type, call_type: CallType) -> String {
     let reply = match output {
         _ if call_type.is_streaming() => "()".to_owned(),
@@ -83,6 +89,7 @@ fn no_result_help(output: &Type, call_type: CallType) -> String {
         _ if is_named(output, "Result") => "Reply".to_owned(),
         _ => owned_name(output),
     };
+
     let may_be_alias = last_segment(output).is_some_and(|last| {
         let name = last.ident.to_string();
         name.ends_with("Result") || !(last.arguments.is_none() || name == "Option" || name == "Vec")
@@ -92,6 +99,7 @@ fn no_result_help(output: &Type, call_type: CallType) -> String {
     } else {
         ""
     };
+
     format!(
         "the method of {} returns a `Result`; write `Result<{reply}, Status>`{alias}",
         call_type.with_article()

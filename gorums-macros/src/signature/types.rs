@@ -1,4 +1,4 @@
-//! The types in a signature: which of them can be messages, and how they are taken apart.
+//! Helpers that inspect the types in a signature and check which of them can be messages.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
@@ -6,9 +6,9 @@ use syn::{GenericArgument, PathArguments, PathSegment, Type};
 
 use crate::errors::Errors;
 
-/// Checks that a message is owned, and is a named type, or a tuple or array of such types.
+/// Checks that a message type is owned, and is either a named type, or a tuple or array of named types.
 ///
-/// Whether the codec can encode it is left to the compiler, whose error has the codec's advice.
+/// The compiler checks whether the codec can encode the type, and its error includes the codec's own advice.
 pub(super) fn check_message(ty: &Type, what: &str, errors: &mut Errors) -> Option<Type> {
     let ty = ungrouped(ty);
     match ty {
@@ -31,7 +31,8 @@ pub(super) fn check_message(ty: &Type, what: &str, errors: &mut Errors) -> Optio
     None
 }
 
-/// The type to suggest in place of this one: `String` for `&str`, `Vec<T>` for `&[T]`, and `T` for `&T`.
+/// Returns the owned type to suggest instead of `ty`: `String` for `&str`, `Vec<T>` for `&[T]`, and `T` for
+/// `&T`.
 pub(super) fn owned_name(ty: &Type) -> String {
     match ungrouped(ty) {
         Type::Reference(reference) => owned_name(&reference.elem),
@@ -44,7 +45,8 @@ pub(super) fn owned_name(ty: &Type) -> String {
     }
 }
 
-/// The type as people write it. Printed tokens have a space on each side of their punctuation.
+/// Formats a type as it would appear in source code, without the spaces that token printing adds around
+/// punctuation.
 fn source_text(ty: &Type) -> String {
     let mut text = ty.to_token_stream().to_string();
     for mark in ["::", "<", ">", ",", ";"] {
@@ -56,11 +58,11 @@ fn source_text(ty: &Type) -> String {
     text
 }
 
-/// What the type of a message cannot have in it.
+/// A construct that is not allowed in a message type.
 pub(super) enum Unnamed {
     SelfType,
     Lifetime,
-    /// `impl`, `_` or `dyn`.
+    /// An `impl`, `_` or `dyn` type.
     Opaque,
 }
 
@@ -87,7 +89,7 @@ pub(super) fn unnamed(tokens: TokenStream) -> Option<Unnamed> {
     None
 }
 
-/// The type itself: that of a `$name:ty` in a `macro_rules!` comes in an invisible group.
+/// Unwraps the invisible group that surrounds a `$name:ty` fragment from `macro_rules!`.
 pub(super) fn ungrouped(ty: &Type) -> &Type {
     if let Type::Group(group) = ty { ungrouped(&group.elem) } else { ty }
 }
@@ -103,12 +105,12 @@ pub(super) fn last_segment(ty: &Type) -> Option<&PathSegment> {
     }
 }
 
-/// Whether the path of the type ends in this name.
+/// Returns whether the last segment of the type's path is `name`.
 pub(super) fn is_named(ty: &Type, name: &str) -> bool {
     last_segment(ty).is_some_and(|segment| segment.ident == name)
 }
 
-/// The types in `<..>`; none if there is anything else in it.
+/// Returns the type arguments in `<..>`, or an empty list if any argument is not a type.
 pub(super) fn type_arguments(segment: &PathSegment) -> Vec<Type> {
     let PathArguments::AngleBracketed(arguments) = &segment.arguments else { return Vec::new() };
     let types = arguments.args.iter().map(|argument| match argument {

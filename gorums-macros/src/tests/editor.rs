@@ -1,15 +1,16 @@
-//! What an editor gets from the macro: the names of arguments, and a service whose other methods survive a mistake.
+//! Tests for editor support: argument names are preserved, and an error in one method does not affect the
+//! others.
 
 use proc_macro2::TokenStream;
 use quote::quote;
 
 use super::{expand, expand_with_errors, formatted};
 
-/// A quorum call appears in the service's trait, in both client traits, and in their blanket implementations. An editor
-/// completes a call from the trait, but shows the implementation on hover.
+/// The number of times a quorum call is declared: in the service trait, both client traits, and their blanket
+/// implementations. An editor completes a call from the trait, but shows the implementation on hover.
 const COPIES: usize = 5;
 
-/// The parameters of a method in the generated traits and their blanket implementations, without white space.
+/// Returns the parameter list of each generated declaration of a method, with whitespace removed.
 fn declarations(code: TokenStream, name: &str) -> Vec<String> {
     let code = formatted(code).split_whitespace().collect::<String>().replace(",)", ")");
     let start = format!("fn{name}(&self,");
@@ -39,8 +40,10 @@ fn the_only_argument_keeps_its_name_if_that_is_snake_case() {
             }
         };
         let code = expand(quote!(), item).unwrap();
+
         for method in ["get", "load"] {
-            // The service's own trait has the parameters of a default body as they were written.
+            // Skip the first declaration: the service trait keeps the parameters of a default body as
+            // written.
             let declarations = declarations(code.clone(), method);
             assert_eq!(declarations.len(), COPIES, "{declarations:?}");
             for client in &declarations[1..] {
@@ -59,6 +62,7 @@ fn every_prefix_of_a_new_method_leaves_the_other_methods_in_place() {
     let prefixes = (2..=words.len()).map(|count| words[..count].join(" "));
     let others = ["asy", "#", "async fn put(&self) -> Result<(), Status> { let }", "async fn put(&self);"];
     let with_parameters = parameters.map(|list| format!("async fn put({list});"));
+
     for unfinished in prefixes.chain(with_parameters).chain(others.map(str::to_owned)) {
         let tokens: TokenStream = unfinished.parse().unwrap();
         let item = quote! {
@@ -70,7 +74,9 @@ fn every_prefix_of_a_new_method_leaves_the_other_methods_in_place() {
                 async fn after(&self, key: String) -> Result<u64, Status>;
             }
         };
+
         let (code, errors) = expand_with_errors(quote!(), item);
+
         assert_eq!(errors.len(), 1, "{unfinished}: {errors:?}");
         for method in ["before", "after"] {
             assert_eq!(declarations(code.clone().unwrap(), method), ["key:String)"; COPIES], "{unfinished}");
@@ -87,7 +93,9 @@ fn a_syntax_error_does_not_hide_methods_with_a_condition() {
             async fn get(&self) -> Result<u64, Status>;
         }
     };
+
     let (code, errors) = expand_with_errors(quote!(), item);
+
     assert_eq!(errors.len(), 1);
     assert_eq!(formatted(code.unwrap()).matches("async fn get(").count(), 1);
 }
