@@ -24,7 +24,10 @@ pub(crate) struct Arguments {
 impl Arguments {
     /// Parses the arguments. An invalid argument is reported and replaced by its default.
     pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Self {
-        let (mut package, mut runtime, mut chosen, mut mock) = (None, None, None, None);
+        let mut package = None;
+        let mut runtime = None;
+        let mut chosen_codec = None;
+        let mut mock = None;
 
         let list = Punctuated::<Argument, Token![,]>::parse_terminated.parse2(tokens);
         for Argument { key, value } in errors.keep(list).unwrap_or_default() {
@@ -32,7 +35,7 @@ impl Arguments {
             let result = match (name.as_str(), value) {
                 ("package", Value::Text(value)) => set_once(&mut package, &key, || package_name(&value)),
                 ("crate", Value::Text(value)) => set_once(&mut runtime, &key, || crate_path(&value)),
-                ("codec", value) => set_once(&mut chosen, &key, || CodecChoice::parse(&key, value)),
+                ("codec", value) => set_once(&mut chosen_codec, &key, || CodecChoice::parse(&key, value)),
                 ("mock", Value::None) => set_once(&mut mock, &key, || Ok(quote!(test))),
                 ("mock", Value::List(condition)) if !condition.is_empty() => {
                     set_once(&mut mock, &key, || Ok(condition))
@@ -53,7 +56,7 @@ impl Arguments {
         Self {
             package: package.unwrap_or_default(),
             runtime: runtime.unwrap_or_else(|| quote!(::gorums)),
-            codec: chosen.unwrap_or(CodecChoice::Builtin(Codec::Prost)),
+            codec: chosen_codec.unwrap_or(CodecChoice::Builtin(Codec::Prost)),
             mock,
         }
     }
@@ -107,8 +110,8 @@ pub(crate) fn set_once<T>(
 
 /// Returns whether `name` is a valid protobuf identifier.
 pub(crate) fn is_proto_name(name: &str) -> bool {
-    let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    starts_well && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    let has_valid_start = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    has_valid_start && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// A single argument: `key`, `key = "value"`, `codec = Type` or `key(..)`.

@@ -34,7 +34,7 @@ pub(crate) fn of_service(attributes: &[Attribute], errors: &mut Errors) -> Commo
     for attribute in attributes {
         if is_async_trait(attribute) {
             errors.at(attribute, NO_ASYNC_TRAIT);
-        } else if !common.takes(attribute) {
+        } else if !common.try_add(attribute) {
             let help =
                 "unknown attribute; a service can have docs, lint levels, `#[cfg]` and `#[deprecated]`";
             errors.at(attribute, help);
@@ -56,7 +56,7 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
     let mut common = Common::default();
     let mut chosen: Option<CallAttribute> = None;
     for attribute in attributes {
-        if common.takes(attribute) {
+        if common.try_add(attribute) {
             continue;
         }
 
@@ -90,7 +90,7 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
 
 impl Common {
     /// Records the attribute if it is a doc comment or `#[deprecated]`, and returns whether it did.
-    fn takes(&mut self, attribute: &Attribute) -> bool {
+    fn try_add(&mut self, attribute: &Attribute) -> bool {
         if attribute.path().is_ident("deprecated") {
             self.deprecated = Some(attribute.to_token_stream());
             return true;

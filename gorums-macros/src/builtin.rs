@@ -30,9 +30,8 @@ impl Builtin {
         for item in &mut service.items {
             if let TraitItem::Fn(method) = item {
                 let own = builtin.take_from(&mut method.attrs);
-                builtin
-                    .methods
-                    .extend(own.into_iter().map(|attribute| (method.sig.ident.clone(), attribute)));
+                let name = &method.sig.ident;
+                builtin.methods.extend(own.into_iter().map(|attribute| (name.clone(), attribute)));
             }
         }
 

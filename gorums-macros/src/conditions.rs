@@ -24,7 +24,8 @@ pub(crate) fn split(arguments: &TokenStream, item: &ItemTrait) -> syn::Result<Op
 
     let runtime = Arguments::parse(arguments.clone(), &mut Errors::default()).runtime;
     let text = condition.to_string();
-    let (with, without) = (assume(item.clone(), &text, true)?, assume(item.clone(), &text, false)?);
+    let with = assume(item.clone(), &text, true)?;
+    let without = assume(item.clone(), &text, false)?;
 
     Ok(Some(quote! {
         #[cfg(#condition)] #[#runtime::service(#arguments)] #with
@@ -38,7 +39,8 @@ fn parts(attribute: &Attribute) -> Option<(TokenStream, TokenStream)> {
     (list.path.is_ident("cfg") || list.path.is_ident("cfg_attr")).then(|| {
         let mut tokens = list.tokens.clone().into_iter();
         let is_comma = |token: &TokenTree| matches!(token, TokenTree::Punct(mark) if mark.as_char() == ',');
-        (tokens.by_ref().take_while(|token| !is_comma(token)).collect(), tokens.collect())
+        let condition = tokens.by_ref().take_while(|token| !is_comma(token)).collect();
+        (condition, tokens.collect())
     })
 }
 

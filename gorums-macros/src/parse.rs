@@ -38,11 +38,13 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
     }
 
     let builtin = Builtin::take(&mut item);
-    plain_trait(&item, errors);
+    check_qualifiers(&item, errors);
     let (mut declaration, has_valid_generics) = errors.watch(|errors| generics::declaration(&item, errors));
     let common = attributes::of_service(&item.attrs, errors);
 
-    let (mut methods, mut codecs, mut signatures) = (Vec::new(), Vec::new(), Vec::new());
+    let mut methods = Vec::new();
+    let mut codecs = Vec::new();
+    let mut signatures = Vec::new();
     for item in &item.items {
         let TraitItem::Fn(function) = item else {
             errors.at(item, "a service has only methods; move this out of the trait");
@@ -53,8 +55,8 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
         let mut method = method(function, &attributes, errors);
         let mut codec = None;
         let declared = if let Some(signature) = signature.filter(|_| is_valid) {
-            (method.request, method.response) =
-                (signature.request.clone(), signature.response.to_token_stream());
+            method.request = signature.request.clone();
+            method.response = signature.response.to_token_stream();
             codec = custom_codec(&attributes, &arguments);
             let declared = declared(function, &method, &signature, codec.as_ref(), &declaration.generics);
             signatures.push(signature);
@@ -92,7 +94,7 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
 }
 
 /// Rejects `unsafe` and `auto`, which are valid on a trait but not on a service.
-fn plain_trait(item: &ItemTrait, errors: &mut Errors) {
+fn check_qualifiers(item: &ItemTrait, errors: &mut Errors) {
     if let Some(token) = &item.unsafety {
         errors.at(token, "a service is not unsafe; remove this");
     }

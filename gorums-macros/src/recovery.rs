@@ -50,7 +50,8 @@ pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &Toke
         (_, false) => CallType::QuorumCall,
         (_, true) => CallType::StreamingQuorumCall,
     };
-    (method.request, method.response) = (unknown.clone(), unknown.clone());
+    method.request = unknown.clone();
+    method.response = unknown.clone();
 
     let mut signature = model::Signature::plain(method);
     signature.has_context = outline.has_context;
@@ -68,7 +69,8 @@ pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &Toke
 /// Removes the methods whose names would cause errors elsewhere: duplicates, and those that would make a call such as
 /// `configuration.clone()` ambiguous.
 pub(crate) fn remove_ambiguous_methods(service: &mut Service) {
-    let (mut constants, mut wire_names) = (HashSet::new(), HashSet::new());
+    let mut constants = HashSet::new();
+    let mut wire_names = HashSet::new();
     service.methods.retain(|method| {
         wire_names.insert(method.proto_name.clone())
             && constants.insert(method.const_ident())

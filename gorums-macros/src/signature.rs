@@ -47,7 +47,7 @@ impl Signature {
             return None;
         }
 
-        qualifiers(syntax, errors);
+        check_qualifiers(syntax, errors);
         check_receiver(syntax, errors);
         let mut inputs = parameters(syntax);
         for input in &inputs {
@@ -58,7 +58,7 @@ impl Signature {
         let context = has_context.then(|| context(inputs.remove(0), errors));
         let updates = call_type.is_streaming().then(|| updates(syntax, &mut inputs, errors));
         let arguments = if call_type.is_upload() {
-            uploaded(syntax, &inputs, errors)
+            upload_argument(syntax, &inputs, errors)
         } else {
             arguments(&inputs, has_context, errors)
         };
@@ -103,7 +103,7 @@ fn parameters(syntax: &Syntax) -> Vec<&PatType> {
 }
 
 /// Rejects the qualifiers and generics that are valid on a function but not on a service method.
-fn qualifiers(syntax: &Syntax, errors: &mut Errors) {
+fn check_qualifiers(syntax: &Syntax, errors: &mut Errors) {
     if syntax.asyncness.is_none() {
         errors.at(syntax.fn_token, "a method of a service must be `async`; write `async fn`");
     }
@@ -172,8 +172,8 @@ fn arguments(inputs: &[&PatType], has_context: bool, errors: &mut Errors) -> Opt
     let checked = inputs.iter().enumerate().map(|(index, input)| {
         // For compatibility with earlier releases, a single request after the context may have any type name,
         // even `Updates`.
-        let has_any_name = has_context && is_alone && last_segment(&input.ty).is_some();
-        if let Some(help) = misplaced(&input.ty).filter(|_| !has_any_name) {
+        let allows_any_name = has_context && is_alone && last_segment(&input.ty).is_some();
+        if let Some(help) = misplaced(&input.ty).filter(|_| !allows_any_name) {
             errors.at(input, help);
             return None;
         }
@@ -219,7 +219,7 @@ fn only_name(pattern: &Pat) -> Ident {
 }
 
 /// Parses an upload's only argument, `requests: Requests<Request>`.
-fn uploaded(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
+fn upload_argument(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
     if inputs.is_empty() {
         return missing(syntax, "the stream of requests", "requests: Requests<Chunk>", errors);
     }

@@ -22,7 +22,7 @@ fn expand(arguments: TokenStream, item: TokenStream) -> Result<TokenStream, Vec<
 }
 
 fn errors(arguments: TokenStream, item: TokenStream) -> Vec<String> {
-    expand(arguments, item).expect_err("there is a mistake")
+    expand(arguments, item).expect_err("expansion should fail")
 }
 
 fn formatted(code: TokenStream) -> String {
@@ -68,20 +68,20 @@ fn storage() -> (TokenStream, TokenStream) {
 }
 
 #[test]
-fn a_trait_gives_the_tokens_of_the_proto() {
-    let of_proto = include_str!("../../gorums-gen/tests/golden/storage.rs");
+fn trait_generates_same_code_as_proto() {
+    let from_proto = include_str!("../../gorums-gen/tests/golden/storage.rs");
 
     let (arguments, item) = storage();
     let parsed = parse::service(arguments, syn::parse2(item).unwrap(), &mut Errors::default()).unwrap();
-    let of_trait = formatted(emit::service(&parsed.service, Options::default()));
+    let from_trait = formatted(emit::service(&parsed.service, Options::default()));
 
     // Skip the messages, which are not generated for a trait.
-    let (_, services) = of_proto.split_once("/// Storage keeps values by key.").unwrap();
-    assert_eq!(of_trait, format!("/// Storage keeps values by key.{services}"));
+    let (_, services) = from_proto.split_once("/// Storage keeps values by key.").unwrap();
+    assert_eq!(from_trait, format!("/// Storage keeps values by key.{services}"));
 }
 
 #[test]
-fn the_types_that_were_written_are_checked_once_each() {
+fn each_distinct_type_is_checked_once() {
     let (arguments, item) = storage();
     let code = expand(arguments, item).unwrap().to_string();
 
@@ -91,7 +91,7 @@ fn the_types_that_were_written_are_checked_once_each() {
 }
 
 #[test]
-fn names_on_the_wire_are_in_camel_case() {
+fn wire_names_are_camel_case() {
     let item = quote! {
         trait Names {
             async fn read_it_2(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
@@ -109,7 +109,7 @@ fn names_on_the_wire_are_in_camel_case() {
 }
 
 #[test]
-fn visibility_and_path_are_passed_on() {
+fn generated_code_uses_given_visibility_and_crate_path() {
     let item = quote! {
         pub(in super::above) trait Storage {
             async fn read(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
@@ -124,20 +124,19 @@ fn visibility_and_path_are_passed_on() {
 }
 
 #[test]
-fn an_empty_trait_is_a_service() {
-    let code = expand(
-        quote!(),
-        quote!(
-            trait Nothing {}
-        ),
-    )
-    .unwrap()
-    .to_string();
-    assert!(code.contains("struct NothingServer") && !code.contains("NothingClient"));
+fn empty_trait_generates_server_but_no_client() {
+    let item = quote!(
+        trait Nothing {}
+    );
+
+    let code = expand(quote!(), item).unwrap().to_string();
+
+    assert!(code.contains("struct NothingServer"));
+    assert!(!code.contains("NothingClient"));
 }
 
 #[test]
-fn mistakes_of_all_kinds_are_told_at_once() {
+fn reports_all_parse_errors_together() {
     let item = quote! {
         #[serde]
         trait T<'x> {
@@ -163,7 +162,7 @@ fn mistakes_of_all_kinds_are_told_at_once() {
 }
 
 #[test]
-fn what_the_model_finds_is_told_at_once() {
+fn reports_all_name_clashes_together() {
     let item = quote! {
         trait Storage {
             async fn latency(&self, ctx: &ServerContext, req: StorageNodeClient) -> Result<M, Status>;
@@ -192,7 +191,7 @@ fn what_the_model_finds_is_told_at_once() {
 }
 
 #[test]
-fn mistakes_of_uploads() {
+fn rejects_invalid_upload_methods() {
     let item = quote! {
         trait Storage {
             #[rpc(upload)]
@@ -215,9 +214,9 @@ fn mistakes_of_uploads() {
 }
 
 #[test]
-fn a_codec_whose_feature_is_off_says_so() {
+fn postcard_codec_requires_its_feature() {
     let value = syn::parse_quote!("postcard");
-    let error = arguments::codec(&value, false).expect_err("the feature is off");
+    let error = arguments::codec(&value, false).expect_err("the `postcard` feature is disabled");
 
     assert_eq!(
         error.to_string(),
@@ -233,7 +232,7 @@ fn a_codec_whose_feature_is_off_says_so() {
 }
 
 #[test]
-fn a_mock_is_under_its_condition() {
+fn mock_is_gated_on_its_cfg_condition() {
     let item = quote! {
         trait Storage {
             async fn read(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
@@ -257,7 +256,7 @@ fn a_mock_is_under_its_condition() {
 }
 
 #[test]
-fn a_mock_whose_feature_is_off_says_so_where_it_would_be() {
+fn mock_without_testing_feature_becomes_gated_compile_error() {
     let item = quote!(
         trait Nothing {}
     );
@@ -266,14 +265,14 @@ fn a_mock_whose_feature_is_off_says_so_where_it_would_be() {
     };
 
     let with_mock = code(quote!(mock(feature = "mocks")));
-    let error = with_mock.strip_prefix(&code(quote!())).expect("all else is the same");
+    let error = with_mock.strip_prefix(&code(quote!())).expect("the rest of the code should be unchanged");
 
     assert!(error.contains("# [cfg (feature = \"mocks\")] :: core :: compile_error !"), "{error}");
     assert!(error.contains("needs the feature `testing` of the crate `gorums`"), "{error}");
 }
 
 #[test]
-fn docs_of_every_form_keep_their_order_and_reach_the_clients() {
+fn doc_attributes_are_copied_to_clients_in_order() {
     let item = quote! {
         trait S {
             #[doc = "one"]
@@ -289,7 +288,7 @@ fn docs_of_every_form_keep_their_order_and_reach_the_clients() {
 }
 
 #[test]
-fn a_cfg_with_two_conditions_is_refused() {
+fn rejects_cfg_with_two_conditions() {
     let item = quote!(
         trait S {
             #[cfg(unix, test)]

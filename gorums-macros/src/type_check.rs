@@ -41,26 +41,26 @@ fn of_signature(runtime: &TokenStream, signature: &Signature) -> Vec<TokenStream
     let mut checks = Vec::new();
 
     if let Some(context) = context {
-        checks.push(is(context, &quote!(&#runtime::codegen::ServerContext)));
+        checks.push(same_type(context, &quote!(&#runtime::codegen::ServerContext)));
     }
     if let Some(requests) = requests {
-        checks.push(is(requests, &quote!(#runtime::codegen::Requests<#request>)));
+        checks.push(same_type(requests, &quote!(#runtime::codegen::Requests<#request>)));
     }
     if let Some(updates) = updates {
-        checks.push(is(updates, &quote!(#runtime::codegen::Updates<#response>)));
+        checks.push(same_type(updates, &quote!(#runtime::codegen::Updates<#response>)));
     }
 
     let reply = if call_type.is_streaming() { quote!(()) } else { quote!(#response) };
     if let Output::Plain(output) = output {
         let expected = quote!(::core::result::Result<#reply, #runtime::codegen::Status>);
-        checks.push(is(output, &expected));
+        checks.push(same_type(output, &expected));
     }
     checks
 }
 
 /// Generates a statement that compiles only if both types are the same. The error points at the type that the
 /// user wrote.
-fn is(written: &Type, expected: &TokenStream) -> TokenStream {
+fn same_type(written: &Type, expected: &TokenStream) -> TokenStream {
     let span = written.span().resolved_at(Span::mixed_site());
     quote_spanned!(span=> let _: fn(#written) -> #expected = |value| value;)
 }

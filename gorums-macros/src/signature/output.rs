@@ -24,7 +24,8 @@ pub(super) fn parse(
     call_type: CallType,
     errors: &mut Errors,
 ) -> Option<(Output, Type)> {
-    let (streaming, name) = (call_type.is_streaming(), call_type.with_article());
+    let streaming = call_type.is_streaming();
+    let name = call_type.with_article();
     let output = match &syntax.output {
         ReturnType::Default => None,
         ReturnType::Type(_, output) if is_unit(output) && !streaming => None,

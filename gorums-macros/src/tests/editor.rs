@@ -19,7 +19,7 @@ fn declarations(code: TokenStream, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_only_argument_keeps_its_name_if_that_is_snake_case() {
+fn single_argument_keeps_snake_case_name() {
     for (pattern, name) in [
         ("key", "key"),
         ("mut key", "key"),
@@ -54,7 +54,7 @@ fn the_only_argument_keeps_its_name_if_that_is_snake_case() {
 }
 
 #[test]
-fn every_prefix_of_a_new_method_leaves_the_other_methods_in_place() {
+fn partially_typed_method_does_not_affect_other_methods() {
     let typed = "#[quorumcall] async fn put (&self) -> Result < u64 , Status >";
     let words: Vec<_> = typed.split(' ').collect();
     // An editor closes parentheses as soon as they are opened.
@@ -85,7 +85,7 @@ fn every_prefix_of_a_new_method_leaves_the_other_methods_in_place() {
 }
 
 #[test]
-fn a_syntax_error_does_not_hide_methods_with_a_condition() {
+fn syntax_error_does_not_hide_cfg_methods() {
     let item = quote! {
         trait Store {
             async fn
@@ -101,7 +101,7 @@ fn a_syntax_error_does_not_hide_methods_with_a_condition() {
 }
 
 #[test]
-fn an_argument_may_have_a_name_that_only_newer_editions_reserve() {
+fn argument_name_may_be_a_keyword_in_newer_editions() {
     let name = quote::format_ident!("gen");
     let item = quote!(trait Store { async fn read(&self, #name: u64) -> Result<u64, Status>; });
 
