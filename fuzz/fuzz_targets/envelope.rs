@@ -1,4 +1,4 @@
-//! One message: any bytes are an error, or an envelope that comes back from its own encoding.
+//! Fuzzes envelope decoding: any input must either be rejected, or decode to an envelope that round-trips.
 #![no_main]
 
 use bytes::Bytes;
@@ -18,20 +18,24 @@ fuzz_target!(|data: &[u8]| {
     let Ok(envelope) = Envelope::from_message(Bytes::copy_from_slice(data)) else {
         return;
     };
+
     assert_eq!(envelope.method_name().as_bytes(), &envelope.method);
     let _ = envelope.timeout();
     let metadata = Envelope::metadata(&envelope.entry);
     assert!(metadata.len() <= envelope.entry.len());
+
     if let Some(rpc_status) = &envelope.status {
         let status = rpc_status.to_status();
         let back = RpcStatus::from_status(&status);
         assert_eq!(back.code, status.code() as i32);
         assert!(back.details.iter().all(|detail| Any::decode(detail.clone()).is_ok()));
-        // Longer details are left out.
+
+        // Details larger than 64 KiB are dropped, so they do not round-trip.
         if status.details().len() <= 64 << 10 {
             assert_eq!(back.to_status().details(), status.details());
         }
     }
+
     let encoded = envelope.encode_to_vec();
     assert_eq!(encoded.len(), envelope.encoded_len());
     assert_eq!(Envelope::from_message(encoded.into()), Ok(envelope));

@@ -1,4 +1,5 @@
-//! Files of keys and certificates, in DER or PEM: any bytes are an error, or a key that comes back from its own encoding.
+//! Fuzzes DER and PEM key and certificate files: any input must either be rejected, or parse to a key that
+//! round-trips.
 #![no_main]
 
 use gorums_core::{ClientTls, PrivateKey, PublicKey, ServerTls};
@@ -12,7 +13,8 @@ fuzz_target!(|file: &[u8]| {
             Err(error) => assert!(!error.to_string().is_empty()),
         }
     }
-    // These read all blocks of a file, and look into its certificates.
+
+    // These constructors parse every PEM block in the file, including its certificates.
     let _ = ClientTls::from_ca_pem(file);
     let _ = ServerTls::from_pem(file, file);
 });

@@ -1,7 +1,8 @@
-//! The data of a stream: however it is cut into pieces, the same messages come out, or the same error.
+//! Fuzzes stream framing: however the data is split into pieces, it must yield the same messages or the same
+//! error.
 //!
-//! The first byte of the input is a number of cuts, the bytes after it are their lengths, which are used over
-//! and over, and the rest is the stream.
+//! The first input byte is the number of piece lengths. Those lengths follow, and are used in a cycle. The
+//! rest of the input is the stream.
 #![no_main]
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use gorums_core::wire::{Envelope, FrameError, Messages};
 use libfuzzer_sys::fuzz_target;
 
 const LIMIT: usize = 1 << 16;
+/// The length of the gRPC header that precedes each message.
 
 fuzz_target!(|data: &[u8]| {
     let Some((&count, rest)) = data.split_first() else {
@@ -18,22 +20,27 @@ fuzz_target!(|data: &[u8]| {
         return;
     };
     let stream = Bytes::copy_from_slice(stream);
+
     let (whole, end) = read([stream.clone()]);
     assert_eq!(read(pieces(stream.clone(), cuts)), (whole.clone(), end));
+
     let read: usize = whole.iter().map(|message| message.len() + 5).sum();
     assert!(read <= stream.len() && whole.iter().all(|message| message.len() <= LIMIT));
+
     for message in whole {
         if let Ok(envelope) = Envelope::from_message(message) {
+            // These accessors must not panic.
             let _ = (envelope.method_name(), envelope.timeout(), Envelope::metadata(&envelope.entry));
             let _ = envelope.status.map(|status| status.to_status());
         }
     }
 });
 
-/// The messages, and what ended the stream, if it did not just stop.
+/// Returns the messages in `pieces`, and the framing error that ended the stream, if any.
 fn read(pieces: impl IntoIterator<Item = Bytes>) -> (Vec<Bytes>, Option<FrameError>) {
     let mut messages = Messages::new(LIMIT);
     let mut read = Vec::new();
+
     for piece in pieces {
         messages.add(piece);
         loop {

@@ -1,4 +1,4 @@
-//! openraft's calls to one peer: the lane and the timeout of each.
+//! Implements openraft's client for one peer, which chooses the lane and timeout for each call.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::version::{AppendReply, StreamResult};
 #[derive(Debug)]
 pub struct Client<C: RaftTypeConfig, T> {
     pub(crate) transport: Result<T, Unreachable<C>>,
-    /// The lane of its appends.
+    /// The lane that carries this client's appends.
     pub(crate) lane: Lane,
     pub(crate) append_timeout: Duration,
 }
@@ -35,13 +35,15 @@ impl<C: RaftTypeConfig, T> Client<C, T> {
     }
 
     fn append_call(&self, option: &RPCOption) -> Call {
-        // Even an append without entries waits for those before it in the log lane.
+        // In the log lane, even an empty append waits behind earlier ones, so it needs the full append
+        // timeout.
         let timeout = if self.lane == Lane::Log { self.append_timeout } else { option.soft_ttl() };
         Call { lane: self.lane, timeout }
     }
 }
 
-/// A vote gets all the time there is: a late one still saves an election.
+/// Returns the lane and timeout for a vote request. It uses the hard deadline, because even a late vote can
+/// avoid another election.
 fn vote_call(option: &RPCOption) -> Call {
     Call { lane: Lane::Control, timeout: option.hard_ttl() }
 }
@@ -95,6 +97,7 @@ impl<C: RaftTypeConfig, T: Transport<C>> RaftNetworkV2<C> for Client<C, T> {
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let call = Call { lane: Lane::Snapshot, timeout: option.soft_ttl() };
         let sending = self.transport()?.snapshot(vote, snapshot, call);
+
         tokio::select! {
             biased;
             sent = sending => Ok(sent?),

@@ -1,4 +1,4 @@
-//! The Raft groups of one process, with messages that serde encodes.
+//! Runs the Raft groups of one process, and encodes their messages with serde.
 
 mod append;
 mod changed;
@@ -70,9 +70,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
     /// Returns a group's network to pass to `Raft::new`. The group must have the same id in all processes.
     pub fn network(&self, group: GroupId) -> Network<C, GroupTransport<C, SM::SnapshotData>> {
         let (address, connections) = (self.address.clone(), self.connections.clone());
-        // The replicas own their networks.
+        // The replicas own their networks, so a strong reference would create a cycle.
         let replicas = Arc::downgrade(&self.replicas);
         let quarantine = Arc::new(Quarantine::new(group));
+
         Network::new(move |target: &C::NodeId, node| {
             let (first, address, replicas, id) =
                 (address(node), address.clone(), replicas.clone(), target.clone());

@@ -16,12 +16,15 @@ use crate::transport::{Call, Transport};
 use crate::version::{self, AppendEntriesResponse, StreamResult};
 
 const APPENDS_IN_FLIGHT: usize = 8;
-/// The last append may exceed this. It bounds what one group queues ahead of others, and what is resent after an error.
+/// Limits how much one group can queue ahead of other groups, and how much is resent after an error. The last
+/// append may exceed the limit.
 const BYTES_IN_FLIGHT: usize = 2 << 20;
-/// Well below the longest message of gorums, 4 MiB by default.
+/// The size at which appends are split. This is well below gorums' maximum message size, which is 4 MiB by
+/// default.
 const BYTES_PER_APPEND: usize = 1 << 20;
 
-/// Sends the appends of `input`. The results end with the first one that is not a full success.
+/// Sends the appends from `input`. The returned stream ends after the first result that is not a full
+/// success.
 pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     transport: &T,
     input: impl Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
@@ -30,10 +33,12 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     let mut input = input.flat_map(|request| stream::iter(split(request, transport))).fuse();
     let mut in_flight = FuturesOrdered::new();
     let (mut bytes, mut has_ended) = (0, false);
+
     Box::pin(stream::poll_fn(move |cx| {
         if has_ended {
             return Poll::Ready(None);
         }
+
         while in_flight.len() < APPENDS_IN_FLIGHT
             && bytes < BYTES_IN_FLIGHT
             && let Poll::Ready(Some((request, size))) = input.poll_next_unpin(cx)
@@ -42,6 +47,7 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
             bytes += size;
             in_flight.push_back(transport.append(request, call).map(move |reply| (sent, reply)));
         }
+
         match in_flight.poll_next_unpin(cx) {
             Poll::Ready(Some((sent, reply))) => {
                 let result =
@@ -56,7 +62,8 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     }))
 }
 
-/// Splits an append into parts of limited size, or of one entry, each with its size.
+/// Splits an append into parts that fit the size limit, and returns each part with its size. An oversized
+/// entry gets its own part.
 fn split<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
     transport: &impl Transport<C>,
@@ -64,11 +71,13 @@ fn split<C: RaftTypeConfig>(
     let AppendEntriesRequest { vote, mut prev_log_id, entries: all, leader_commit } = request;
     let limit = BYTES_PER_APPEND.min(transport.max_append_size());
     let mut parts = Vec::with_capacity(1);
+
     let mut push = |entries: Vec<C::Entry>, size| {
         let prev_log_id = mem::replace(&mut prev_log_id, entries.last().map(RaftEntry::log_id));
         let (vote, leader_commit) = (vote.clone(), leader_commit.clone());
         parts.push((AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }, size));
     };
+
     let (mut entries, mut size) = (Vec::with_capacity(all.len()), 0);
     for entry in all {
         let more = transport.entry_size(&entry);
@@ -78,11 +87,12 @@ fn split<C: RaftTypeConfig>(
         entries.push(entry);
         size += more;
     }
+
     push(entries, size);
     parts
 }
 
-/// The id up to which the log of a peer matches once it has accepted an append.
+/// Returns the log id up to which a peer's log matches once the peer accepts `request`.
 pub(crate) fn last_log_id<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
     request.entries.last().map(RaftEntry::log_id).or_else(|| request.prev_log_id.clone())
 }
@@ -92,7 +102,7 @@ pub(crate) struct Sent<C: RaftTypeConfig> {
     previous: Option<LogIdOf<C>>,
     last: Option<LogIdOf<C>>,
     size: usize,
-    /// It was sent before the append before it was acknowledged.
+    /// Whether this append was sent before the previous one was acknowledged.
     is_pipelined: bool,
 }
 
@@ -101,7 +111,7 @@ impl<C: RaftTypeConfig> Sent<C> {
         Self { previous: request.prev_log_id.clone(), last: last_log_id(request), size, is_pipelined }
     }
 
-    /// Checks that a response fits this append, and tells how far the log of the peer matches.
+    /// Checks that a response is consistent with this append, and returns how far the peer's log matches.
     pub(crate) fn result(
         &self,
         response: AppendEntriesResponse<C>,
@@ -115,7 +125,8 @@ impl<C: RaftTypeConfig> Sent<C> {
             AppendEntriesResponse::PartialSuccess(_) => {
                 error("the peer acknowledged entries that were not sent")
             }
-            // openraft would conclude that the peer has lost acknowledged entries, and panic. If it has, the retry shows it.
+            // Do not report the conflict: openraft would conclude that the peer lost acknowledged entries,
+            // and panic. If it really did lose them, the retry will reveal that.
             AppendEntriesResponse::Conflict if self.is_pipelined => {
                 error("an append may have overtaken the one before it")
             }

@@ -1,7 +1,8 @@
-//! Checks that a peer's log matches before many entries are sent to it.
+//! Checks that a peer's log matches before sending it a large batch of entries.
 //!
-//! Stable openraft first assumes that a peer has all entries of earlier terms, and sends it a whole batch. A new member refuses
-//! that batch, which then crosses the link a second time. An append without entries gets the same refusal for one round trip.
+//! Stable openraft initially assumes that a peer has all entries from earlier terms, and sends it a full
+//! batch. A new member rejects that batch, which must then be sent again. An empty append gets the same
+//! rejection, and costs only one round trip.
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::RaftTypeConfig;
@@ -12,17 +13,20 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use crate::pipeline;
 use crate::transport::{Call, Transport};
 
-/// About TCP's initial window. To send fewer bytes in vain costs no more than the round trip of a probe.
+/// The largest append that is sent without a probe, roughly TCP's initial window. Wasting this many bytes
+/// costs no more than a probe's round trip.
 const BYTES_WITHOUT_PROBE: usize = 16 << 10;
 
-/// Sends the appends of `input`, after a probe if the first one is long. Only a probe that fails has a result.
+/// Sends the appends from `input`, preceded by a probe if the first one is large. The probe's result is
+/// reported only if it fails.
 pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     transport: &T,
     input: impl Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     call: Call,
 ) -> BoxStream<'_, Result<AppendResult<C>, RPCError<C>>> {
-    // openraft's stream panics if it is polled after its end.
+    // openraft's stream panics if it is polled after it has ended.
     let mut input = input.fuse();
+
     let start = async move {
         let first = input.next().await;
         if let Some(probe) = first.as_ref().and_then(|first| probe_for(first, transport)) {
@@ -31,12 +35,14 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
                 return stream::iter(result).boxed();
             }
         }
+
         pipeline::pipeline(transport, stream::iter(first).chain(input), call)
     };
+
     Box::pin(stream::once(start).flatten())
 }
 
-/// The same append without its entries, if it is long and can conflict.
+/// Returns a copy of `append` without its entries, if the append is large and could conflict.
 fn probe_for<C: RaftTypeConfig>(
     append: &AppendEntriesRequest<C>,
     transport: &impl Transport<C>,

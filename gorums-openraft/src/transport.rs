@@ -1,4 +1,4 @@
-//! How messages travel to one peer.
+//! The [`Transport`] trait, which sends messages to one peer.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Keeps the order of pipelined requests at the server.
+//! Preserves the order of pipelined requests on the server.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,12 +17,15 @@ use tokio::task::coop::unconstrained;
 pub async fn in_turn<F: Future>(ctx: &ServerContext, work: F) -> F::Output {
     let mut work = pin!(work);
     let mut has_started = false;
+
     poll_fn(|cx| {
         if has_started {
             return work.as_mut().poll(cx);
         }
+
         has_started = true;
-        // In a burst, Tokio's budget runs out, and `work` would yield before it has done anything.
+        // Poll without a budget. During a burst, Tokio's cooperative budget can run out, and `work` would
+        // yield before doing anything.
         let polled = pin!(unconstrained(work.as_mut())).poll(cx);
         ctx.release();
         polled

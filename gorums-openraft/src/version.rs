@@ -1,6 +1,7 @@
 //! The types that differ between openraft's alpha and its stable releases.
 //!
-//! Two packages are built from this source. The build script of `gorums-openraft-stable` sets `stable_openraft`.
+//! Two packages are built from this source. The `gorums-openraft-stable` build script sets
+//! `cfg(stable_openraft)`.
 
 #[cfg(not(stable_openraft))]
 mod alpha;

@@ -1,10 +1,10 @@
-//! Sends an append in a form that its peer can receive.
+//! Sends an append in a format that the peer can receive.
 //!
-//! | the append | its method | release 0.1.2 has it |
+//! | append | method | supported by release 0.1.2 |
 //! |---|---|---|
-//! | fits in a message, and postcard can carry it | `Append` | yes |
-//! | fits in a message | `AppendPacked` | no |
-//! | is longer | `AppendLong`, an upload | no |
+//! | fits in one message, and postcard can encode it | `Append` | yes |
+//! | fits in one message | `AppendPacked` | no |
+//! | does not fit in one message | `AppendLong`, an upload | no |
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::wire::{Chunk, PackedAppend, RaftMethods, Recipient, Shared};
 use crate::transport::{Call, Lane, rpc_error};
 use crate::version::AppendEntriesResponse;
 
-/// Sends an append. It starts before the first wait, so that appends keep their order.
+/// Sends an append. The call starts on the first poll, so that appends stay in order.
 pub(super) async fn send<C: RaftTypeConfig>(
     connection: &Connection,
     to: &Recipient<C>,
@@ -32,7 +32,8 @@ pub(super) async fn send<C: RaftTypeConfig>(
 ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
     let size = packed.entries.iter().map(Packed::len).sum();
     let (fits, chunk) = (connection.may_fit(size), chunk_size(connection));
-    // In the log lane, `Progress` keeps the time.
+
+    // In the log lane, `Progress` enforces a stall timeout instead of the call's timeout.
     let options = if call.lane == Lane::Log { call.options().no_timeout() } else { call.options() };
     let sending = async {
         if fits {
@@ -41,10 +42,12 @@ pub(super) async fn send<C: RaftTypeConfig>(
             send_long(connection, to, &packed, chunk, options).await
         }
     };
+
     let result = match call.lane {
         Lane::Log => connection.progress.watch(size, call.timeout, sending).await,
         _ => Some(sending.await),
     };
+
     let address = connection.node.address();
     match result {
         Some(Ok(response)) => Ok(response),
@@ -72,11 +75,12 @@ async fn send_whole<C: RaftTypeConfig>(
     if packed.entries.iter().all(Packed::is_postcard) {
         let rpc = NodeTarget::rpc(node, RaftMethods::APPEND, (to.clone(), Shared(Arc::new(request))));
         match rpc.options(options.clone()).await {
-            // The codec of gorums has limits of its own, such as the depth of a value.
+            // gorums' codec has its own limits, such as on nesting depth, so retry with the packed format.
             Err(error) if has_code(&error, Code::InvalidArgument) => refusal = Some(error),
             result => return result,
         }
     }
+
     let rpc = NodeTarget::rpc(node, RaftMethods::APPEND_PACKED, (to.clone(), packed));
     rpc.options(options).await.map_err(|error| refusal.filter(|_| !is_too_long(&error)).unwrap_or(error))
 }
@@ -91,6 +95,7 @@ async fn send_long<C: RaftTypeConfig>(
     let node = &connection.node;
     let bytes = postcard::to_allocvec(&(to, packed));
     let bytes = bytes.map_err(|error| NodeError::from_status(node, Status::internal(error.to_string())))?;
+
     let chunks = stream::iter(Chunk::split(Bytes::from(bytes), chunk));
     NodeTarget::upload(node, RaftMethods::<C>::APPEND_LONG, chunks).options(options).await
 }

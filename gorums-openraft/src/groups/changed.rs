@@ -1,11 +1,12 @@
-//! Warns of entries that a follower does not read as its leader has them.
+//! Warns about entries that a follower may decode differently from the leader's original.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::wire::GroupId;
 
-/// Counts such entries. The change may be intended, so they are replicated, and the warnings become ever rarer.
+/// Counts entries that may change in transit. The change may be intentional, so they are still replicated,
+/// and warnings are logged at exponentially increasing intervals.
 #[derive(Debug, Default)]
 pub(super) struct ChangedEntries(AtomicU64);
 

@@ -12,13 +12,14 @@ use tokio::time::Instant;
 
 use super::progress::Progress;
 
-/// A peer that is back should hear from its leaders before it starts elections.
+/// The backoff is short, so that a recovered peer hears from its leaders before it starts elections.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(500) };
-/// openraft makes a new client for each vote, so a connection has to outlive its clients.
+/// How long an unused connection stays open. openraft creates a new client for each vote, so connections must
+/// outlive their clients.
 const KEPT_UNUSED: Duration = Duration::from_secs(60);
 /// How long a connection may fail before its address is dialled with another id.
 const TRIAL: Duration = Duration::from_secs(1);
-/// Messages are not made smaller than this: their headers have to fit, too.
+/// The lower bound on the learned message size limit, which must leave room for headers.
 const SMALLEST_MESSAGE: usize = 256;
 
 pub(super) struct Connections {
@@ -27,12 +28,13 @@ pub(super) struct Connections {
     by_address: Mutex<HashMap<String, (Arc<Connection>, Instant)>>,
 }
 
-/// The connection to an address, and what is known of it.
+/// The connection to an address, with its append progress and learned size limit.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) node: Node,
     pub(super) progress: Progress,
-    /// The shortest message that either end has refused as too long. The peer does not announce its limit.
+    /// The smallest message size that either end has rejected as too long. The peer does not advertise its
+    /// limit.
     too_long: AtomicUsize,
     created: Instant,
 }
@@ -44,8 +46,8 @@ impl Connections {
         Self { options: Box::new(options), by_address: Mutex::default() }
     }
 
-    /// The connection to an address, which connects when it is first called. If the peer's certificate names a node, that
-    /// has to be `id`.
+    /// Returns the connection to `address`, which connects lazily on its first call. If the peer's
+    /// certificate names a node, it must be `id`.
     pub(super) fn to<C: RaftTypeConfig>(
         &self,
         id: NodeId,
@@ -54,12 +56,14 @@ impl Connections {
         if let Some(known) = self.known(address).filter(|known| known.suits(id)) {
             return Ok(known);
         }
+
         let (node, now) = (self.node(id, address)?, Instant::now());
         let (progress, too_long) = (Progress::default(), AtomicUsize::new(usize::MAX));
         let new = Arc::new(Connection { node, progress, too_long, created: now });
+
         let mut by_address = self.lock();
         let (connection, _) = by_address.entry(address.to_owned()).or_insert_with(|| (new.clone(), now));
-        // Another group may have been faster.
+        // The entry may predate this call or come from another group, so keep it only if it suits `id`.
         if !connection.suits(id) {
             *connection = new;
         }
@@ -67,20 +71,23 @@ impl Connections {
     }
 
     fn node<C: RaftTypeConfig>(&self, id: NodeId, address: &str) -> Result<Node, Unreachable<C>> {
-        // `node(id, ..)` would also require this id of the gorums server, which may have another one. `nodes` requires
-        // none, and continues after the highest id. The node before is dropped unused, so it is never dialled.
+        // `node(id, ..)` would require the gorums server to have this id too, but it may have a different
+        // one. `nodes` has no such requirement, and assigns the id after the highest so far, so add a
+        // placeholder with `id - 1`. It is dropped without being dialled.
         let before = NodeId::new(id.get() - 1).map(|before| (before, "unused.invalid:1"));
         let builder = Configuration::builder().backoff(BACKOFF).node_map(before).nodes([address]);
-        // The pipeline limits the calls in flight.
+
+        // Admission control is unnecessary, because the pipeline already limits the calls in flight.
         let configuration = (self.options)(builder).admission_control(false).connect_lazy();
         let configuration = configuration.map_err(|error| Unreachable::new(&error))?;
+
         let node =
             configuration.node(id).filter(|_| configuration.len() == 1 + usize::from(before.is_some()));
         node.cloned()
             .ok_or_else(|| Unreachable::from_string("the options of `with_connections` must not add nodes"))
     }
 
-    /// Looks a connection up, and closes those that are no longer used.
+    /// Looks up the connection to `address`, and closes any idle connections.
     fn known(&self, address: &str) -> Option<Arc<Connection>> {
         let (now, mut by_address) = (Instant::now(), self.lock());
         by_address.retain(|known, (connection, last_used)| {
@@ -89,6 +96,7 @@ impl Connections {
             }
             now.saturating_duration_since(*last_used) < KEPT_UNUSED
         });
+
         by_address.get(address).map(|(connection, _)| connection.clone())
     }
 
@@ -98,8 +106,10 @@ impl Connections {
 }
 
 impl Connection {
-    /// Whether calls to node `id` should use this connection. A process may have another id in each group, so it need not
-    /// have been dialled with `id`. But one that fails may do so because it expects the certificate of another node.
+    /// Returns whether calls to node `id` should use this connection.
+    ///
+    /// A process may have a different id in each group, so the connection need not have been dialled with
+    /// `id`. However, a connection that keeps failing may be expecting another node's certificate.
     fn suits(&self, id: NodeId) -> bool {
         self.node.id() == id
             || self.node.is_connected()
@@ -107,17 +117,17 @@ impl Connection {
             || self.created.elapsed() < TRIAL
     }
 
-    /// Whether a message of this size may be within the limits of both ends.
+    /// Returns whether a message of this size might fit within both ends' limits.
     pub(super) fn may_fit(&self, size: usize) -> bool {
         size < self.too_long.load(Relaxed)
     }
 
-    /// The size for batches and chunks. It halves with each refusal, until they fit.
+    /// Returns the size limit for batches and chunks. It halves after each rejection, until they fit.
     pub(super) fn safe_size(&self) -> usize {
         self.too_long.load(Relaxed) / 2
     }
 
-    /// Notes that a message was too long. Returns whether later ones will be shorter.
+    /// Records that a message was too long. Returns whether this lowered the size limit.
     pub(super) fn record_too_long(&self, size: usize) -> bool {
         let size = size.max(SMALLEST_MESSAGE);
         let is_news = self.too_long.fetch_min(size, Relaxed) > size;

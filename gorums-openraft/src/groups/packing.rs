@@ -1,11 +1,13 @@
-//! Chooses an encoding from which a peer gets a value back unchanged.
+//! Chooses an encoding that lets a peer decode a value unchanged.
 //!
-//! An entry that is in the leader's log has to reach the followers, or the group commits nothing after it. postcard is compact,
-//! but does not describe itself, so it cannot carry `serde_json::Value`, tagged enums or skipped fields. Those travel as CBOR.
-//! Inside a tagged enum or a flattened field, serde reads an address, a UUID or `()` only in the form that JSON has. Such values
-//! travel as `MessagePack`, which can be told to write that form.
+//! Every entry in the leader's log must reach the followers, or the group cannot commit anything after it.
+//! postcard is compact, but not self-describing, so it cannot encode `serde_json::Value`, tagged enums or
+//! skipped fields. Those are sent as CBOR. Inside a tagged enum or a flattened field, serde can read an
+//! address, a UUID or `()` only in its JSON form. Such values are sent as `MessagePack`, which can be
+//! configured to write that form.
 //!
-//! A value can decode without an error, and yet be another one. So the sender reads each encoding back, and compares.
+//! Decoding can succeed and still produce a different value, so the sender decodes each encoding and compares
+//! the result with the original.
 
 mod difference;
 mod like_json;
@@ -23,7 +25,8 @@ use self::like_json::{LikeJson, Rewrite};
 use self::walk::{Form, fingerprint};
 use super::wire::Chunk;
 
-/// How deep values may be nested in `MessagePack`. ciborium has the same limit, which protects the stack.
+/// The maximum nesting depth for `MessagePack` values, which prevents stack overflows. ciborium has the same
+/// limit.
 const MAX_DEPTH: usize = 256;
 
 /// An error returned when a value cannot be sent to other nodes. See [`check_command`].
@@ -65,8 +68,10 @@ pub(super) enum Packed {
 }
 
 impl Packed {
-    /// Packs a value in the first encoding that carries it unchanged, or else in the closest one: a type whose `Deserialize`
-    /// normalizes it never comes back unchanged. Also returns how the receiver's copy differs.
+    /// Packs a value in the first encoding that round-trips it unchanged, and returns how the receiver's copy
+    /// will differ.
+    ///
+    /// If no encoding does, as when `Deserialize` normalizes the value, this uses the closest one.
     pub(super) fn new<T: Serialize + DeserializeOwned + Debug>(
         value: &T,
     ) -> Result<(Self, Difference), Unsendable> {
@@ -93,7 +98,8 @@ impl Packed {
         Ok(Self::MessagePack(Chunk(bytes.into())))
     }
 
-    /// Decodes the value. All releases have to do this alike, because a sender predicts the result with its own code.
+    /// Decodes the value. Every release must decode identically, because a sender uses its own code to
+    /// predict the result.
     pub(super) fn unpack<T: DeserializeOwned>(&self) -> Result<T, String> {
         match self {
             Self::Postcard(bytes) => match postcard::take_from_bytes(&bytes.0) {
@@ -110,7 +116,8 @@ impl Packed {
         }
     }
 
-    /// Whether this is CBOR with more in it than the value that was unpacked from it.
+    /// Returns whether this is CBOR that contains more data than `unpacked`, which means that decoding
+    /// ignored part of it.
     pub(super) fn is_longer_than(&self, unpacked: &impl Serialize) -> bool {
         matches!(self, Self::Cbor(_)) && Self::cbor(unpacked).is_ok_and(|again| again.len() < self.len())
     }
@@ -125,7 +132,7 @@ impl Packed {
     }
 }
 
-/// An encoding of a value, and what a receiver reads from it.
+/// A trial encoding of a value, with the copy that a receiver would decode from it.
 struct Trial<T> {
     packed: Packed,
     copy: T,
@@ -133,7 +140,8 @@ struct Trial<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Trial<T> {
-    /// The first trial without a difference, or else all that decode, the closest first. The list is never empty.
+    /// Returns the first trial that round-trips exactly, or else all trials that decode, closest first. The
+    /// list is never empty.
     fn ranked(value: &T) -> Result<Vec<Self>, Unsendable> {
         let encoders = [
             Packed::postcard,
@@ -142,6 +150,7 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
             |value: &T| Packed::message_pack(value, Rewrite::UnitStructs),
             |value: &T| Packed::message_pack(value, Rewrite::UnitStructsAndBytes),
         ];
+
         let (mut trials, mut reason) = (Vec::new(), String::new());
         for encode in encoders {
             match encode(value).and_then(|packed| Self::read_back(value, packed)) {
@@ -150,6 +159,7 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
                 Err(error) => reason = error.to_string(),
             }
         }
+
         if trials.is_empty() {
             return Err(Unsendable { name: type_name::<T>(), reason });
         }
@@ -157,8 +167,11 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
         Ok(trials)
     }
 
-    /// Whether postcard has filled a field that has `skip_serializing` with the bytes of one that has `skip_deserializing`.
-    /// `Serialize` cannot show that. But such a copy changes again on a second trip, which `Debug` shows.
+    /// Returns whether postcard filled a `skip_serializing` field with the bytes of a `skip_deserializing`
+    /// field.
+    ///
+    /// Comparing through `Serialize` cannot detect this. However, such a copy changes again on a second round
+    /// trip, which its `Debug` output reveals.
     fn fills_unwritten_field(&self) -> bool
     where
         T: Debug,
@@ -170,26 +183,29 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
 
     fn read_back(value: &T, packed: Packed) -> Result<Self, CodecError> {
         let copy = packed.unpack()?;
+
         let matches = |form| fingerprint(value, form) == fingerprint(&copy, form);
-        // Two variants of an untagged enum may look alike in one form. postcard reads no such enums.
+        // Compare both forms, because two variants of an untagged enum may look the same in one. postcard
+        // cannot decode such enums, so it needs only one.
         let is_equal = matches(Form::Compact) && (packed.is_postcard() || matches(Form::Text));
+
         let difference = if is_equal { Difference::default() } else { Difference::between(value, &copy) };
         Ok(Self { packed, copy, difference })
     }
 }
 
-/// The bytes of a value's `Debug` text. They are sorted, because the order of a hash map differs between copies.
+/// Returns the bytes of a value's `Debug` output, sorted because hash map order differs between copies.
 fn sorted_debug(value: &impl Debug) -> Vec<u8> {
     let mut bytes = format!("{value:?}").into_bytes();
     bytes.sort_unstable();
     bytes
 }
 
-/// About how many bytes a value takes once it is packed.
+/// Returns the approximate size of a value once packed, in bytes.
 pub(super) fn size(value: &impl Serialize) -> usize {
     postcard::experimental::serialized_size(value).unwrap_or_else(|_| {
         let mut bytes = Vec::new();
-        // If the value cannot be encoded, its append says why.
+        // Ignore encoding errors here; sending the append reports them.
         let _ = ciborium::into_writer(value, &mut bytes);
         bytes.len()
     })
@@ -209,7 +225,8 @@ mod tests {
         rest: Vec<u8>,
     }
 
-    /// serde numbers the variants differently for writing and for reading.
+    /// An enum whose skipped variant makes serde use different variant indices for serializing and
+    /// deserializing.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     enum Shifted {
         #[serde(skip)]
@@ -248,6 +265,7 @@ mod tests {
         enum Tagged {
             Join { address: std::net::SocketAddr },
         }
+
         assert!(!is_postcard(&Tagged::Join { address: ([10, 0, 0, 1], 7000).into() }));
     }
 
@@ -262,7 +280,9 @@ mod tests {
                 Self(number.min(100))
             }
         }
+
         let (packed, difference) = Packed::new(&Percent(200)).unwrap();
+
         assert!(packed.is_postcard() && !difference.is_none());
         assert_eq!(check_command(&Percent(200)), Ok(()));
     }
@@ -270,6 +290,7 @@ mod tests {
     #[test]
     fn a_receiver_notices_that_it_has_ignored_a_field() {
         let packed = Packed::cbor(&serde_json::json!({"second": 1, "rest": [], "address": 2})).unwrap();
+
         assert!(packed.is_longer_than(&packed.unpack::<Sparse>().unwrap()));
         assert!(!packed.is_longer_than(&packed.unpack::<serde_json::Value>().unwrap()));
     }

@@ -1,7 +1,7 @@
-//! The timeout of appends, which measures a lack of progress.
+//! A stall timeout for appends, which fires only when the peer stops making progress.
 //!
-//! The appends of all groups to one peer share a queue, and arrive in order. So an append is not late while the peer still
-//! answers appends before it, however long the queue is.
+//! Appends from all groups to one peer share a queue, and arrive in order. An append therefore does not time
+//! out while the peer is still answering earlier ones, however long the queue is.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,29 +9,31 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// A longer message gets one timeout for each such part. With the default of 10 s, links down to 210 kbit/s work.
+/// A large append is allowed one timeout for each block of this size. With the default of 10 s, this supports
+/// links as slow as 210 kbit/s.
 const BYTES_PER_TIMEOUT: usize = 256 << 10;
 
-/// How far a peer has answered the appends on one connection.
+/// Tracks which appends on a connection the peer has answered.
 #[derive(Debug, Default)]
 pub(super) struct Progress(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The number of the last append that was started. They count from 1.
+    /// The sequence number of the most recently started append. Numbers start at 1.
     started: u64,
-    /// The highest number that was answered. All appends before it have arrived.
+    /// The highest sequence number that the peer has answered. All earlier appends have arrived.
     answered: u64,
-    /// The sizes of the appends in flight, by their numbers.
+    /// The sizes of the appends in flight, keyed by sequence number.
     sizes: BTreeMap<u64, usize>,
 }
 
 impl Progress {
-    /// Runs an append of `size` bytes. Returns `None` once a whole `timeout` has brought it no closer to its answer.
+    /// Runs an append of `size` bytes. Returns `None` if the peer makes no progress towards it for a full
+    /// `timeout`.
     ///
     /// # Cancel safety
     ///
-    /// That of `append`.
+    /// This is cancel safe if `append` is.
     pub(super) async fn watch<T, E>(
         &self,
         size: usize,
@@ -44,6 +46,7 @@ impl Progress {
             result = append => result,
             () = in_flight.stalled(timeout) => return None,
         };
+
         if result.is_ok() {
             let mut state = self.lock();
             state.answered = state.answered.max(in_flight.number);
@@ -70,8 +73,10 @@ impl<'a> InFlight<'a> {
         Self { progress, number }
     }
 
+    /// Waits until the peer has stopped making progress towards this append.
     async fn stalled(&self, timeout: Duration) {
         let (mut ahead, mut since) = (self.ahead().0, Instant::now());
+
         loop {
             sleep(timeout).await;
             let (now_ahead, longest) = self.ahead();
@@ -83,7 +88,8 @@ impl<'a> InFlight<'a> {
         }
     }
 
-    /// How many appends up to this one may not have arrived, and the size of the longest one.
+    /// Returns how many appends, up to and including this one, may not have arrived yet, and the size of the
+    /// largest.
     fn ahead(&self) -> (u64, usize) {
         let state = self.progress.lock();
         let sizes = state.sizes.range(state.answered + 1..).take_while(|(number, _)| **number <= self.number);

@@ -1,8 +1,8 @@
-//! Rids a group of an entry that no encoding can carry.
+//! Lets a group recover from a log entry that cannot be encoded.
 //!
-//! openraft shows an entry to the network only once it is in the leader's log, and nothing commits after an entry that cannot be
-//! sent. But no other node has it. So the leader stops sending: the others elect a new one, which overwrites the entry. To Raft
-//! this looks like lost messages, so it is always safe.
+//! The network layer sees an entry only after it is in the leader's log, and an unsendable entry blocks all
+//! later commits. No other node has the entry, though, so the leader stops sending, and the others elect a
+//! new leader, which overwrites it. To Raft, this looks like message loss, so it is always safe.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -17,7 +17,7 @@ use super::changed::ChangedEntries;
 use super::packing::{Packed, Unsendable};
 use super::wire::{GroupId, PackedAppend};
 
-/// Holds back the messages of one replica while its log has an uncommitted entry that cannot be sent.
+/// Holds back a replica's messages while its log contains an uncommitted entry that cannot be sent.
 #[derive(Debug)]
 pub(super) struct Quarantine<C: RaftTypeConfig> {
     group: GroupId,
@@ -28,7 +28,7 @@ pub(super) struct Quarantine<C: RaftTypeConfig> {
 #[derive(Debug)]
 struct StuckEntry<C: RaftTypeConfig> {
     id: LogIdOf<C>,
-    /// This replica, in the term in which it tried to send the entry.
+    /// This replica's leader id for the term in which it tried to send the entry.
     leader: C::LeaderId,
     error: Unsendable,
 }
@@ -38,7 +38,8 @@ impl<C: RaftTypeConfig> Quarantine<C> {
         Self { group, changed: ChangedEntries::default(), stuck: Mutex::default() }
     }
 
-    /// Encodes an append, unless it has to be held back. That includes heartbeats, which would prevent the election.
+    /// Encodes an append, or fails if the replica is quarantined. Heartbeats are held back too, because they
+    /// would prevent an election.
     pub(super) fn pack(&self, request: &AppendEntriesRequest<C>) -> Result<PackedAppend<C>, Unreachable<C>> {
         let pack = |entry: &C::Entry| {
             let (packed, difference) =
@@ -50,17 +51,20 @@ impl<C: RaftTypeConfig> Quarantine<C> {
             Ok(packed)
         };
         let entries = request.entries.iter().map(pack).collect::<Result<_, Unreachable<C>>>()?;
+
         let mut stuck = self.lock();
         // An encoding that failed once may succeed on a retry.
         let is_packed = |id: &LogIdOf<C>| request.entries.iter().any(|entry| entry.log_id() == *id);
         stuck.take_if(|stuck| is_packed(&stuck.id) || is_committed(request, &stuck.id));
+
         match &*stuck {
             Some(stuck) if stuck.leader == *request.vote.leader_id() => Err(Unreachable::new(&stuck.error)),
             _ => Ok(PackedAppend::new(request, entries)),
         }
     }
 
-    /// Fails until another leader has overwritten the entry. With its longer log, this replica would win the election.
+    /// Blocks this replica's vote requests until another leader has overwritten the entry. Otherwise, its
+    /// longer log would win the election.
     pub(super) fn check_vote(&self, request: &VoteRequest<C>) -> Result<(), Unreachable<C>> {
         match (&*self.lock(), &request.last_log_id) {
             (Some(stuck), Some(last))
@@ -74,12 +78,14 @@ impl<C: RaftTypeConfig> Quarantine<C> {
 
     fn record(&self, request: &AppendEntriesRequest<C>, id: LogIdOf<C>, error: Unsendable) -> Unreachable<C> {
         let (group, unreachable) = (self.group, Unreachable::new(&error));
+
         if is_committed(request, &id) {
             tracing::error!(
                 "group {group} cannot replicate entry {id}: {error}. Take a snapshot, and purge the log"
             );
             return unreachable;
         }
+
         let (leader, mut stuck) = (request.vote.leader_id().clone(), self.lock());
         if stuck.as_ref().is_none_or(|known| known.leader != leader) {
             tracing::error!(
@@ -96,7 +102,8 @@ impl<C: RaftTypeConfig> Quarantine<C> {
     }
 }
 
-/// A leader that is the only voter commits entries without sending them. No election drops those.
+/// Returns whether the entry is already committed, in which case no election can drop it. This happens when
+/// the leader is the only voter, and commits entries without sending them.
 fn is_committed<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>, id: &LogIdOf<C>) -> bool {
     request.leader_commit.as_ref() >= Some(id)
 }

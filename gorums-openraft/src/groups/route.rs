@@ -1,6 +1,7 @@
-//! The connection to one member of one group, which follows the member's address.
+//! Tracks the connection to one group member, switching connections when the member's address changes.
 //!
-//! openraft keeps a client for as long as its target is a member, and does not tell it of a new address.
+//! openraft keeps a client for as long as its target is a member, and does not notify the client when the
+//! address changes.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,14 +12,16 @@ use openraft::errors::Unreachable;
 
 use super::connections::{Connection, Connections};
 
-/// Stands for a Raft id that is no gorums id. No certificate can name that, so any number serves.
+/// The stand-in for a Raft id that is not a valid gorums id. No certificate can name such an id, so any
+/// number will do.
 const ANY_ID: NodeId = NodeId::new(1).expect("1 is an id");
 
 pub(super) struct Route {
     connections: Arc<Connections>,
-    /// The id that a certificate of the member has to name.
+    /// The node id that the member's certificate must name.
     id: NodeId,
-    /// The member's address in the group's current membership, if the group is inserted and has this member.
+    /// Looks up the member's address in the current membership. Returns `None` unless the group is inserted
+    /// and contains the member.
     address: Box<dyn Fn() -> Option<String> + Send + Sync>,
     last: Mutex<Arc<Connection>>,
 }
@@ -36,19 +39,20 @@ impl Route {
         Ok(Self { connections, id, address: Box::new(address), last })
     }
 
-    /// The connection for the next call.
+    /// Returns the connection to use for the next call.
     pub(super) fn connection<C: RaftTypeConfig>(&self) -> Result<Arc<Connection>, Unreachable<C>> {
         let (last, address) = (self.last(), (self.address)());
         let address = address.as_deref().unwrap_or(last.node.address());
         if address == last.node.address() && last.node.is_connected() {
             return Ok(last);
         }
+
         let connection = self.connections.to(self.id, address)?;
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = connection.clone();
         Ok(connection)
     }
 
-    /// The connection of the last call.
+    /// Returns the connection that the previous call used.
     pub(super) fn last(&self) -> Arc<Connection> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -1,7 +1,7 @@
-//! Passes the messages of peers to the replicas in this process.
+//! Routes messages from peers to the replicas in this process.
 //!
-//! No handler keeps its turn while it waits, and each rpc ends when its caller gives up. So a stalled group neither blocks
-//! a lane nor fills it with handlers.
+//! No handler holds its turn while waiting, and each rpc ends when its caller gives up. A stalled group
+//! therefore cannot block a lane or fill it with handlers.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -34,6 +34,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
 
     fn register(self, methods: &mut Methods) {
         let replicas = &self.0;
+
         methods.two_way(RaftMethods::<C>::APPEND, replicas, |replicas, ctx, (to, request)| async move {
             let request =
                 Arc::into_inner(request.0).ok_or_else(|| Status::internal("the append was not encoded"))?;
@@ -53,6 +54,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
             drop(bytes);
             replicas.append_packed(&ctx, &to, packed).await
         });
+
         methods.two_way(RaftMethods::<C>::VOTE, replicas, |replicas, ctx, (to, request)| async move {
             let replica = replicas.find(&to)?;
             #[cfg(stable_openraft)]
@@ -73,6 +75,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
                 answer(&ctx, &to, replicas.find(&to)?.raft.vote(request)).await
             },
         );
+
         methods.two_way(
             RaftMethods::<C>::TRANSFER_LEADER,
             replicas,
@@ -80,13 +83,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
                 answer(&ctx, &to, replicas.find(&to)?.raft.handle_transfer_leader(request)).await
             },
         );
+
         methods.upload(RaftMethods::<C>::SNAPSHOT, replicas, |replicas, ctx, parts| async move {
             replicas.install(&ctx, parts).await
         });
     }
 }
 
-/// The member of one group in this process.
+/// This process's replica of one group.
 pub(super) struct Replica<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> {
     pub(super) raft: Raft<C, SM>,
     pub(super) destination: <SM::SnapshotData as SnapshotData>::Destination,
@@ -114,7 +118,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group)
     }
 
-    /// A node in the current membership of a group.
+    /// Looks up a node in a group's current membership.
     pub(super) fn member(&self, group: GroupId, id: &C::NodeId) -> Option<C::Node> {
         let metrics = self.get(group)?.raft.server_metrics();
         metrics.borrow_watched().membership_config.get_node(id).cloned()
@@ -125,6 +129,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         let replica = self.get(*group).ok_or_else(|| {
             Status::not_found(format!("this process has no group {group}: add it with `Groups::insert`"))
         })?;
+
         let own = replica.raft.node_id();
         if own != node {
             return Err(Status::failed_precondition(format!(
@@ -156,6 +161,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
                 "an append for group {group} has no elected leader, or entries that are not consecutive"
             )));
         }
+
         let last = last_log_id(&request);
         let reply = answer(ctx, to, in_turn(ctx, self.find(to)?.raft.append_entries(request))).await?;
         Ok(version::to_wire(reply, last.as_ref()))
@@ -173,29 +179,33 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         let Some(SnapshotPart::Header { to, vote, last_log_id, last_membership }) = header else {
             return Err(Status::invalid_argument("a snapshot has to begin with its header"));
         };
+
         if !vote.is_committed() {
             return Err(Status::invalid_argument(format!(
                 "a snapshot for group {} has no elected leader",
                 to.group
             )));
         }
+
         let replica = self.find(&to)?;
         let own = replica.raft.metrics().borrow_watched().vote.clone();
         // A deposed leader need not send the rest.
         if own.leader_id().term() > vote.leader_id().term() {
             return Ok(own);
         }
+
         let chunks = parts.into_stream().map(|part| match part {
             Ok(SnapshotPart::Chunk(chunk)) => Ok(chunk.0),
             Ok(_) => Err(io::Error::other("it has a second header")),
             Err(status) => Err(io::Error::other(status)),
         });
         let data = SM::SnapshotData::from_chunks(&replica.destination, chunks).await.map_err(|error| {
-            // The code tells the sender if a chunk was too long.
+            // Preserve the status code, which tells the sender whether a chunk was too long.
             let code =
                 error.get_ref().and_then(|cause| cause.downcast_ref()).map_or(Code::Internal, Status::code);
             Status::new(code, format!("could not receive a snapshot of group {}: {error}", to.group))
         })?;
+
         let snapshot = Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: data };
         Ok(answer(ctx, &to, replica.raft.install_full_snapshot(vote, snapshot)).await?.vote)
     }
@@ -207,7 +217,8 @@ fn undecodable(reason: impl Display) -> Status {
     ))
 }
 
-/// Whether an append is what openraft assumes without checking: from an elected leader, with ascending ids and no gap.
+/// Checks what openraft assumes about an append: it comes from an elected leader, and its log ids increase
+/// without gaps.
 fn is_well_formed<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> bool {
     let mut previous = request.prev_log_id.clone();
     request.vote.is_committed()
@@ -219,7 +230,7 @@ fn is_well_formed<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> bool 
         })
 }
 
-/// Waits for the answer of a replica, as long as the caller does.
+/// Waits for a replica's answer, or until the caller gives up.
 async fn answer<C: RaftTypeConfig, T>(
     ctx: &ServerContext,
     to: &Recipient<C>,

@@ -1,4 +1,4 @@
-//! The calls of one group to one peer.
+//! Sends one group's calls to one peer.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use super::{append, packing};
 use crate::transport::{Call, Transport, rpc_error};
 use crate::version::AppendReply;
 
-/// Large enough that the cost of a message does not matter, and small enough that other lanes get their turn.
+/// Chunks are large enough to make the per-message overhead negligible, but small enough not to starve other
+/// lanes.
 const CHUNK_SIZE: usize = 256 << 10;
 
 /// The transport used by [`Groups`](crate::Groups). `D` is the snapshot data type.
@@ -84,6 +85,7 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
 
     async fn vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {
         self.quarantine.check_vote(&request)?;
+
         #[cfg(stable_openraft)]
         if let Some(result) =
             super::vote::send_with_consent(&self.route.connection()?.node, &self.to, &request, call.options())
@@ -91,6 +93,7 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         {
             return result.map_err(|error| rpc_error(&error));
         }
+
         self.rpc(RaftMethods::VOTE, request, call).await
     }
 
@@ -116,11 +119,14 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         let connection = self.route.connection()?;
         let header = SnapshotPart::header(self.to.clone(), vote, snapshot.meta);
         let (header, size) = (header.map_err(|error| Unreachable::new(&error))?, chunk_size(&connection));
+
         let split = move |data| stream::iter(Chunk::split(data, size).map(SnapshotPart::Chunk).map(Ok));
         let chunks = snapshot.snapshot.into_chunks().map_ok(split).try_flatten();
         let parts = stream::once(ready(Ok::<_, std::io::Error>(header))).chain(chunks);
+
         let upload = NodeTarget::upload(&connection.node, RaftMethods::<C>::SNAPSHOT, parts);
-        // No timeout fits every size, and a retry would start over. Keepalive detects a dead peer.
+        // Use no timeout, because none suits every snapshot size, and a retry would start over. Keepalive
+        // detects a dead peer.
         match upload.order_key(call.lane.order_key()).no_timeout().await {
             Ok(vote) => Ok(SnapshotResponse::new(vote)),
             Err(error) if is_too_long(&error) => Err(shorten(&connection, size, &error)),
@@ -129,18 +135,19 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
     }
 }
 
-/// The size of the chunks of an upload.
+/// Returns the chunk size for uploads on this connection.
 pub(super) fn chunk_size(connection: &Connection) -> usize {
     CHUNK_SIZE.min(connection.safe_size())
 }
 
-/// Whether a request, or a chunk of an upload, has exceeded `max_message_size` at either end.
+/// Returns whether a request or an upload chunk exceeded `max_message_size` at either end.
 pub(super) fn is_too_long(error: &NodeError) -> bool {
     matches!(error.status().map(gorums::Status::code), Some(Code::OutOfRange | Code::DataLoss))
         || matches!(error.find_source(), Some(FrameError::TooLong { .. }))
 }
 
-/// Lowers the size of messages after one was too long. If that may help, the error makes openraft retry at once.
+/// Lowers the message size limit after a message was too long. If the limit changed, the returned error makes
+/// openraft retry immediately.
 pub(super) fn shorten<C: RaftTypeConfig>(
     connection: &Connection,
     size: usize,

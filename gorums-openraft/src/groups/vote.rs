@@ -1,7 +1,8 @@
-//! Requests for votes under stable openraft, in the bytes of the alpha.
+//! Keeps stable openraft's vote requests wire-compatible with the alpha release.
 //!
-//! A candidate to which the leader hands over may override that leader's lease. The alpha says so with a flag, and stable
-//! openraft with the vote of the leader. That vote travels in a method of its own, and a peer without the method gets the flag.
+//! During a leadership transfer, the candidate may override the old leader's lease. The alpha signals this
+//! with a flag, and stable openraft with the old leader's vote. That vote is sent through a separate method,
+//! and peers that lack the method get the flag instead.
 
 use gorums::{CallOptions, Code, NodeError, NodeTarget};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::append::has_code;
 use super::wire::{RaftMethods, Recipient};
 
-/// A copy of the alpha's `VoteRequest`.
+/// A copy of the alpha release's `VoteRequest`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct FlaggedVoteRequest<C: RaftTypeConfig> {
@@ -32,11 +33,14 @@ impl<C: RaftTypeConfig> From<VoteRequest<C>> for FlaggedVoteRequest<C> {
 }
 
 impl<C: RaftTypeConfig> FlaggedVoteRequest<C> {
-    /// The request for this voter. The flag counts as the consent of the voter's leader only in the term after that leader's, so
-    /// that a late request does not override the lease of a later leader.
+    /// Converts this to a `VoteRequest` for `voter`.
+    ///
+    /// The flag counts as consent from the voter's leader only if the request is for the very next term, so
+    /// that a delayed request cannot override a later leader's lease.
     pub(super) fn for_voter<SM: RaftStateMachine<C>>(self, voter: &Raft<C, SM>) -> VoteRequest<C> {
         let Self { vote, last_log_id, leadership_transfer } = self;
         let own = leadership_transfer.then(|| voter.metrics().borrow_watched().vote.clone());
+
         let term = vote.leader_id().term();
         let follows =
             |own: &VoteOf<C>| own.leader_id().term() < term && own.leader_id().term().next() == term;
@@ -44,7 +48,8 @@ impl<C: RaftTypeConfig> FlaggedVoteRequest<C> {
     }
 }
 
-/// Asks for a vote with the consent of the leader. Returns `None` if there is no consent, or if the peer runs the alpha.
+/// Sends a vote request that carries the old leader's consent. Returns `None` if this is not a leadership
+/// transfer, or if the peer runs the alpha release.
 pub(super) async fn send_with_consent<C: RaftTypeConfig>(
     node: &gorums::Node,
     to: &Recipient<C>,
@@ -52,6 +57,7 @@ pub(super) async fn send_with_consent<C: RaftTypeConfig>(
     options: CallOptions,
 ) -> Option<Result<VoteResponse<C>, NodeError>> {
     request.leadership_transfer_from.as_ref()?;
+
     let result = NodeTarget::rpc(node, RaftMethods::TRANSFER_VOTE, (to.clone(), request.clone()))
         .options(options)
         .await;

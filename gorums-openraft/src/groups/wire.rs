@@ -37,7 +37,7 @@ impl<C: RaftTypeConfig> RaftMethods<C> {
         &Method::postcard("openraft.Raft.Append", CallType::Rpc).idempotent();
     pub(super) const APPEND_PACKED: Rpc<C, PackedAppend<C>, AppendEntriesResponse<C>> =
         &Method::postcard("openraft.Raft.AppendPacked", CallType::Rpc).idempotent();
-    /// The chunks make up a request of [`APPEND_PACKED`](Self::APPEND_PACKED).
+    /// The concatenated chunks form an [`APPEND_PACKED`](Self::APPEND_PACKED) request.
     pub(super) const APPEND_LONG: &'static UploadMethod<Chunk, AppendEntriesResponse<C>> =
         &UploadMethod::with_codecs("openraft.Raft.AppendLong", CallType::Upload, postcard(), postcard());
     pub(super) const VOTE: Rpc<C, WireVoteRequest<C>, VoteResponse<C>> =
@@ -49,12 +49,12 @@ impl<C: RaftTypeConfig> RaftMethods<C> {
         &Method::postcard("openraft.Raft.TransferVote", CallType::Rpc).idempotent().concurrent();
     pub(super) const TRANSFER_LEADER: Rpc<C, TransferLeaderRequest<C>, TransferLeaderResponse<C>> =
         &Method::postcard("openraft.Raft.TransferLeader", CallType::Rpc).concurrent();
-    /// The reply is the vote of the receiver.
+    /// Uploads a snapshot. The reply is the receiver's vote.
     pub(super) const SNAPSHOT: &'static UploadMethod<SnapshotPart<C>, VoteOf<C>> =
         &UploadMethod::with_codecs("openraft.Raft.Snapshot", CallType::Upload, postcard(), postcard());
 }
 
-/// The replica that a message is for.
+/// The replica that a message is addressed to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct Recipient<C: RaftTypeConfig> {
@@ -62,7 +62,7 @@ pub(super) struct Recipient<C: RaftTypeConfig> {
     pub(super) node: C::NodeId,
 }
 
-/// An append in which each entry has an encoding of its own.
+/// An append whose entries are encoded individually, each in its own format.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct PackedAppend<C: RaftTypeConfig> {
@@ -88,6 +88,7 @@ impl<C: RaftTypeConfig> PackedAppend<C> {
         changed: &ChangedEntries,
     ) -> Result<AppendEntriesRequest<C>, String> {
         let Self { vote, prev_log_id, entries, leader_commit } = self;
+
         let unpack = |packed: &Packed| {
             let entry: C::Entry = packed.unpack()?;
             if packed.is_longer_than(&entry) {
@@ -96,12 +97,13 @@ impl<C: RaftTypeConfig> PackedAppend<C> {
             }
             Ok(entry)
         };
+
         let entries = entries.iter().map(unpack).collect::<Result<_, String>>()?;
         Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
     }
 }
 
-/// A snapshot is a header, and then any number of chunks.
+/// One message in a snapshot upload, which consists of a header followed by any number of chunks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) enum SnapshotPart<C: RaftTypeConfig> {
@@ -112,7 +114,7 @@ pub(super) enum SnapshotPart<C: RaftTypeConfig> {
         last_membership: StoredMembershipOf<C>,
     },
     Chunk(Chunk),
-    /// A `Header` whose nodes postcard cannot carry. Release 0.1.2 does not know it.
+    /// A `Header` whose node type postcard cannot encode. Release 0.1.2 does not support this variant.
     PackedHeader(Packed),
 }
 
@@ -129,12 +131,12 @@ impl<C: RaftTypeConfig> SnapshotPart<C> {
     }
 }
 
-/// Bytes that serde copies at once, not one by one.
+/// A byte buffer that serde copies in bulk, instead of byte by byte.
 #[derive(Clone, Debug)]
 pub(super) struct Chunk(pub(super) Bytes);
 
 impl Chunk {
-    /// Cuts data into chunks of at most `size` bytes.
+    /// Splits data into chunks of at most `size` bytes.
     pub(super) fn split(data: Bytes, size: usize) -> impl Iterator<Item = Self> {
         (0..data.len()).step_by(size).map(move |start| Self(data.slice(start..data.len().min(start + size))))
     }
@@ -166,7 +168,7 @@ impl Visitor<'_> for ChunkVisitor {
     }
 }
 
-/// gorums needs messages that are `Clone`, and entries need not be.
+/// Makes a message cloneable. gorums requires `Clone` for messages, but log entries may not implement it.
 pub(super) struct Shared<T>(pub(super) Arc<T>);
 
 impl<T> Clone for Shared<T> {

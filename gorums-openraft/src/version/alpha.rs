@@ -1,4 +1,4 @@
-//! The replies to appends in openraft 0.10.0-alpha.37.
+//! The append reply types for openraft 0.10.0-alpha.37.
 
 use openraft::RaftTypeConfig;
 pub(crate) use openraft::raft::AppendEntriesResponse;
@@ -8,10 +8,10 @@ use openraft::type_config::alias::LogIdOf;
 
 /// openraft's reply to one append.
 pub(crate) type AppendReply<C> = AppendEntriesResponse<C>;
-/// What openraft learns of each append in a stream.
+/// The result reported to openraft for each append in a stream.
 pub(crate) type StreamResult<C> = StreamAppendResult<C>;
 
-/// Converts a reply with `check`, which compares it with its append.
+/// Converts a reply using `check`, which validates it against the append that was sent.
 pub(crate) fn checked<C: RaftTypeConfig, E>(
     reply: AppendReply<C>,
     check: impl FnOnce(AppendEntriesResponse<C>) -> Result<StreamAppendResult<C>, E>,
@@ -19,7 +19,7 @@ pub(crate) fn checked<C: RaftTypeConfig, E>(
     check(reply)
 }
 
-/// The form on the wire of the reply to an append.
+/// Converts an append reply to its wire format.
 #[cfg(feature = "serde")]
 pub(crate) fn to_wire<C: RaftTypeConfig>(
     reply: AppendReply<C>,

@@ -1,4 +1,4 @@
-//! The replies to appends in openraft 0.10.2 and later.
+//! The append reply types for openraft 0.10.2 and later.
 
 use openraft::RaftTypeConfig;
 use openraft::raft::{AppendError, AppendResult, StreamAppendResult};
@@ -6,10 +6,10 @@ use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 /// openraft's reply to one append.
 pub(crate) type AppendReply<C> = AppendResult<C>;
-/// What openraft learns of each append in a stream.
+/// The result reported to openraft for each append in a stream.
 pub(crate) type StreamResult<C> = AppendResult<C>;
 
-/// A copy of the alpha's reply, whose bytes the wire keeps. It has no room for the hint of a conflict.
+/// A copy of the alpha release's reply type, which remains the wire format. It cannot carry a conflict hint.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(bound = ""))]
 pub(crate) enum AppendEntriesResponse<C: RaftTypeConfig> {
@@ -19,7 +19,7 @@ pub(crate) enum AppendEntriesResponse<C: RaftTypeConfig> {
     HigherVote(VoteOf<C>),
 }
 
-/// Returns a reply as it is, with its hint, if `check` finds that it fits its append.
+/// Validates a reply with `check`, and returns it unchanged, including any conflict hint.
 pub(crate) fn checked<C: RaftTypeConfig, E>(
     reply: AppendReply<C>,
     check: impl FnOnce(AppendEntriesResponse<C>) -> Result<StreamAppendResult<C>, E>,
@@ -31,7 +31,7 @@ pub(crate) fn checked<C: RaftTypeConfig, E>(
     check(response).map(|_| reply)
 }
 
-/// The form on the wire of the reply to an append that ends at `last`.
+/// Converts an append reply to its wire format. `last` is the log id at which the append ends.
 pub(crate) fn to_wire<C: RaftTypeConfig>(
     reply: AppendReply<C>,
     last: Option<&LogIdOf<C>>,

@@ -1,4 +1,4 @@
-//! How a copy that was read back differs from its original.
+//! Measures how a decoded copy differs from the original value.
 
 use std::collections::{HashMap, HashSet};
 
@@ -6,23 +6,23 @@ use serde::Serialize;
 
 use super::walk::{Form, Part, UNIT, walk};
 
-/// The smaller it is, the closer is the copy.
+/// The difference between a value and its decoded copy. A smaller difference means a closer copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Difference {
-    /// Some part has another type, as when an untagged enum is read as another variant.
+    /// Whether any part changed its type, as when an untagged enum is decoded as a different variant.
     pub(super) changes_type: bool,
     /// The number of places in which the values differ.
     places: usize,
 }
 
-/// The parts of the original minus those of the copy, for one path and kind.
+/// The original's parts minus the copy's parts, for one path and kind.
 #[derive(Default, PartialEq)]
 struct Balance {
     count: i64,
     values: i64,
 }
 
-/// The key is a path and a kind.
+/// Balances keyed by `(path, kind)`.
 type Balances = HashMap<(u64, u64), Balance>;
 
 impl Difference {
@@ -38,13 +38,16 @@ impl Difference {
 
     fn from_balances(mut balances: Balances) -> Self {
         balances.retain(|_, balance| *balance != Balance::default());
-        // Null does not count as a type: a dynamic value with `skip_deserializing` becomes null on purpose.
+
+        // Null does not count as a type change, because a dynamic value with `skip_deserializing` is meant to
+        // become null.
         let paths = |sign| -> HashSet<u64> {
             let typed = balances
                 .iter()
                 .filter(|((_, kind), balance)| *kind != UNIT && balance.count.signum() == sign);
             typed.map(|((path, _), _)| *path).collect()
         };
+
         Self { changes_type: !paths(1).is_disjoint(&paths(-1)), places: balances.len() }
     }
 
@@ -53,7 +56,8 @@ impl Difference {
     }
 }
 
-/// Adds or subtracts parts. It is not generic, so that all types share one serializer.
+/// Returns a visitor that adds or subtracts parts, depending on `sign`. It is not generic, so that all types
+/// share one serializer.
 fn add_to(balances: &mut Balances, sign: i64) -> impl FnMut(Part) {
     move |part| {
         let balance = balances.entry((part.path, part.kind)).or_default();

@@ -1,22 +1,23 @@
-//! Writes unit structs and bytes as JSON does: as null, and as a list of numbers.
+//! Serializes unit structs as null, and bytes as a list of numbers, as JSON does.
 //!
-//! An untagged enum does not recognize a unit struct in the empty list that `MessagePack` has for it, and may take bytes
-//! for a text.
+//! `MessagePack` encodes a unit struct as an empty list, which an untagged enum does not recognize. An
+//! untagged enum may also mistake bytes for a string.
 
 use serde::ser::{
     Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
-/// Wraps a value or a serializer.
+/// Wraps a value or a serializer to apply a [`Rewrite`].
 pub(super) struct LikeJson<T>(pub(super) T, pub(super) Rewrite);
 
-/// The values that get the form of JSON. As a parameter of the type, each choice would compile every `Serialize` again.
+/// Selects which values are written in their JSON form. This is not a type parameter, because every
+/// `Serialize` impl would then be compiled once per choice.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Rewrite {
     Nothing,
     UnitStructs,
-    /// As a list, bytes may take twice the room.
+    /// Also writes bytes as a list, which can double their size.
     UnitStructsAndBytes,
 }
 

@@ -1,4 +1,5 @@
-//! Visits each part of a value through its `Serialize`. Commands need not be `PartialEq`, so this is how they are compared.
+//! Visits each part of a value through its `Serialize` impl. This lets us compare commands that do not
+//! implement `PartialEq`.
 
 use std::hash::{BuildHasher, Hash};
 
@@ -11,38 +12,43 @@ use serde::ser::{
 /// A scalar, or a compound value without its contents. Each field is a hash.
 #[derive(Clone, Copy, Hash)]
 pub(super) struct Part {
-    /// The fields, variants and keys that lead to it. The elements of a list share one path, because the order of a hash
-    /// set differs between copies.
+    /// The fields, variants and keys that lead to this part. All elements of a list share one path, because
+    /// hash set order differs between copies.
     pub(super) path: u64,
-    /// Its type. That of a struct includes the names of its fields, which tell the variants of an untagged enum apart.
+    /// The part's type. For a struct, this includes the field names, which distinguish the variants of an
+    /// untagged enum.
     pub(super) kind: u64,
     pub(super) value: u64,
 }
 
-/// The [`Part::kind`] of `()`, and of the null of a `serde_json::Value`.
+/// The [`Part::kind`] for `()` and for `serde_json::Value::Null`.
 pub(super) const UNIT: u64 = 0;
 
-/// Types such as addresses have a compact form and a text form.
+/// The representation to use for types, such as addresses, that have both a compact and a human-readable
+/// form.
 #[derive(Clone, Copy, PartialEq, Hash)]
 pub(super) enum Form {
     Compact,
     Text,
 }
 
-/// Visits all parts of a value, as far as its `Serialize` succeeds.
+/// Visits all parts of a value, stopping early if its `Serialize` impl fails.
 pub(super) fn walk<T: Serialize + ?Sized>(value: &T, form: Form, visit: &mut impl FnMut(Part)) {
-    // If this fails, the encoders say why.
+    // Ignore errors here; the encoders report them.
     let _ = value.serialize(Walker { visit, form, path: hash(form), kind: 0, position: 0 });
 }
 
-/// A hash of all parts of a value.
+/// Returns an order-independent hash of all parts of a value.
 pub(super) fn fingerprint<T: Serialize + ?Sized>(value: &T, form: Form) -> u64 {
     let mut sum = 0_u64;
     walk(value, form, &mut add_to(&mut sum));
     sum
 }
 
-/// A closure in [`fingerprint`] would have another type for each `T`, and so would the [`Walker`] of all parts of `T`.
+/// Returns a visitor that adds each part's hash to `sum`.
+///
+/// A closure inside [`fingerprint`] would have a different type for each `T`, which would instantiate
+/// [`Walker`] again for every part of `T`.
 #[inline]
 fn add_to(sum: &mut u64) -> impl FnMut(Part) {
     move |part| *sum = sum.wrapping_add(hash(part))
@@ -56,14 +62,14 @@ fn hash(value: impl Hash) -> u64 {
 type Result<T = ()> = postcard::Result<T>;
 type Name = &'static str;
 
-/// The serializer of one part.
+/// A serializer that visits one part of a value.
 struct Walker<'v, F> {
     visit: &'v mut F,
     form: Form,
     path: u64,
-    /// The kind of a compound value, as far as it is known.
+    /// The kind of the compound value, accumulated from the fields seen so far.
     kind: u64,
-    /// The index in a tuple, or the fingerprint of the current key of a map.
+    /// The current index in a tuple, or the fingerprint of the current map key.
     position: u64,
 }
 
@@ -79,7 +85,7 @@ impl<F: FnMut(Part)> Walker<'_, F> {
         value.serialize(Walker { visit: &mut *self.visit, form: self.form, path, kind: 0, position: 0 })
     }
 
-    /// Reports the variant of an enum, and returns the serializer of its contents.
+    /// Reports an enum variant, and returns the serializer for its contents.
     fn variant(mut self, name: Name, variant: Name) -> Self {
         self.report(hash(name), variant);
         Self { path: hash((self.path, variant)), ..self }
@@ -170,7 +176,7 @@ impl<F: FnMut(Part)> Serializer for Walker<'_, F> {
     }
 }
 
-/// Implements traits for the contents of a compound value. The value itself is reported at its end.
+/// Implements the traits that serialize a compound value's contents. The value itself is reported in `end`.
 macro_rules! contents {
     ($trait:ident { $($methods:tt)* }) => {
         impl<F: FnMut(Part)> $trait for Walker<'_, F> {
