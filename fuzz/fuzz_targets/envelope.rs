@@ -26,13 +26,13 @@ fuzz_target!(|data: &[u8]| {
 
     if let Some(rpc_status) = &envelope.status {
         let status = rpc_status.to_status();
-        let back = RpcStatus::from_status(&status);
-        assert_eq!(back.code, status.code() as i32);
-        assert!(back.details.iter().all(|detail| Any::decode(detail.clone()).is_ok()));
+        let converted = RpcStatus::from_status(&status);
+        assert_eq!(converted.code, status.code() as i32);
+        assert!(converted.details.iter().all(|detail| Any::decode(detail.clone()).is_ok()));
 
         // Details larger than 64 KiB are dropped, so they do not round-trip.
         if status.details().len() <= 64 << 10 {
-            assert_eq!(back.to_status().details(), status.details());
+            assert_eq!(converted.to_status().details(), status.details());
         }
     }
 

@@ -18,6 +18,7 @@ mod lean {
         let Some((cuts, input)) = rest.split_at_checked((first & 0x0f).into()) else { return };
 
         let preface = if first & 0x80 == 0 { 0 } else { frame::PREFACE };
-        oracle::check(input, cuts, preface, first & 0x40 == 0);
+        let offers_lean = first & 0x40 == 0;
+        oracle::check(input, cuts, preface, offers_lean);
     });
 }

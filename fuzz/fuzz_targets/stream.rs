@@ -11,6 +11,7 @@ use libfuzzer_sys::fuzz_target;
 
 const LIMIT: usize = 1 << 16;
 /// The length of the gRPC header that precedes each message.
+const HEADER_LEN: usize = 5;
 
 fuzz_target!(|data: &[u8]| {
     let Some((&count, rest)) = data.split_first() else {
@@ -24,13 +25,16 @@ fuzz_target!(|data: &[u8]| {
     let (whole, end) = read([stream.clone()]);
     assert_eq!(read(pieces(stream.clone(), cuts)), (whole.clone(), end));
 
-    let read: usize = whole.iter().map(|message| message.len() + 5).sum();
-    assert!(read <= stream.len() && whole.iter().all(|message| message.len() <= LIMIT));
+    let consumed: usize = whole.iter().map(|message| message.len() + HEADER_LEN).sum();
+    assert!(consumed <= stream.len());
+    assert!(whole.iter().all(|message| message.len() <= LIMIT));
 
     for message in whole {
         if let Ok(envelope) = Envelope::from_message(message) {
             // These accessors must not panic.
-            let _ = (envelope.method_name(), envelope.timeout(), Envelope::metadata(&envelope.entry));
+            let _ = envelope.method_name();
+            let _ = envelope.timeout();
+            let _ = Envelope::metadata(&envelope.entry);
             let _ = envelope.status.map(|status| status.to_status());
         }
     }

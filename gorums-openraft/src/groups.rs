@@ -69,16 +69,22 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
 
     /// Returns a group's network to pass to `Raft::new`. The group must have the same id in all processes.
     pub fn network(&self, group: GroupId) -> Network<C, GroupTransport<C, SM::SnapshotData>> {
-        let (address, connections) = (self.address.clone(), self.connections.clone());
+        let address = self.address.clone();
+        let connections = self.connections.clone();
         // The replicas own their networks, so a strong reference would create a cycle.
         let replicas = Arc::downgrade(&self.replicas);
         let quarantine = Arc::new(Quarantine::new(group));
 
         Network::new(move |target: &C::NodeId, node| {
-            let (first, address, replicas, id) =
-                (address(node), address.clone(), replicas.clone(), target.clone());
-            let current = move || Some(address(&replicas.upgrade()?.member(group, &id)?));
-            let route = Route::new(connections.clone(), target, &first, current)?;
+            let first_address = address(node);
+
+            // Each call looks up the address again, because a membership change can move the peer.
+            let address = address.clone();
+            let replicas = replicas.clone();
+            let id = target.clone();
+            let current_address = move || Some(address(&replicas.upgrade()?.member(group, &id)?));
+
+            let route = Route::new(connections.clone(), target, &first_address, current_address)?;
             Ok(GroupTransport::new(route, quarantine.clone(), group, target.clone()))
         })
     }

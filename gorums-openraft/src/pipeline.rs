@@ -32,7 +32,8 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
 ) -> BoxStream<'_, Result<StreamResult<C>, RPCError<C>>> {
     let mut input = input.flat_map(|request| stream::iter(split(request, transport))).fuse();
     let mut in_flight = FuturesOrdered::new();
-    let (mut bytes, mut has_ended) = (0, false);
+    let mut bytes = 0;
+    let mut has_ended = false;
 
     Box::pin(stream::poll_fn(move |cx| {
         if has_ended {
@@ -43,7 +44,8 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
             && bytes < BYTES_IN_FLIGHT
             && let Poll::Ready(Some((request, size))) = input.poll_next_unpin(cx)
         {
-            let sent = Sent::of(&request, size, !in_flight.is_empty());
+            let is_pipelined = !in_flight.is_empty();
+            let sent = Sent::of(&request, size, is_pipelined);
             bytes += size;
             in_flight.push_back(transport.append(request, call).map(move |reply| (sent, reply)));
         }
@@ -74,18 +76,20 @@ fn split<C: RaftTypeConfig>(
 
     let mut push = |entries: Vec<C::Entry>, size| {
         let prev_log_id = mem::replace(&mut prev_log_id, entries.last().map(RaftEntry::log_id));
-        let (vote, leader_commit) = (vote.clone(), leader_commit.clone());
+        let vote = vote.clone();
+        let leader_commit = leader_commit.clone();
         parts.push((AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }, size));
     };
 
-    let (mut entries, mut size) = (Vec::with_capacity(all.len()), 0);
+    let mut entries = Vec::with_capacity(all.len());
+    let mut size = 0;
     for entry in all {
-        let more = transport.entry_size(&entry);
-        if size + more > limit && !entries.is_empty() {
+        let entry_size = transport.entry_size(&entry);
+        if size + entry_size > limit && !entries.is_empty() {
             push(mem::take(&mut entries), mem::take(&mut size));
         }
         entries.push(entry);
-        size += more;
+        size += entry_size;
     }
 
     push(entries, size);

@@ -31,7 +31,8 @@ pub(super) async fn send<C: RaftTypeConfig>(
     call: Call,
 ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
     let size = packed.entries.iter().map(Packed::len).sum();
-    let (fits, chunk) = (connection.may_fit(size), chunk_size(connection));
+    let fits = connection.may_fit(size);
+    let chunk = chunk_size(connection);
 
     // In the log lane, `Progress` enforces a stall timeout instead of the call's timeout.
     let options = if call.lane == Lane::Log { call.options().no_timeout() } else { call.options() };
@@ -71,18 +72,22 @@ async fn send_whole<C: RaftTypeConfig>(
     packed: PackedAppend<C>,
     options: CallOptions,
 ) -> Result<AppendEntriesResponse<C>, NodeError> {
-    let (node, mut refusal) = (&connection.node, None);
+    let node = &connection.node;
+    let mut first_error = None;
     if packed.entries.iter().all(Packed::is_postcard) {
         let rpc = NodeTarget::rpc(node, RaftMethods::APPEND, (to.clone(), Shared(Arc::new(request))));
         match rpc.options(options.clone()).await {
             // gorums' codec has its own limits, such as on nesting depth, so retry with the packed format.
-            Err(error) if has_code(&error, Code::InvalidArgument) => refusal = Some(error),
+            Err(error) if has_code(&error, Code::InvalidArgument) => first_error = Some(error),
             result => return result,
         }
     }
 
     let rpc = NodeTarget::rpc(node, RaftMethods::APPEND_PACKED, (to.clone(), packed));
-    rpc.options(options).await.map_err(|error| refusal.filter(|_| !is_too_long(&error)).unwrap_or(error))
+    let result = rpc.options(options).await;
+
+    // If both formats fail, report the first error, unless the packed request was too long.
+    result.map_err(|error| first_error.filter(|_| !is_too_long(&error)).unwrap_or(error))
 }
 
 async fn send_long<C: RaftTypeConfig>(

@@ -16,9 +16,9 @@ use super::progress::Progress;
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(500) };
 /// How long an unused connection stays open. openraft creates a new client for each vote, so connections must
 /// outlive their clients.
-const KEPT_UNUSED: Duration = Duration::from_secs(60);
-/// How long a connection may fail before its address is dialled with another id.
-const TRIAL: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a connection may keep failing before its address is redialled with another node id.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The lower bound on the learned message size limit, which must leave room for headers.
 const SMALLEST_MESSAGE: usize = 256;
 
@@ -57,8 +57,10 @@ impl Connections {
             return Ok(known);
         }
 
-        let (node, now) = (self.node(id, address)?, Instant::now());
-        let (progress, too_long) = (Progress::default(), AtomicUsize::new(usize::MAX));
+        let node = self.node(id, address)?;
+        let now = Instant::now();
+        let progress = Progress::default();
+        let too_long = AtomicUsize::new(usize::MAX);
         let new = Arc::new(Connection { node, progress, too_long, created: now });
 
         let mut by_address = self.lock();
@@ -74,27 +76,28 @@ impl Connections {
         // `node(id, ..)` would require the gorums server to have this id too, but it may have a different
         // one. `nodes` has no such requirement, and assigns the id after the highest so far, so add a
         // placeholder with `id - 1`. It is dropped without being dialled.
-        let before = NodeId::new(id.get() - 1).map(|before| (before, "unused.invalid:1"));
-        let builder = Configuration::builder().backoff(BACKOFF).node_map(before).nodes([address]);
+        let placeholder = NodeId::new(id.get() - 1).map(|previous| (previous, "unused.invalid:1"));
+        let builder = Configuration::builder().backoff(BACKOFF).node_map(placeholder).nodes([address]);
 
         // Admission control is unnecessary, because the pipeline already limits the calls in flight.
         let configuration = (self.options)(builder).admission_control(false).connect_lazy();
         let configuration = configuration.map_err(|error| Unreachable::new(&error))?;
 
-        let node =
-            configuration.node(id).filter(|_| configuration.len() == 1 + usize::from(before.is_some()));
+        let expected_len = 1 + usize::from(placeholder.is_some());
+        let node = configuration.node(id).filter(|_| configuration.len() == expected_len);
         node.cloned()
             .ok_or_else(|| Unreachable::from_string("the options of `with_connections` must not add nodes"))
     }
 
     /// Looks up the connection to `address`, and closes any idle connections.
     fn known(&self, address: &str) -> Option<Arc<Connection>> {
-        let (now, mut by_address) = (Instant::now(), self.lock());
+        let now = Instant::now();
+        let mut by_address = self.lock();
         by_address.retain(|known, (connection, last_used)| {
             if known == address || Arc::strong_count(connection) > 1 {
                 *last_used = now;
             }
-            now.saturating_duration_since(*last_used) < KEPT_UNUSED
+            now.saturating_duration_since(*last_used) < IDLE_TIMEOUT
         });
 
         by_address.get(address).map(|(connection, _)| connection.clone())
@@ -114,7 +117,7 @@ impl Connection {
         self.node.id() == id
             || self.node.is_connected()
             || self.node.connect_error().is_none()
-            || self.created.elapsed() < TRIAL
+            || self.created.elapsed() < GRACE_PERIOD
     }
 
     /// Returns whether a message of this size might fit within both ends' limits.
@@ -130,13 +133,13 @@ impl Connection {
     /// Records that a message was too long. Returns whether this lowered the size limit.
     pub(super) fn record_too_long(&self, size: usize) -> bool {
         let size = size.max(SMALLEST_MESSAGE);
-        let is_news = self.too_long.fetch_min(size, Relaxed) > size;
-        if is_news {
+        let is_lowered = self.too_long.fetch_min(size, Relaxed) > size;
+        if is_lowered {
             let address = self.node.address();
             tracing::info!(
                 "{size} bytes exceed `max_message_size` here or at {address}: sending shorter messages"
             );
         }
-        is_news
+        is_lowered
     }
 }

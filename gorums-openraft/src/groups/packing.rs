@@ -151,7 +151,8 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
             |value: &T| Packed::message_pack(value, Rewrite::UnitStructsAndBytes),
         ];
 
-        let (mut trials, mut reason) = (Vec::new(), String::new());
+        let mut trials = Vec::new();
+        let mut reason = String::new();
         for encode in encoders {
             match encode(value).and_then(|packed| Self::read_back(value, packed)) {
                 Ok(trial) if trial.difference.is_none() => return Ok(vec![trial]),
@@ -176,9 +177,9 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
     where
         T: Debug,
     {
-        let again = || Packed::postcard(&self.copy).ok()?.unpack::<T>().ok();
+        let round_trip = || Packed::postcard(&self.copy).ok()?.unpack::<T>().ok();
         self.packed.is_postcard()
-            && again().is_none_or(|again| sorted_debug(&again) != sorted_debug(&self.copy))
+            && round_trip().is_none_or(|second_copy| sorted_debug(&second_copy) != sorted_debug(&self.copy))
     }
 
     fn read_back(value: &T, packed: Packed) -> Result<Self, CodecError> {
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_postcard_would_misread_travels_as_cbor() {
+    fn falls_back_when_postcard_cannot_round_trip() {
         // postcard would read this as `first: Some(2), second: 1, rest: []`, without an error.
         assert!(!is_postcard(&Sparse { first: None, second: 1, rest: vec![1, 0] }));
         assert!(!is_postcard(&Shifted::Put), "postcard would read `Delete`");
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_in_a_tagged_enum_comes_back() {
+    fn address_in_tagged_enum_round_trips() {
         #[derive(Debug, PartialEq, Serialize, Deserialize)]
         #[serde(tag = "type")]
         enum Tagged {
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_changes_on_purpose_stays_postcard() {
+    fn value_normalized_by_deserialize_uses_postcard() {
         #[derive(Debug, Serialize, Deserialize)]
         #[serde(from = "u8")]
         struct Percent(u8);
@@ -283,12 +284,13 @@ mod tests {
 
         let (packed, difference) = Packed::new(&Percent(200)).unwrap();
 
-        assert!(packed.is_postcard() && !difference.is_none());
+        assert!(packed.is_postcard());
+        assert!(!difference.is_none());
         assert_eq!(check_command(&Percent(200)), Ok(()));
     }
 
     #[test]
-    fn a_receiver_notices_that_it_has_ignored_a_field() {
+    fn receiver_detects_ignored_field() {
         let packed = Packed::cbor(&serde_json::json!({"second": 1, "rest": [], "address": 2})).unwrap();
 
         assert!(packed.is_longer_than(&packed.unpack::<Sparse>().unwrap()));
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_stays_postcard() {
+    fn ordinary_values_use_postcard() {
         assert!(is_postcard(&Sparse { first: Some(0), second: 1, rest: vec![1, 0] }));
         assert!(is_postcard(&Some(None::<u8>)));
         assert!(is_postcard(&(0..99).map(|n| if n < 50 { Ok(n) } else { Err(n) }).collect::<HashSet<_>>()));

@@ -75,13 +75,15 @@ impl<'a> InFlight<'a> {
 
     /// Waits until the peer has stopped making progress towards this append.
     async fn stalled(&self, timeout: Duration) {
-        let (mut ahead, mut since) = (self.ahead().0, Instant::now());
+        let (mut ahead, _) = self.ahead();
+        let mut since = Instant::now();
 
         loop {
             sleep(timeout).await;
             let (now_ahead, longest) = self.ahead();
             if now_ahead < ahead {
-                (ahead, since) = (now_ahead, Instant::now());
+                ahead = now_ahead;
+                since = Instant::now();
             } else if since.elapsed() >= timeout.saturating_mul(longest.div_ceil(BYTES_PER_TIMEOUT) as u32) {
                 return;
             }
@@ -93,7 +95,8 @@ impl<'a> InFlight<'a> {
     fn ahead(&self) -> (u64, usize) {
         let state = self.progress.lock();
         let sizes = state.sizes.range(state.answered + 1..).take_while(|(number, _)| **number <= self.number);
-        (self.number.saturating_sub(state.answered), sizes.map(|(_, size)| *size).max().unwrap_or(0))
+        let longest = sizes.map(|(_, size)| *size).max().unwrap_or(0);
+        (self.number.saturating_sub(state.answered), longest)
     }
 }
 

@@ -77,7 +77,8 @@ impl<C: RaftTypeConfig> Quarantine<C> {
     }
 
     fn record(&self, request: &AppendEntriesRequest<C>, id: LogIdOf<C>, error: Unsendable) -> Unreachable<C> {
-        let (group, unreachable) = (self.group, Unreachable::new(&error));
+        let group = self.group;
+        let unreachable = Unreachable::new(&error);
 
         if is_committed(request, &id) {
             tracing::error!(
@@ -86,7 +87,8 @@ impl<C: RaftTypeConfig> Quarantine<C> {
             return unreachable;
         }
 
-        let (leader, mut stuck) = (request.vote.leader_id().clone(), self.lock());
+        let leader = request.vote.leader_id().clone();
+        let mut stuck = self.lock();
         if stuck.as_ref().is_none_or(|known| known.leader != leader) {
             tracing::error!(
                 "group {group} cannot replicate entry {id}: {error}. This leader falls silent, so that the next one drops the \

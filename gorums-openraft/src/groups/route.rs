@@ -41,7 +41,8 @@ impl Route {
 
     /// Returns the connection to use for the next call.
     pub(super) fn connection<C: RaftTypeConfig>(&self) -> Result<Arc<Connection>, Unreachable<C>> {
-        let (last, address) = (self.last(), (self.address)());
+        let last = self.last();
+        let address = (self.address)();
         let address = address.as_deref().unwrap_or(last.node.address());
         if address == last.node.address() && last.node.is_connected() {
             return Ok(last);

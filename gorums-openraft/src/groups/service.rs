@@ -130,10 +130,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
             Status::not_found(format!("this process has no group {group}: add it with `Groups::insert`"))
         })?;
 
-        let own = replica.raft.node_id();
-        if own != node {
+        let local = replica.raft.node_id();
+        if local != node {
             return Err(Status::failed_precondition(format!(
-                "this is node {own} of group {group}, not node {node}: correct the address in the membership"
+                "this is node {local} of group {group}, not node {node}: correct the address in the membership"
             )));
         }
         Ok(replica)
@@ -188,10 +188,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         }
 
         let replica = self.find(&to)?;
-        let own = replica.raft.metrics().borrow_watched().vote.clone();
-        // A deposed leader need not send the rest.
-        if own.leader_id().term() > vote.leader_id().term() {
-            return Ok(own);
+        let local_vote = replica.raft.metrics().borrow_watched().vote.clone();
+        // If the sender is a deposed leader, reply now so that it does not send the rest of the snapshot.
+        if local_vote.leader_id().term() > vote.leader_id().term() {
+            return Ok(local_vote);
         }
 
         let chunks = parts.into_stream().map(|part| match part {

@@ -38,7 +38,8 @@ impl SnapshotData for Vec<u8> {
     }
 
     async fn from_chunks((): &(), chunks: impl Stream<Item = io::Result<Bytes>> + Send) -> io::Result<Self> {
-        let (mut data, mut chunks) = (Self::new(), pin!(chunks));
+        let mut data = Self::new();
+        let mut chunks = pin!(chunks);
         while let Some(chunk) = chunks.try_next().await? {
             data.try_reserve(chunk.len())?;
             data.extend_from_slice(&chunk);

@@ -118,7 +118,8 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
     ) -> Result<SnapshotResponse<C>, RPCError<C>> {
         let connection = self.route.connection()?;
         let header = SnapshotPart::header(self.to.clone(), vote, snapshot.meta);
-        let (header, size) = (header.map_err(|error| Unreachable::new(&error))?, chunk_size(&connection));
+        let header = header.map_err(|error| Unreachable::new(&error))?;
+        let size = chunk_size(&connection);
 
         let split = move |data| stream::iter(Chunk::split(data, size).map(SnapshotPart::Chunk).map(Ok));
         let chunks = snapshot.snapshot.into_chunks().map_ok(split).try_flatten();

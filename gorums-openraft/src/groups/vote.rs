@@ -39,12 +39,12 @@ impl<C: RaftTypeConfig> FlaggedVoteRequest<C> {
     /// that a delayed request cannot override a later leader's lease.
     pub(super) fn for_voter<SM: RaftStateMachine<C>>(self, voter: &Raft<C, SM>) -> VoteRequest<C> {
         let Self { vote, last_log_id, leadership_transfer } = self;
-        let own = leadership_transfer.then(|| voter.metrics().borrow_watched().vote.clone());
+        let voter_vote = leadership_transfer.then(|| voter.metrics().borrow_watched().vote.clone());
 
         let term = vote.leader_id().term();
-        let follows =
+        let is_previous_term =
             |own: &VoteOf<C>| own.leader_id().term() < term && own.leader_id().term().next() == term;
-        VoteRequest { leadership_transfer_from: own.filter(follows), vote, last_log_id }
+        VoteRequest { leadership_transfer_from: voter_vote.filter(is_previous_term), vote, last_log_id }
     }
 }
 

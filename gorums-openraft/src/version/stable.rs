@@ -26,7 +26,7 @@ pub(crate) fn checked<C: RaftTypeConfig, E>(
 ) -> Result<StreamResult<C>, E> {
     let response = match &reply {
         Ok(matching) => AppendEntriesResponse::PartialSuccess(matching.clone()),
-        Err(refusal) => to_wire(Err(refusal.clone()), None),
+        Err(rejection) => to_wire(Err(rejection.clone()), None),
     };
     check(response).map(|_| reply)
 }
