@@ -1,4 +1,4 @@
-//! A node of the cluster: the engine, and what surrounds it.
+//! A cluster node: the Raft engine and the tasks that support it.
 
 mod address;
 mod audit;
@@ -73,10 +73,11 @@ use crate::sessions::Sessions;
 use crate::storage::{Application, LogStore, RAFT, Raft, Stage, StateReader, Storage};
 use crate::types::Id;
 
-/// A node of the cluster. Handles are cheap to clone; the node runs until it is [shut down](Self::shutdown), or its engine
-/// stops because the disk failed.
+/// A handle to a cluster node. Handles are cheap to clone. The node runs until it is [shut
+/// down](Self::shutdown) or a disk failure stops its engine.
 ///
-/// It does not listen itself: its [services](Self::add_services) are served by a gorums server, beside others if need be.
+/// A node does not listen for connections itself. Add its [services](Self::add_services) to a gorums server,
+/// which may host other services too.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -84,42 +85,43 @@ pub struct Node {
 
 struct Inner {
     options: Options,
-    /// The name of the program, for advice.
+    /// The program's name, for commands suggested in messages.
     program: &'static str,
     raft: Raft,
-    /// `None` after the shutdown, so that handles of the node do not keep the file open.
+    /// `None` after shutdown, so that remaining handles do not keep the file open.
     log: watch::Sender<Option<LogStore>>,
     reader: StateReader,
     stage: Stage,
     monitor: Monitor,
-    /// A leader may rely until then on what this node acknowledged before it was restarted.
+    /// The earliest time at which this node may vote. Until then, a leader may rely on an acknowledgement
+    /// from before the restart.
     votes_from: Instant,
     /// Cancelled when the first audit of the log has ended.
     first_audit: CancellationToken,
     /// The members with which the node was initialized.
     listed: OnceLock<BTreeMap<Id, Member>>,
-    /// Leadership is to be handed over, and until when that may happen.
+    /// The time until which the latest leadership transfer may take effect.
     handing_over: Mutex<Option<Instant>>,
     peers: Arc<Peers>,
     admission: Admission,
     standing: Standing,
     contact: LeaderContact,
     is_cut_off: watch::Sender<bool>,
-    /// Set once, when the node has first caught up after its start.
+    /// Set when the node first catches up after startup, and never cleared.
     has_caught_up: AtomicBool,
-    /// The random number of this directory.
+    /// The random number that identifies this data directory.
     disk: u64,
     roster: mpsc::Sender<RosterJob>,
-    /// The applied id, for the server.
+    /// The applied cluster id, which the server watches.
     cluster_id: watch::Sender<Option<ClusterId>>,
     leadership: watch::Receiver<Leadership>,
     change_permits: ChangePermits,
     proposals: Proposals,
     reads: ReadRounds,
     forwarder: Forwarder,
-    /// Of writes that came without one.
+    /// The sessions for writes that arrive without one.
     sessions: Sessions,
-    /// A permit for each call of a client.
+    /// Limits concurrent client calls; each holds one permit.
     calls: Semaphore,
     meters: Meters,
     tasks: TaskTracker,
@@ -127,14 +129,16 @@ struct Inner {
 }
 
 impl Node {
-    /// Starts a node on what is in its storage. One with an empty storage waits to be [initialized](Self::initialize), or to
-    /// be added by a cluster. `connect` has the options with which it connects to the others, such as TLS; `application` is
-    /// the state machine beside the store.
+    /// Starts a node from the data in `storage`.
+    ///
+    /// A node with empty storage waits to be [initialized](Self::initialize) or added to a cluster. `connect`
+    /// configures the connections to its peers, for example with TLS. `application` is a state machine that
+    /// is replicated alongside the key-value store.
     ///
     /// # Errors
     ///
-    /// The storage cannot be used, belongs to another node, or has lost a part of what this node had there, and the node has to
-    /// be replaced; or the options make no sense.
+    /// Fails if the options are invalid, or if the storage is unusable or belongs to another node. Also fails
+    /// if the storage has lost some of this node's data, in which case the node must be replaced.
     pub async fn start(
         options: Options,
         storage: Storage,
@@ -144,7 +148,8 @@ impl Node {
         Self::start_boxed(options, storage, Arc::new(connect), Arc::new(application)).await
     }
 
-    /// Rust compiles a future in each crate that awaits it. The box keeps this one, and thus all of openraft, in this crate.
+    /// Boxes the startup future. Rust compiles an unboxed future in each crate that awaits it, which here
+    /// would include all of openraft.
     fn start_boxed(
         options: Options,
         storage: Storage,
@@ -161,6 +166,7 @@ impl Node {
         application: Arc<dyn Application>,
     ) -> Result<Self, Error> {
         let config = config(&options).validate().map_err(|error| Error::Invalid(error.to_string()))?;
+
         let storage = if options.has(Defect::UnsyncedLog) { storage.unsynced() } else { storage };
         let (monitor, program) = (storage.monitor.clone(), application.data_format().unwrap_or(RAFT));
         let (mut log, machine) =
@@ -168,13 +174,17 @@ impl Node {
         if let Some(flaw) = log.flaw()? {
             return Err(Error::Invalid(flaw.explain(options.id, program)));
         }
+
         let (reader, stage) = (machine.reader(), machine.stage());
         let (knowledge, has_new_data) = (machine.knowledge(), machine.has_new_data());
+
         let is_new = log.read_vote().await?.is_none();
         let (summary, disks) = (log.summary()?, log.open_disks().await?);
+
         let (roster, requests) = mpsc::channel(1);
         let promise = lease::longest_promise(&log, options.election_timeout, is_new).await?;
         let votes_from = Instant::now() + if is_new { Duration::ZERO } else { promise };
+
         let peers = Arc::new(Peers::new(&options, connect, knowledge.clone()));
         let (observed, leadership) = watch::channel(Leadership::Following { leader: None, term: 0 });
         let network = network(peers.clone(), leadership.clone(), votes_from, &options);
@@ -182,8 +192,9 @@ impl Node {
         let raft = DeterministicRng::<TokioRuntime>::scope(options.seed, starting).await;
         let raft = raft.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
 
-        // By now, the engine has moved the end of the log up to the state, if that was ahead.
+        // If the state machine was ahead of the log, the engine has advanced the log to match by now.
         peers.acknowledgements.start_at(log.reached()?);
+
         let inner = Arc::new(Inner {
             calls: Semaphore::new(options.max_calls.max(1)),
             forwarder: Forwarder::new(peers.clone(), leadership.clone()),
@@ -217,6 +228,7 @@ impl Node {
             leadership,
         });
         let node = Self { inner };
+
         node.spawn_parts(observed);
         node.spawn(node.clone().keep_roster(log.clone(), disks, requests));
         if summary.is_used {
@@ -228,6 +240,7 @@ impl Node {
         node.spawn(node.clone().track_acknowledgements(log.clone()));
         node.spawn(node.clone().audit_log(log.clone()));
         node.spawn(node.clone().stop_on_flaw(log));
+
         node.on_leadership("cluster id", move |leader| leader.node().clone().assign_cluster_id(has_new_data));
         node.on_leadership("disk", |leader| leader.node().clone().leave_bad_disk());
         node.on_leadership("members", |leader| leader.node().clone().finish_changes());
@@ -235,16 +248,18 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts the tasks that a node consists of.
+    /// Spawns the node's background tasks.
     fn spawn_parts(&self, observed: watch::Sender<Leadership>) {
         let Inner { raft, options, .. } = &*self.inner;
         let timeout = options.election_timeout;
+
         self.spawn(leadership::observe(raft.clone(), self.inner.peers.clone(), timeout, observed));
         self.spawn(self.clone().renew_short_promises());
         let inner = self.inner.clone();
         self.spawn(async move { inner.reads.run(inner.raft.clone(), timeout).await });
         let inner = self.inner.clone();
         self.spawn(async move { inner.proposals.run(inner.raft.clone()).await });
+
         self.spawn(membership::forget_former(raft.clone(), self.inner.peers.clone()));
         self.spawn(self.inner.stage.clone().delete_aside());
         self.spawn(self.clone().publish_cluster_id());
@@ -257,13 +272,13 @@ impl Node {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // With one type for all tasks, tokio's code for a task is compiled only once.
+        // Boxing gives all tasks the same type, so Tokio's task code is compiled only once.
         let task: BoxFuture<'static, ()> = Box::pin(task);
         self.inner.tasks.spawn(self.inner.stopping.clone().run_until_cancelled_owned(task));
     }
 
-    /// Offers the services of this node: to its peers, to clients, and to administrators. With `certified`, only whoever
-    /// has the certificate of a node is served as a peer. The server gets the ids of the node and of its cluster.
+    /// Adds this node's peer, client and admin services to `server`, and sets the server's node id and
+    /// cluster id. If `certified` is set, peers must present a node certificate.
     #[must_use]
     pub fn add_services(&self, server: ServerBuilder, certified: bool) -> ServerBuilder {
         let Inner { raft, stage, admission, standing, cluster_id, votes_from, .. } = &*self.inner;
@@ -271,6 +286,7 @@ impl Node {
             Ok(id) => server.node_id(id),
             Err(_) => server,
         };
+
         let peer = PeerService {
             raft: raft.clone(),
             stage: stage.clone(),
@@ -284,8 +300,11 @@ impl Node {
             first_audit: self.inner.first_audit.clone(),
             certified,
         };
-        // Calls beyond the limit are to be refused by their name, and not to wait unseen.
+
+        // Leave headroom above `max_calls`, so that excess calls fail with `Overloaded` instead of queuing
+        // silently in the server.
         let requests = self.inner.options.max_calls.saturating_add(1024);
+
         server
             .cluster_id_from(cluster_id.subscribe())
             .max_concurrent_requests(requests)
@@ -299,27 +318,30 @@ impl Node {
             .add_service(AdminServer::new(AdminService::new(self.clone())))
     }
 
-    /// The id of this node.
+    /// Returns this node's id.
     pub fn id(&self) -> u32 {
         self.inner.options.id
     }
 
-    /// The options it was started with.
+    /// Returns the options that the node was started with.
     pub fn options(&self) -> &Options {
         &self.inner.options
     }
 
-    /// Who leads, as this node sees it, now and from now on.
+    /// Returns a receiver that tracks this node's view of who leads the cluster.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
-    /// Runs a routine whenever this node leads and a quorum has confirmed it within the election timeout, until the node is
-    /// shut down. Its future is dropped at once when leadership is lost, or is not confirmed any more.
+    /// Runs `routine` whenever this node is the leader and a quorum has confirmed it within the election
+    /// timeout, until the node is shut down. The routine's future is dropped as soon as leadership is lost or
+    /// no longer confirmed.
     ///
-    /// A routine that returns runs again when the node leads the next time; one that panics is started again after a pause
-    /// of 100 ms, doubling to 5 s. What the routine does outside of this process may still overlap with the routine of the
-    /// next leader for a moment: clocks differ, and so do schedulers. What must not overlap goes through the log.
+    /// A routine that returns runs again the next time the node becomes the leader. A routine that panics is
+    /// restarted after a delay that starts at 100 ms and doubles up to 5 s.
+    ///
+    /// Clock drift and scheduling delays mean that a routine's external effects can briefly overlap with
+    /// those of the next leader's routine. Anything that must not overlap has to go through the log.
     ///
     /// ```no_run
     /// # async fn example(node: raft::Node) {
@@ -343,18 +365,20 @@ impl Node {
         self.spawn(routines::run(self.clone(), name, self.leadership(), routine));
     }
 
-    /// Stops the node: its routines and tasks first, then the engine, with its files closed in good order, and then the
-    /// connections to the peers. Calls that are in progress fail. To spare the cluster an election, call
+    /// Stops the node's routines and tasks, then stops the engine, closing its files cleanly, and finally
+    /// closes the peer connections. Calls in progress fail. To avoid an election, call
     /// [`hand_over`](Self::hand_over) first.
     pub async fn shutdown(&self) {
         let Inner { stopping, tasks, peers, .. } = &*self.inner;
         stopping.cancel();
         tasks.close();
         tasks.wait().await;
+
         self.inner.first_audit.cancel();
         self.inner.log.send_replace(None);
         self.inner.reads.close();
         self.inner.proposals.close();
+
         self.stop_engine().await;
         peers.close();
     }
@@ -365,8 +389,9 @@ impl Node {
         }
     }
 
-    /// Waits until the node cannot go on, and says why: it could not read or write its disk, has lost its directory, runs
-    /// on an old copy of it, or has entries that its leader never had.
+    /// Waits until the node fails, and returns the reason. A node fails if it cannot read or write its disk,
+    /// has lost its directory, is running on an old copy of its directory, or has entries that its leader
+    /// never had.
     pub async fn failed(&self) -> String {
         tokio::select! {
             biased;
@@ -379,9 +404,11 @@ impl Node {
     }
 
     async fn engine_failed(&self) -> String {
-        // The engine closes this channel when it stops. The full metrics would wake the caller's thread several times per write.
+        // The engine closes this channel when it stops. Watching the full metrics instead would wake the
+        // caller's thread several times per write.
         let mut changes = self.inner.raft.server_metrics();
         while changes.changed().await.is_ok() {}
+
         match &self.inner.raft.metrics().borrow_watched().running_state {
             Err(fatal) => fatal.to_string(),
             Ok(()) => "it was shut down".to_owned(),
@@ -402,17 +429,19 @@ fn config(options: &Options) -> Config {
         max_in_snapshot_log_to_keep: options.keep_entries,
         purge_batch_size: 256,
         replication_lag_threshold: options.compact_every.saturating_add(options.keep_entries),
-        // A node that was cut off does not disturb the others when it is back.
+        // Pre-vote keeps a partitioned node from disrupting the cluster when it reconnects.
         enable_pre_vote: Some(true),
-        // Leading on without an election, as the engine would let a leader that was restarted, loses writes: those that the
-        // followers had on disk, and so were committed and acknowledged, before this node had.
+        // Letting a restarted leader resume without an election would lose writes. Its followers may have
+        // stored enough copies to commit an entry before the leader had synced its own.
         enable_leader_restore: Some(false),
-        // A leader that a quorum does not answer is silent for this long, and then tries again for as long, by turns: a
-        // follower that hears of a leader votes for no other one, and a majority may need its vote. Four election timeouts pass
-        // until a follower has forgotten the leader and stands for election itself, which it may have to do if it alone has the
-        // newest log. The other two are for a second try.
+        // A leader without a quorum alternates between staying silent and retrying, each for this long. The
+        // silence is needed because a follower that hears from a leader votes for no other node, and a
+        // majority may need its vote. It takes four election timeouts for a follower to forget the leader and
+        // campaign, which it must do if it alone has the newest log. The other two timeouts allow for a
+        // second attempt.
         quorum_loss_probe_interval: Some(6 * ms(options.election_timeout)),
-        // A follower may come back without acknowledged entries that are no writes. The engine would panic.
+        // A follower may restart without some acknowledged entries, as long as they are not writes. Without
+        // this option, the engine would panic.
         allow_log_reversion: Some(true),
         backoff: "50ms 100ms 200ms ..1s".to_owned(),
         ..Config::default()

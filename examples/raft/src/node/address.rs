@@ -1,7 +1,7 @@
-//! Lists of members that differ: between two founders, or from what the cluster has saved.
+//! Detects member lists that differ between initial members, or from the cluster's saved membership.
 //!
-//! Each node keeps the list of its first start until the members change, and uses it whenever it leads. So a typo may do no harm
-//! for a long time, and has to be named at once.
+//! Each node keeps the list from its first start until the membership changes, and uses that list whenever it
+//! is the leader. A typo could therefore go unnoticed for a long time, so it is reported immediately.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::storage::recovery_advice;
 use crate::types::Id;
 
 impl Node {
-    /// Warns if another founder has started with another list than this node.
+    /// Warns if another initial member was started with a different list than this node.
     pub(super) fn compare_founders(&self, request: &EnrolRequest) {
         let theirs: BTreeMap<_, _> = request.founders.clone().into_iter().collect();
         if let Some(own) = self.inner.listed.get().filter(|own| **own != theirs) {
@@ -31,8 +31,10 @@ impl Node {
         }
     }
 
-    /// Compares the `listed` members with the saved ones. The only member of a cluster takes its new address. Any other node logs
-    /// the commands that change an address: its directory may be a copy, which must not take the place of the original.
+    /// Compares the `listed` members with the saved ones.
+    ///
+    /// The sole member of a cluster adopts its new address. Any other node only logs the commands that change
+    /// an address, because its directory may be a copy, which must not take over from the original.
     pub(super) async fn check_addresses(self, listed: BTreeMap<Id, Member>) {
         let members = self.inner.raft.with_raft_state(|state| state.membership_state.effective().clone());
         let Ok(members) = members.await else { return };
@@ -44,6 +46,7 @@ impl Node {
                 text_of(&listed)
             );
         }
+
         let mut moved_voters = 0;
         for (&id, Member { address: old }) in &saved {
             let Some(Member { address: new }) = listed.get(&id).filter(|new| new.address != *old) else {
@@ -52,6 +55,7 @@ impl Node {
             if saved.len() == 1 && id == self.id() {
                 return self.correct_address(old, new.clone()).await;
             }
+
             let name = if id == self.id() { "this node".to_owned() } else { format!("node {id}") };
             tracing::warn!(
                 "the cluster knows {name} at {old}. If {new} is right, run `raft member remove {id}`, \
@@ -59,6 +63,7 @@ impl Node {
             );
             moved_voters += usize::from(members.voter_ids().any(|voter| voter == id));
         }
+
         if moved_voters > 0 && 2 * moved_voters >= members.voter_ids().count() {
             tracing::warn!(
                 "these commands need a leader. If none is elected because the majority has moved, {}",
@@ -67,8 +72,8 @@ impl Node {
         }
     }
 
-    /// Warns once if this node has other members, and the `listed` ones include none of them. After the loss of its directory, it
-    /// would then ask no node that can recognize it.
+    /// Warns once if the cluster has other members but `listed` includes none of them. If this node then lost
+    /// its directory, it would not ask any node that could recognize it.
     pub(super) async fn warn_of_second_cluster(self, listed: BTreeMap<Id, Member>) {
         let mut changes = self.inner.raft.server_metrics();
         loop {
@@ -85,6 +90,7 @@ impl Node {
                 );
                 return;
             }
+
             if changes.changed().await.is_err() {
                 return;
             }
@@ -94,11 +100,14 @@ impl Node {
     async fn correct_address(&self, saved: &str, listed: String) {
         let (id, raft) = (self.id(), &self.inner.raft);
         let change = ChangeMembers::SetNodes(BTreeMap::from([(id, Member { address: listed })]));
+
         loop {
-            // If the node has stopped, the change says so.
+            // Ignore errors: if the node has stopped, `change_membership` reports it below.
             drop(self.leadership().wait_for(Leadership::is_leading).await);
-            // A change is refused until the leader has committed an entry of its term, and during another change.
+            // The engine rejects a change until the leader has committed an entry in its term, and while
+            // another change is in progress.
             let _ = self.linearize(crate::Consistency::Linearizable, None).await;
+
             match raft.change_membership(change.clone(), true).await {
                 Ok(_) | Err(RaftError::Fatal(_)) => return,
                 Err(error) => tracing::warn!("the address of this node is still {saved}: {error}"),

@@ -1,7 +1,8 @@
-//! Compares the log with that of each leader, and stops a node that has [diverged](crate::history).
+//! Compares the local log with each leader's, and stops a node that has [diverged](crate::history).
 //!
-//! Each append is checked by the ids of its entries. That misses a leader which uses a forgotten term again, so a node also asks
-//! for the fingerprints of the entries at which the two logs are to be joined.
+//! Every append is already checked by its entry ids, but that cannot detect a leader that reuses a forgotten
+//! term. A node therefore also asks for the fingerprints of the entries at the point where the two logs
+//! should join.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -20,9 +21,11 @@ use crate::storage::LogStore;
 use crate::types::{Id, LogId};
 
 impl Node {
-    /// Audits the log at the start, and then once for each leader that calls, even one that the engine refuses.
+    /// Audits the log at startup, and then once for each leader that contacts this node, even if the engine
+    /// rejects that leader.
     pub(super) async fn audit_log(self, mut log: LogStore) {
-        // The first audit that succeeds has to look at the entries from before the start, even if others have followed.
+        // The first successful audit must cover the entries from before startup, even if more have been
+        // appended since.
         let mut inherited = log.last();
         if inherited.is_some() {
             let audit = timeout(self.inner.options.election_timeout, self.audit(&mut log, inherited, None));
@@ -32,7 +35,7 @@ impl Node {
         }
         self.inner.first_audit.cancel();
 
-        // Without the id of its cluster, a node cannot call its leader.
+        // A node cannot call its leader until it knows the cluster id.
         drop(self.inner.cluster_id.subscribe().wait_for(Option::is_some).await);
         let mut callers = self.inner.contact.callers();
         loop {
@@ -40,38 +43,44 @@ impl Node {
             let end = inherited.or(log.last());
             let is_done = leader.is_none() || self.audit(&mut log, end, leader).await;
             inherited.take_if(|_| is_done && leader.is_some());
+
             tokio::select! {
                 biased;
-                // The node has the sender.
+                // This cannot fail, because the node owns the sender.
                 _ = callers.changed() => {}
                 () = sleep(self.inner.options.election_timeout), if !is_done => {}
             }
         }
     }
 
-    /// Compares the log up to `end` with that of the leader. Asks all members if it is not known. Returns false if another
-    /// attempt is needed.
+    /// Compares the log up to `end` with the leader's, asking all members if the leader is unknown. Returns
+    /// false if the audit must be retried.
     async fn audit(&self, log: &mut LogStore, end: Option<LogId>, leader: Option<Id>) -> bool {
         let Some(members) = self.dial_members(|id| leader.is_none_or(|leader| leader == id)).await else {
             return false;
         };
-        // Read before the call, so that any leader of this term or a later one must have the entry when it answers.
+
+        // Read these before the call, so that any leader in this term or a later one must have the committed
+        // entry when it answers.
         let (term, committed) = {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.current_term, metrics.local_committed)
         };
+
         let request = SampleRequest { end: end.map_or(0, |end| end.index()) };
         let ask = |member: &gorums::Node| {
             member.sample_log(request).timeout(self.inner.options.election_timeout).send()
         };
         let mut answers: FuturesUnordered<_> = members.iter().map(ask).collect();
+
         while let Some(answer) = answers.next().await {
             let theirs = match answer {
                 Ok(theirs) if theirs.last.is_some() => theirs,
                 Err(error) if leader.is_some() && is_of_old_release(&error) => return true,
                 _ => continue,
             };
+
             let end = theirs.entries.first().and_then(|entry| entry.id).map_or(0, |id| id.index);
             let Ok(own) = log.sample(end).await else { return false };
             let by_both = theirs.committed.min(committed.index().unwrap_or(0));
@@ -85,17 +94,17 @@ impl Node {
     }
 }
 
-/// Whether the sample shows that the leader's log does not have an entry.
+/// Returns whether the sample proves that `entry` is not in the leader's log.
 fn lacks(sample: &LogSample, entry: LogId) -> bool {
     let mut ids = sample.entries.iter().filter_map(|entry| entry.id).chain(sample.last);
     sample.last.is_some_and(|last| last.index < entry.index())
         || ids.any(|id| exclude_each_other(id.into(), entry))
 }
 
-/// Serves nodes that check their directories.
+/// Serves peers that are verifying their directories against the cluster's history.
 pub(super) struct HistoryService {
     pub(super) node: Node,
-    /// Whether peers have to show by their certificates that they are nodes.
+    /// Whether peers must present a node certificate.
     pub(super) certified: bool,
 }
 
@@ -103,15 +112,20 @@ impl History for HistoryService {
     async fn sample_log(&self, ctx: &ServerContext, request: SampleRequest) -> Result<LogSample, Status> {
         check_certificate(ctx, self.certified)?;
         ctx.release();
+
         let inner = &self.node.inner;
         let metrics = inner.raft.metrics().borrow_watched().clone();
-        // Without a cluster id, the server also accepts nodes of other clusters.
+        // Reply with an empty sample until the cluster id is known, because the caller could belong to
+        // another cluster.
         let log = inner.log.borrow().clone().filter(|_| leads(&metrics) && self.node.cluster_id().is_some());
         let Some(mut log) = log else { return Ok(LogSample::default()) };
+
         let entries = log.sample(request.end).await.map_err(|error| Status::internal(error.to_string()))?;
         let last = log.last().map(|last| (&last).into());
         let committed = metrics.local_committed.index().unwrap_or(0);
-        // The metrics lag behind the engine, and a deposed leader may have truncated its log.
+
+        // Check the vote again, because the metrics lag behind the engine and a deposed leader may have
+        // truncated its log.
         let vote =
             timeout(inner.options.election_timeout, inner.raft.with_raft_state(|state| *state.vote_ref()));
         Ok(match vote.await {

@@ -1,4 +1,4 @@
-//! When not to call the leader: a circuit breaker, after Nygard, *Release It!*
+//! A circuit breaker for calls to the leader, as described in Nygard's *Release It!*
 
 use std::time::Duration;
 
@@ -6,34 +6,36 @@ use tokio::time::Instant;
 
 use crate::types::Id;
 
-/// Failures in a row after which the circuit opens.
+/// The number of consecutive failures that opens the circuit.
 const FAILURES: u32 = 3;
-/// How long the circuit is open at first; it doubles with each probe that fails.
+/// How long the circuit stays open at first. This doubles with each failed probe.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// Who leads, and in which term: another one of either is another leader to the breaker.
+/// A leader and its term. The breaker treats a change in either as a new leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The node.
+    /// The leader's node id.
     pub id: Id,
-    /// Its term.
+    /// The term in which it was elected.
     pub term: u64,
 }
 
 /// Stops calls to a leader that does not answer.
 ///
-/// Closed, it lets all calls pass; after 3 failures in a row it opens for 100 ms. Then it lets one call pass, the probe: if
-/// it succeeds the circuit closes, and if it fails the circuit opens again, for twice as long, up to 2 s. Calls that were
-/// cancelled say nothing about the leader: they neither count nor clear, and a probe that was cancelled makes room for
-/// another. Everything starts anew when the leader or its term changes.
+/// While the circuit is closed, all calls pass. After 3 consecutive failures, it opens for 100 ms, and then
+/// lets a single probe through. If the probe succeeds, the circuit closes. If it fails, the circuit reopens
+/// for twice as long, up to 2 s.
 ///
-/// It has no clock of its own, and waits for nothing.
+/// Cancelled calls neither add to nor reset the failure count, and a cancelled probe allows another one. The
+/// breaker resets when the leader or its term changes.
+///
+/// The breaker never reads the clock and never waits.
 #[derive(Debug, Default)]
 pub struct CircuitBreaker {
     leader: Option<Leader>,
     state: State,
-    /// How often the circuit has opened from closed: a probe of an earlier time says nothing of this one.
+    /// How many times the closed circuit has opened. Used to recognize stale probes from an earlier opening.
     openings: u64,
 }
 
@@ -49,41 +51,42 @@ impl Default for State {
     }
 }
 
-/// The right to make one call, to be given back with what became of the call.
+/// Permission to make one call. Return it to [`CircuitBreaker::settle`] with the call's outcome.
 #[derive(Debug)]
 #[must_use = "the breaker has to be told what became of the call"]
 pub struct Pass {
     leader: Leader,
-    /// For a probe, the opening that it is of.
+    /// For a probe, the value of `openings` when it was admitted.
     probe: Option<u64>,
 }
 
-/// What became of a call.
+/// The outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The leader answered, whatever it said.
+    /// The leader replied, possibly with an error.
     Answered,
     /// The leader could not be reached, or did not answer in time.
     Failed,
-    /// Nobody waited for the answer any more.
+    /// The caller stopped waiting for the reply.
     Cancelled,
 }
 
-/// Why a call may not be made.
+/// The reason that the breaker rejected a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// The circuit is open until then.
+    /// The circuit is open until this time.
     Until(Instant),
-    /// Another call is just finding out.
+    /// A probe is already in flight.
     Probing,
 }
 
 impl CircuitBreaker {
-    /// Asks whether a call may be made to this leader now.
+    /// Asks for permission to call `leader` now.
     pub fn admit(&mut self, leader: Leader, now: Instant) -> Result<Pass, Refused> {
         if self.leader != Some(leader) {
             *self = Self { leader: Some(leader), state: State::default(), openings: self.openings };
         }
+
         match &mut self.state {
             State::Closed { .. } => Ok(Pass { leader, probe: None }),
             State::Open { probing: true, .. } => Err(Refused::Probing),
@@ -95,12 +98,13 @@ impl CircuitBreaker {
         }
     }
 
-    /// Tells what became of a call. Of calls to former leaders nothing is learnt.
+    /// Records the outcome of a call. Calls to former leaders are ignored.
     #[allow(clippy::needless_pass_by_value)] // A pass is good for one call.
     pub fn settle(&mut self, pass: Pass, verdict: Verdict, now: Instant) {
         if self.leader != Some(pass.leader) {
             return;
         }
+
         let probe = pass.probe == Some(self.openings);
         match (&mut self.state, verdict) {
             (State::Closed { failures }, Verdict::Answered) => *failures = 0,
@@ -118,12 +122,12 @@ impl CircuitBreaker {
                 *probing = false;
             }
             (State::Open { probing, .. }, Verdict::Cancelled) if probe => *probing = false,
-            // Calls that were made before the circuit opened.
+            // Ignore cancelled calls, and failures of calls that started before the circuit opened.
             (State::Open { .. }, _) | (State::Closed { .. }, Verdict::Cancelled) => {}
         }
     }
 
-    /// Whether calls are stopped.
+    /// Returns whether the circuit is open.
     pub fn is_open(&self) -> bool {
         matches!(self.state, State::Open { .. })
     }
@@ -156,9 +160,11 @@ mod tests {
             let pass = breaker.admit(A, now).unwrap();
             breaker.settle(pass, verdict, now);
         }
+
         let (third, cancelled) = (breaker.admit(A, now).unwrap(), breaker.admit(A, now).unwrap());
         breaker.settle(cancelled, Verdict::Cancelled, now);
         assert!(!breaker.is_open(), "two in a row and one that was cancelled");
+
         breaker.settle(third, Verdict::Failed, now);
         assert_eq!(breaker.admit(A, now).unwrap_err(), Refused::Until(now + 100 * MS));
     }
@@ -167,20 +173,24 @@ mod tests {
     fn probes_go_one_at_a_time_with_growing_pauses() {
         let mut now = Instant::now();
         let mut breaker = open(now);
+
         for pause in [100, 200, 400, 800, 1600, 2000, 2000] {
             assert_eq!(
                 breaker.admit(A, now + (pause - 1) * MS).unwrap_err(),
                 Refused::Until(now + pause * MS)
             );
+
             now += pause * MS;
             let probe = breaker.admit(A, now).unwrap();
             assert_eq!(breaker.admit(A, now).unwrap_err(), Refused::Probing);
             breaker.settle(probe, Verdict::Failed, now);
         }
+
         now += 2000 * MS;
         let probe = breaker.admit(A, now).unwrap();
         breaker.settle(probe, Verdict::Answered, now);
         assert!(!breaker.is_open());
+
         for _ in 0..2 {
             let pass = breaker.admit(A, now).unwrap();
             breaker.settle(pass, Verdict::Failed, now);
@@ -193,8 +203,10 @@ mod tests {
         let start = Instant::now();
         let mut breaker = open(start);
         let now = start + 100 * MS;
+
         let probe = breaker.admit(A, now).unwrap();
         breaker.settle(probe, Verdict::Cancelled, now);
+
         let probe = breaker.admit(A, now).unwrap();
         breaker.settle(probe, Verdict::Failed, now);
         assert_eq!(breaker.admit(A, now).unwrap_err(), Refused::Until(now + 200 * MS));
@@ -206,9 +218,11 @@ mod tests {
         for other in [Leader { id: 2, term: 1 }, Leader { id: 1, term: 2 }] {
             let mut breaker = open(now);
             let probe = breaker.admit(A, now + 100 * MS).unwrap();
+
             let pass = breaker.admit(other, now).unwrap();
             breaker.settle(probe, Verdict::Failed, now);
             assert!(!breaker.is_open(), "the old leader's failure is none of the new one's");
+
             breaker.settle(pass, Verdict::Failed, now);
             assert!(breaker.admit(other, now).is_ok());
         }
@@ -219,19 +233,22 @@ mod tests {
         let now = Instant::now();
         let mut breaker = CircuitBreaker::default();
         let passes: Vec<_> = (0..10).map(|_| breaker.admit(A, now).unwrap()).collect();
+
         for pass in passes {
             breaker.settle(pass, Verdict::Failed, now);
         }
+
         assert_eq!(breaker.admit(A, now).unwrap_err(), Refused::Until(now + 100 * MS));
     }
 
     proptest! {
-        /// Whatever happens: while open there is at most one call more, the probe, and pauses stay within their bounds.
+        /// For any sequence of events, an open circuit has at most one probe in flight, and its pause stays within bounds.
         #[test]
         fn at_most_one_probe_is_out(steps in prop::collection::vec((0u8..4, 0u64..3000), 1..200)) {
             let mut now = Instant::now();
             let mut breaker = CircuitBreaker::default();
             let mut out: Vec<Pass> = Vec::new();
+
             for (step, argument) in steps {
                 match step {
                     0 => match breaker.admit(A, now) {
@@ -247,6 +264,7 @@ mod tests {
                     }
                     _ => {}
                 }
+
                 let probes = out.iter().filter(|pass| pass.probe == Some(breaker.openings)).count();
                 prop_assert!(probes <= 1 || !breaker.is_open());
             }

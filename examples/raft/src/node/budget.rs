@@ -1,11 +1,11 @@
-//! How many calls may be made again: a retry budget, after that of Finagle.
+//! A retry budget, modelled on Finagle's.
 
-/// The budget at the start, and at most, in retries.
+/// The initial and maximum budget, in retries.
 const FULL: f64 = 10.0;
-/// What each call adds to it: one call in ten may be made again.
+/// The amount that each call adds to the budget, which allows one retry per ten calls.
 const PER_CALL: f64 = 0.1;
 
-/// Bounds retries to a share of the calls, so that a leader that is in trouble gets no more load because of it.
+/// Limits retries to a fraction of all calls, so that they do not overwhelm a struggling leader.
 #[derive(Debug)]
 pub struct RetryBudget {
     left: f64,
@@ -18,12 +18,12 @@ impl Default for RetryBudget {
 }
 
 impl RetryBudget {
-    /// Counts a new call.
+    /// Credits the budget for a new call.
     pub fn deposit(&mut self) {
         self.left = (self.left + PER_CALL).min(FULL);
     }
 
-    /// Takes one retry out of the budget, if there is one.
+    /// Takes one retry from the budget. Returns false if the budget is exhausted.
     pub fn withdraw(&mut self) -> bool {
         let enough = self.left >= 1.0;
         if enough {
@@ -42,12 +42,14 @@ mod tests {
         let mut budget = RetryBudget::default();
         let at_once = (0..100).filter(|_| budget.withdraw()).count();
         assert_eq!(at_once, 10);
+
         let mut retries = 0;
         for _ in 0..1000 {
             budget.deposit();
             retries += usize::from(budget.withdraw());
         }
         assert!((95..=100).contains(&retries), "{retries}");
+
         for _ in 0..10_000 {
             budget.deposit();
         }

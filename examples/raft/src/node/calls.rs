@@ -1,4 +1,4 @@
-//! The calls of clients: here if this node leads, there if another one does, and never longer than the caller waits.
+//! Handles client calls, either locally or by forwarding them to the leader, within the caller's deadline.
 
 use std::future::Future;
 use std::time::Duration;
@@ -21,26 +21,28 @@ use crate::proto::{
 use crate::storage::StateReader;
 use crate::types::Applied;
 
-/// A write as a client asks for it.
+/// A client's write request.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// Which write it is, so that it takes effect once although it may be sent again. Without one, the node gives it one.
+    /// Identifies the write, so that it takes effect only once even if it is resent. If this is `None`, the
+    /// node assigns a session.
     pub session: Option<Session>,
-    /// What to do if another node leads.
+    /// What to do if another node is the leader.
     pub routing: Routing,
     /// What to write.
     pub change: operation::Change,
 }
 
 impl Write {
-    /// A write that goes to the leader, wherever that is.
+    /// Creates a write that is forwarded to the leader if necessary.
     pub fn new(change: impl Into<operation::Change>) -> Self {
         Self { session: None, routing: Routing::Forward, change: change.into() }
     }
 
-    /// The same, asked of the leader.
+    /// Sends this write to the leader.
     fn send(&self, session: Session, leader: &gorums::Node, time: Duration) -> RpcFuture<Written> {
         let (session, routing) = (Some(session), Routing::Redirect.into());
+
         match self.change.clone() {
             operation::Change::Put(put) => {
                 leader.put(PutRequest { session, routing, put: Some(put) }).timeout(time).send()
@@ -57,7 +59,7 @@ impl Write {
 }
 
 impl Node {
-    /// Lets a call in, unless too many are in progress.
+    /// Admits a call, unless too many are already in progress.
     fn admit(&self) -> Result<SemaphorePermit<'_>, Error> {
         self.inner.calls.try_acquire().map_err(|_| {
             self.inner.meters.overloaded.inc();
@@ -65,17 +67,19 @@ impl Node {
         })
     }
 
-    /// When a call has to be over: at the caller's deadline, or else after the call timeout.
+    /// Returns the caller's deadline, or one based on the call timeout if the caller has none.
     fn deadline(&self, deadline: Option<Instant>) -> Instant {
         deadline.unwrap_or_else(|| Instant::now() + self.inner.options.call_timeout)
     }
 
-    /// Waits until a read of the state of this node is as fresh as asked. Only the leader can say so, but for stale reads.
-    /// Ends at the deadline, after 5 s if there is none, unless the options say otherwise.
+    /// Waits until a read of this node's state would have the requested consistency. Except for stale reads,
+    /// this succeeds only on the leader.
+    ///
+    /// If `deadline` is `None`, the call timeout applies (5 s by default).
     ///
     /// # Errors
     ///
-    /// [`Error::NotLeader`], and [`Error::Unconfirmed`] at the deadline.
+    /// Returns [`Error::NotLeader`] on a follower, and [`Error::Unconfirmed`] if the deadline passes.
     pub async fn linearize(&self, consistency: Consistency, deadline: Option<Instant>) -> Result<(), Error> {
         let deadline = self.deadline(deadline);
         let fresh = async {
@@ -83,6 +87,7 @@ impl Node {
                 return Ok(());
             }
             self.leads()?;
+
             let index = match consistency {
                 _ if self.inner.options.has(Defect::ReadsWithoutReadIndex) => return self.leads(),
                 // The engine's own lease is twice as long, and ignores both restarts and the followers' timeouts.
@@ -95,12 +100,14 @@ impl Node {
                 Some(index) => index,
                 None => self.inner.reads.read_index().await?,
             };
+
             if self.inner.reader.wait_applied(index).await {
                 Ok(())
             } else {
                 Err(Error::Stopped("the state is gone".into()))
             }
         };
+
         timeout_at(deadline, fresh)
             .await
             .unwrap_or(Err(Error::Unconfirmed))
@@ -110,7 +117,8 @@ impl Node {
     pub(crate) fn leads(&self) -> Result<(), Error> {
         match &*self.inner.leadership.borrow() {
             Leadership::Following { .. } => Err(Error::NotLeader { leader: None }),
-            // It cannot save the vote for its successor, so it would stay in this state.
+            // With a bad disk, this node cannot save a vote for its successor, so it would stay unconfirmed
+            // indefinitely.
             Leadership::Unconfirmed { .. } if self.disk().check().is_err() => {
                 Err(Error::NotLeader { leader: None })
             }
@@ -118,7 +126,7 @@ impl Node {
         }
     }
 
-    /// Adds who leads, if it is known by now.
+    /// Adds a leader hint to a `NotLeader` error, if the leader is now known.
     pub(crate) fn hinted(&self, error: Error) -> Error {
         match error {
             Error::NotLeader { leader: None } => {
@@ -129,16 +137,18 @@ impl Node {
         }
     }
 
-    /// Proposes a command of the application on this node, which has to lead, and waits for the answer of the application.
-    /// Ends at the deadline, after 5 s if there is none, unless the options say otherwise.
+    /// Proposes an application command and waits for the application's reply. This node must be the leader.
+    ///
+    /// If `deadline` is `None`, the call timeout applies (5 s by default).
     ///
     /// # Errors
     ///
-    /// [`Error::NotLeader`] if it was not proposed, and [`Error::OutcomeUnknown`] if it may still be applied.
+    /// Returns [`Error::NotLeader`] if the command was not proposed, and [`Error::OutcomeUnknown`] if it may
+    /// still be applied.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the command may be applied or not.
+    /// If the future is dropped, the command may or may not be applied.
     pub async fn propose(&self, command: Bytes, deadline: Option<Instant>) -> Result<Bytes, Error> {
         let command = Command { kind: Some(command::Kind::Application(command)) };
         let written = timeout_at(self.deadline(deadline), write(&self.inner.raft, command)).await;
@@ -149,21 +159,21 @@ impl Node {
         }
     }
 
-    /// A value of the application's state, as this node has it. After [`linearize`](Self::linearize), it is as fresh as that
-    /// says.
+    /// Reads a value from this node's copy of the application state. Call [`linearize`](Self::linearize)
+    /// first to avoid a stale read.
     ///
     /// # Errors
     ///
-    /// The disk cannot be read.
+    /// Fails if the disk cannot be read.
     pub fn application_value(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         Ok(self.inner.reader.application(key)?)
     }
 
-    /// Waits until this node has applied the entry with this index. False if it never will.
+    /// Waits until this node has applied the entry at `index`. Returns false if it never will.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped and called again.
+    /// This method is cancel safe.
     pub async fn wait_applied(&self, index: u64) -> bool {
         self.inner.reader.wait_applied(index).await
     }
@@ -172,28 +182,32 @@ impl Node {
         &self.inner.reader
     }
 
-    /// Reads a key, here or on the leader. Ends at the deadline, after 5 s if there is none, unless the options say
-    /// otherwise.
+    /// Reads a key, forwarding the request to the leader if necessary.
+    ///
+    /// If `deadline` is `None`, the call timeout applies (5 s by default).
     ///
     /// # Errors
     ///
-    /// [`Error::Unconfirmed`] if a quorum has not confirmed the leader by then, [`Error::Overloaded`] at once if too many
-    /// calls are in progress, and others.
+    /// Errors include [`Error::Unconfirmed`] if no quorum confirms the leader before the deadline, and an
+    /// immediate [`Error::Overloaded`] if too many calls are in progress.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped: the reads that share its round are left alone.
+    /// This method is cancel safe. Other reads in the same round are unaffected.
     pub async fn get(&self, request: GetRequest, deadline: Option<Instant>) -> Result<GetReply, Error> {
         let _admitted = self.admit()?;
         let deadline = self.deadline(deadline);
         let (consistency, routing) = (request.consistency(), request.routing());
+
         let here = async || {
             self.linearize(consistency, Some(deadline)).await?;
             let found = self.inner.reader.get(&request.key);
             if found.is_err() {
-                // A node that cannot read its state stops. The engine notices when it syncs the state, which fails as well.
+                // A node that cannot read its state must stop. Trigger a sync, which also fails, so that the
+                // engine notices.
                 self.compact().await?;
             }
+
             let found = found?;
             let (revision, value) = found.map_or((0, None), |(revision, value)| (revision, Some(value)));
             Ok(GetReply { value, revision })
@@ -201,6 +215,7 @@ impl Node {
         if consistency == Consistency::Stale {
             return here().await;
         }
+
         let there = |node: gorums::Node, time| {
             let request = GetRequest { routing: Routing::Redirect.into(), ..request.clone() };
             node.get(request).timeout(time).send()
@@ -208,29 +223,33 @@ impl Node {
         self.route(routing, deadline, &mut false, here, there).await
     }
 
-    /// Executes a write, here or on the leader. Ends at the deadline, after 5 s if there is none, unless the options say
-    /// otherwise.
+    /// Executes a write, forwarding it to the leader if necessary.
+    ///
+    /// If `deadline` is `None`, the call timeout applies (5 s by default).
     ///
     /// # Errors
     ///
-    /// [`Error::OutcomeUnknown`] if it may still take effect, [`Error::Overloaded`] at once if too many calls are in
-    /// progress, and others.
+    /// Errors include [`Error::OutcomeUnknown`] if the write may still take effect, and an immediate
+    /// [`Error::Overloaded`] if too many calls are in progress.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the write takes effect or not; the other writes in its entry are left alone.
+    /// If the future is dropped, the write may or may not take effect. Other writes in the same log entry are
+    /// unaffected.
     pub async fn write(&self, write: Write, deadline: Option<Instant>) -> Result<Written, Error> {
         let _admitted = self.admit()?;
         let deadline = self.deadline(deadline);
         if let Some(session) = write.session {
             return self.write_in(session, &write, deadline).await;
         }
+
         let open = || self.open_session(write.routing, deadline);
         self.inner.sessions.write(open, |session| self.write_in(session, &write, deadline)).await
     }
 
-    /// The index that a new session begins with: what the leader has applied. Every session that was forgotten by now was
-    /// opened before it. It is never 0, which stands for a session that was not opened.
+    /// Returns the starting index for a new session, which is the leader's applied index. Every session that
+    /// has expired so far was opened before this index. It is never 0, which marks a session that was not
+    /// opened explicitly.
     fn session_index(&self) -> u64 {
         self.inner.reader.applied().max(1)
     }
@@ -246,22 +265,26 @@ impl Node {
 
     async fn write_in(&self, session: Session, write: &Write, deadline: Instant) -> Result<Written, Error> {
         let here = async || {
-            // Clients of release 0.1.0 do not open their sessions.
+            // Clients from release 0.1.0 do not open their sessions explicitly.
             let opened = if session.opened == 0 { self.session_index() } else { session.opened };
             let session = Session { opened, ..session };
             let operation = Operation { session: Some(session), change: Some(write.change.clone()) };
+
             let _room = self.reserve_room(&write.change)?;
             let result = self.inner.proposals.enqueue(operation);
             match timeout_at(deadline, result).await {
                 Ok(Ok(result)) => result,
-                // The time is over, or the node has stopped.
+                // The deadline has passed, or the node has stopped.
                 Ok(Err(_)) | Err(_) => Err(Error::OutcomeUnknown),
             }
         };
         let there = |node: gorums::Node, time| write.send(session, &node, time);
+
         let mut ambiguous = false;
         let written = self.route(write.routing, deadline, &mut ambiguous, here, there).await;
-        // That an earlier attempt may have taken effect holds whatever the last one came to.
+
+        // If an earlier attempt may have taken effect, the outcome is unknown regardless of how the last
+        // attempt failed.
         written.map_err(
             |error| {
                 if ambiguous && !error.is_ambiguous() { Error::OutcomeUnknown } else { error }
@@ -269,8 +292,8 @@ impl Node {
         )
     }
 
-    /// Does something here or there, wherever the leader is, and again as long as that helps and there is time. Notes whether
-    /// an attempt that failed may have taken effect.
+    /// Runs `here` if this node is the leader, or `there` to call the leader otherwise. Retries while the
+    /// error is retriable and time remains. Sets `ambiguous` if a failed attempt may have taken effect.
     async fn route<T, H>(
         &self,
         routing: Routing,
@@ -289,6 +312,7 @@ impl Node {
             };
             return done.map_err(|error| self.hinted(error));
         }
+
         let forwarder = &self.inner.forwarder;
         forwarder.begin();
         loop {
@@ -303,6 +327,7 @@ impl Node {
                     None => continue,
                 },
             };
+
             *ambiguous |= error.is_ambiguous();
             forwarder.again(error, deadline).await.map_err(|error| self.hinted(error))?;
         }

@@ -1,4 +1,4 @@
-//! How a cluster gets its id, at its founding or after an upgrade.
+//! Assigns the cluster id, when a cluster is bootstrapped or upgraded.
 
 use gorums::ClusterId;
 use openraft::LogIdOptionExt;
@@ -12,7 +12,7 @@ use crate::node::proposals::write;
 use crate::proto::ClusterIdentity;
 
 impl Node {
-    /// The id of the cluster; `None` until a leader has assigned it, and this node has applied that.
+    /// Returns the cluster id, or `None` until a leader has assigned one and this node has applied it.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         *self.inner.cluster_id.borrow()
     }
@@ -25,11 +25,14 @@ impl Node {
         }
     }
 
-    /// Proposes an id, if the cluster has none. `is_new` says that no earlier release has used the data of this node.
+    /// Proposes a cluster id if there is none yet. `is_new` means that no older release has used this node's
+    /// data.
     pub(super) async fn assign_cluster_id(self, is_new: bool) {
         let (options, knowledge) = (&self.inner.options, &self.inner.peers.knowledge);
         let patience = Instant::now() + options.election_timeout;
+
         while knowledge.borrow().applied.is_none() {
+            // If it is still unclear at the deadline, assume that some member runs an old release.
             let has_old = self.has_old_members(is_new).or((Instant::now() >= patience).then_some(true));
             if let Some(takes_revision) = has_old {
                 let assignment = Assignment { id: knowledge.borrow().expected(), takes_revision };
@@ -42,14 +45,15 @@ impl Node {
         }
     }
 
-    /// Whether a member runs a release without cluster ids; `None` if too few are connected to tell. In a new cluster, a
-    /// quorum is enough.
+    /// Returns whether any member runs a release without cluster ids, or `None` if too few members are
+    /// connected to tell. In a new cluster, a quorum is enough.
     fn has_old_members(&self, is_new: bool) -> Option<bool> {
         let membership = self.inner.raft.metrics().borrow_watched().membership_config.clone();
         let release = |id| if id == self.id() { Release::Current } else { self.inner.peers.release(id) };
         if membership.nodes().any(|(id, _)| release(*id) == Release::Old) {
             return Some(true);
         }
+
         let is_current = |id| release(id) == Release::Current;
         let are_enough = if is_new {
             let mut sets = membership.membership().get_joint_config().iter();
@@ -60,7 +64,7 @@ impl Node {
         are_enough.then_some(false)
     }
 
-    /// Keeps the connections and the server up to date, until the id is applied.
+    /// Keeps the cluster id of the connections and the server up to date, until the id is applied.
     pub(super) async fn publish_cluster_id(self) {
         let mut knowledge = self.inner.peers.knowledge.subscribe();
         loop {
@@ -71,19 +75,23 @@ impl Node {
                 tracing::info!("this node belongs to cluster {id}");
                 return;
             }
+
             if knowledge.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// Cuts the log after an entry that a peer must not get, so that the engine sends a snapshot. Takes one step each time
-    /// that the entry is withheld.
+    /// Purges the log through an entry that was withheld from a peer, so that the engine sends a snapshot
+    /// instead. Each time the entry is withheld, this takes one step: first it builds a snapshot, and then it
+    /// purges the log.
     pub(super) async fn purge_withheld(self) {
         let (raft, mut withheld) = (&self.inner.raft, self.inner.peers.withheld.subscribe());
+
         while withheld.changed().await.is_ok() {
             let index = *withheld.borrow_and_update();
             self.wait_applied(index).await;
+
             let is_in_snapshot = raft.metrics().borrow_watched().snapshot.index() >= Some(index);
             let asked = if is_in_snapshot {
                 raft.trigger().purge_log(index).await

@@ -1,4 +1,4 @@
-//! Calls that are made to the leader for a client of this node.
+//! Forwards client calls to the leader.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::node::budget::RetryBudget;
 use crate::node::leadership::Leadership;
 use crate::proto::{LeaderHint, Member};
 
-/// What is left to this node of the caller's time, to tell the caller what the leader said.
+/// The part of the caller's timeout that this node reserves for relaying the leader's reply.
 pub(crate) const MARGIN: Duration = Duration::from_millis(20);
-/// A leader that has not answered a call with less time than this is not yet counted as one that does not answer.
+/// A timeout counts against the leader only if the call allowed at least this much time.
 const PATIENCE: Duration = Duration::from_millis(200);
-/// The pause before a call is made again.
+/// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Forwards calls to the leader.
@@ -27,24 +27,24 @@ pub(crate) struct Forwarder {
     peers: Arc<Peers>,
     breaker: Mutex<CircuitBreaker>,
     budget: Mutex<RetryBudget>,
-    /// Changes when the breaker may have changed its mind.
+    /// Notifies waiting calls that the breaker's state may have changed.
     settled: watch::Sender<u64>,
     leadership: watch::Receiver<Leadership>,
     attempts: Mutex<Attempts>,
 }
 
-/// Calls that were made to leaders.
+/// Counters for the calls forwarded to leaders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Attempts {
     pub(crate) made: u64,
     pub(crate) failed: u64,
 }
 
-/// What to do with a call next.
+/// Where to run a call.
 pub(crate) enum Way {
-    /// This node leads, or believes so.
+    /// Run it locally, because this node believes that it is the leader.
     Here,
-    /// It has to be made there.
+    /// Forward it to this leader.
     There(Leader, LeaderHint),
 }
 
@@ -76,12 +76,12 @@ impl Forwarder {
         self.budget.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a new call.
+    /// Credits the retry budget for a new call.
     pub(crate) fn begin(&self) {
         self.budget().deposit();
     }
 
-    /// Where the leader is. Waits until one is known.
+    /// Waits until a leader is known, and returns where to run the call.
     pub(crate) async fn way(&self, deadline: Instant) -> Result<Way, Error> {
         let mut leadership = self.leadership.clone();
         let known = leadership.wait_for(|now| !matches!(now, Leadership::Following { leader: None, .. }));
@@ -91,17 +91,19 @@ impl Forwarder {
         Ok(now.other().map_or(Way::Here, |(leader, hint)| Way::There(leader, hint.clone())))
     }
 
-    /// Waits until a call that failed may be made again. Gives the error back if it may not.
+    /// Waits until a failed call may be retried, or returns `error` if it may not.
     pub(crate) async fn again(&self, error: Error, deadline: Instant) -> Result<(), Error> {
         let retriable = match error.class() {
             ErrorClass::Transient => !matches!(error, Error::Overloaded | Error::Unconfirmed),
             ErrorClass::SteppedDown => true,
             ErrorClass::Permanent => false,
         };
+
         let at = Instant::now() + PAUSE;
         if !retriable || at >= deadline || !self.budget().withdraw() {
             return Err(error);
         }
+
         let mut leadership = self.leadership.clone();
         leadership.mark_unchanged();
         tokio::select! {
@@ -112,7 +114,8 @@ impl Forwarder {
         Ok(())
     }
 
-    /// Makes one call to the leader, when the circuit breaker lets it pass. `None` if there is another leader by then.
+    /// Calls the leader once, as soon as the circuit breaker allows it. Returns `None` if the leader changes
+    /// first.
     pub(crate) async fn call<T>(
         &self,
         leader: Leader,
@@ -125,13 +128,15 @@ impl Forwarder {
             Ok(pass) => pass?,
             Err(()) => return Some(Err(unreachable())),
         };
-        // Whoever drops this future cancels the call.
+
+        // If this future is dropped, the guard reports the call as cancelled.
         let mut settling = Settling { forwarder: self, pass: Some(pass), verdict: Verdict::Cancelled };
         let member = Member { address: hint.address.clone() };
         let Some(node) = self.peers.node(leader.id, &member) else {
             settling.verdict = Verdict::Failed;
             return Some(Err(unreachable()));
         };
+
         let time = deadline.saturating_duration_since(Instant::now()).saturating_sub(MARGIN);
         let result = call(node.with_order_key(FORWARDED), time).await;
         settling.verdict = verdict(&result, time);
@@ -141,7 +146,8 @@ impl Forwarder {
         }))
     }
 
-    /// Waits for the circuit breaker. `Ok(None)` if there is another leader by then, and an error at the deadline.
+    /// Waits until the circuit breaker admits a call. Returns `Ok(None)` if the leader changes first, and an
+    /// error if the deadline passes.
     async fn pass(&self, leader: Leader, deadline: Instant) -> Result<Option<Pass>, ()> {
         let mut leadership = self.leadership.clone();
         let mut settled = self.settled.subscribe();
@@ -150,15 +156,17 @@ impl Forwarder {
             if leadership.borrow_and_update().other().is_none_or(|(now, _)| now != leader) {
                 return Ok(None);
             }
+
             let until = match self.breaker().admit(leader, Instant::now()) {
                 Ok(pass) => return Ok(Some(pass)),
                 Err(Refused::Until(until)) => until.min(deadline),
                 Err(Refused::Probing) => deadline,
             };
+
             tokio::select! {
                 biased;
                 () = sleep_until(until) => if until == deadline { return Err(()) },
-                // The sender is a part of this.
+                // This cannot fail, because `self` owns the sender.
                 _ = settled.changed() => {}
                 changed = leadership.changed() => if changed.is_err() { return Err(()) },
             }
@@ -166,7 +174,7 @@ impl Forwarder {
     }
 }
 
-/// Whether a leader answered. What it said does not matter.
+/// Classifies a result for the circuit breaker. Any reply counts as an answer, even an error status.
 fn verdict<T>(result: &Result<T, NodeError>, time: Duration) -> Verdict {
     match result.as_ref().map_err(NodeError::kind) {
         Ok(_) | Err(NodeErrorKind::Status(_)) => Verdict::Answered,
@@ -176,7 +184,7 @@ fn verdict<T>(result: &Result<T, NodeError>, time: Duration) -> Verdict {
     }
 }
 
-/// Tells the breaker what became of a call, also when nobody waits for it any more.
+/// A guard that reports a call's outcome to the breaker, even if the call is cancelled.
 struct Settling<'f> {
     forwarder: &'f Forwarder,
     pass: Option<Pass>,
@@ -187,10 +195,12 @@ impl Drop for Settling<'_> {
     fn drop(&mut self) {
         let Some(pass) = self.pass.take() else { return };
         self.forwarder.breaker().settle(pass, self.verdict, Instant::now());
+
         let mut attempts = self.forwarder.attempts.lock().unwrap_or_else(PoisonError::into_inner);
         attempts.made += 1;
         attempts.failed += u64::from(self.verdict == Verdict::Failed);
         drop(attempts);
+
         self.forwarder.settled.send_modify(|count| *count += 1);
     }
 }

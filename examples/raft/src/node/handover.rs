@@ -1,4 +1,4 @@
-//! Hands leadership over: to a given voter, or to any when the node stops or no longer votes.
+//! Transfers leadership to a given voter, or to any voter when the leader stops or becomes a learner.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -10,19 +10,21 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::types::Id;
 
-/// The limit for a handover with long election timeouts. Supervisors kill a process that takes too long to stop; Docker after 10 s.
+/// Caps the handover time when the election timeout is long. Supervisors kill a process that takes too long
+/// to stop; Docker does so after 10 s.
 const LONGEST_HANDOVER: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Hands leadership over to a voter. Only on the leader. That it was handed over is seen in the
-    /// [leadership](Self::leadership).
+    /// Starts transferring leadership to a voter. This node must be the leader. Watch
+    /// [`leadership`](Self::leadership) to see when the transfer completes.
     ///
     /// # Errors
     ///
-    /// [`Error::NotLeader`]; and [`Error::Invalid`] if the other one does not vote, does not answer, or has not caught up: the
-    /// leader would stop writing for it in vain.
+    /// Returns [`Error::NotLeader`] on a follower. Returns [`Error::Invalid`] if the target is not a voter,
+    /// does not answer, or has not caught up, because the leader would then pause writes for nothing.
     pub async fn transfer(&self, to: Id) -> Result<(), Error> {
-        // A learner hands over automatically, and two transfers in one term would compete. If it has begun, its successor takes this one.
+        // A learner hands over automatically, and two transfers in one term would compete. If that handover
+        // has started, wait for it, so that the new leader handles this request.
         let is_voter = self.inner.raft.voter_ids().any(|voter| voter == self.id());
         let _permit = if is_voter { None } else { self.inner.change_permits.for_request().await };
         self.start_transfer(to).await
@@ -36,25 +38,29 @@ impl Node {
         if !self.inner.raft.voter_ids().any(|voter| voter == to) {
             return Err(Error::Invalid(format!("node {to} does not vote: promote it first")));
         }
-        // The other one does not wait until this one cannot be confirmed any more.
+
+        // The target campaigns without waiting for this node's lease to expire, so give up the lease now.
         let until = Instant::now() + 2 * self.inner.options.election_timeout;
         *self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
         self.inner.raft.trigger().transfer_leader(to).await.map_err(|fatal| Error::Stopped(fatal.to_string()))
     }
 
-    /// If this node leads, hands leadership over to a voter that keeps up, and waits until that one leads. Call it before you stop
-    /// the node's server, so that clients need not wait for an election timeout.
+    /// If this node is the leader, transfers leadership to an up-to-date voter and waits for the transfer to
+    /// complete. Call this before you stop the node's server, so that clients do not have to wait for an
+    /// election timeout.
     ///
-    /// It gives up at once if no other voter is connected, and otherwise after two election timeouts or 5 s, whichever is less.
+    /// Gives up immediately if no other voter is connected, and otherwise after two election timeouts or 5 s,
+    /// whichever is shorter.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped. A transfer that has begun goes on.
+    /// This method is cancel safe, but a transfer that has already started continues.
     pub async fn hand_over(&self) {
         let mut leadership = self.leadership();
         if !leadership.borrow().is_leading() {
             return;
         }
+
         let limit = LONGEST_HANDOVER.min(2 * self.inner.options.election_timeout);
         tokio::select! {
             biased;
@@ -64,13 +70,16 @@ impl Node {
         }
     }
 
-    /// Runs while this node leads, and hands over whenever it is a learner. The engine would let it continue to lead, and an
-    /// operator would take it for a voter. If the node is removed altogether, the engine hands over by itself.
+    /// Hands leadership over whenever this node is a learner. Runs while this node is the leader.
+    ///
+    /// The engine would let a learner keep leading, and an operator could mistake it for a voter. If the node
+    /// is removed entirely, the engine hands over by itself.
     pub(super) async fn hand_over_as_learner(self) {
         let mut changes = self.inner.raft.server_metrics();
         loop {
             if self.is_learner() {
-                // A handover in the middle of a change would leave the outcome of its request unknown.
+                // Wait for membership changes to finish, because a handover in the middle of one would leave
+                // its outcome unknown.
                 let permit = self.inner.change_permits.exclusive().await;
                 if self.is_learner() && !self.is_handing_over(Instant::now()) {
                     self.hand_over().await;
@@ -83,13 +92,13 @@ impl Node {
         }
     }
 
-    /// Whether a transfer has started, and may still take effect.
+    /// Returns whether a transfer has started and may still take effect.
     pub(super) fn is_handing_over(&self, now: Instant) -> bool {
         let until = *self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
         until.is_some_and(|until| now <= until)
     }
 
-    /// Whether the latest membership is committed, and lists this node as a learner.
+    /// Returns whether the latest membership is committed and lists this node as a learner.
     fn is_learner(&self) -> bool {
         let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
         let latest = metrics.membership_config;
@@ -97,7 +106,8 @@ impl Node {
             && latest.membership().learner_ids().any(|id| id == self.id())
     }
 
-    /// Transfers leadership, and again whenever the successor goes away. Returns when no voter is left to try.
+    /// Transfers leadership, and picks a new successor whenever the current one disconnects. Returns when no
+    /// voter is left to try.
     async fn offer_leadership(&self) {
         while let Some(successor) = self.find_successor().await {
             tracing::info!("handing leadership over to node {successor}");
@@ -110,11 +120,12 @@ impl Node {
         }
     }
 
-    /// The first voter that answers from now on, and has caught up.
+    /// Finds the first voter that has caught up and answers a new heartbeat.
     async fn find_successor(&self) -> Option<Id> {
         let (begun, last) = (Instant::now(), self.last_index());
         let voters: Vec<_> = self.inner.raft.voter_ids().filter(|id| *id != self.id()).collect();
         self.inner.raft.trigger().heartbeat().await.ok()?;
+
         let found = self.wait_for_peers(|peers| {
             let successor =
                 voters.iter().copied().find(|id| self.keeps_up(peers, *id, last, begun.elapsed()));

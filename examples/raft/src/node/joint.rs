@@ -1,4 +1,4 @@
-//! Finishes a change of the voters whose request has ended halfway.
+//! Finishes a voter change whose request was interrupted halfway.
 //!
 //! A change takes two entries. The first is a *joint* configuration, which needs a majority of both the old and the new voters.
 //! The request appends the second one, with only the new voters, unless it times out or the leader changes before that.
@@ -15,13 +15,14 @@ use crate::node::Node;
 use crate::node::proposals::write_error;
 use crate::types::StoredMembership;
 
-/// Far more than the requests for changes that are ever in progress at once.
+/// Far more permits than there will ever be concurrent membership requests.
 const PERMITS: u32 = 1 << 20;
 
-/// Keeps the requests for changes apart from the leader's own steps: the second step of a change, and a learner's handover.
+/// Keeps membership requests from overlapping with the steps that the leader takes by itself: finishing a
+/// change, and handing over after becoming a learner.
 ///
-/// Only a request knows whether former voters are to leave, so the leader must not overtake it. And the engine would refuse a
-/// request during the leader's step.
+/// Only the request knows whether former voters should leave the cluster, so the leader must not finish the
+/// change first. The engine would also reject a request that arrived during the leader's step.
 #[derive(Debug)]
 pub(super) struct ChangePermits(Semaphore);
 
@@ -30,20 +31,21 @@ impl ChangePermits {
         Self(Semaphore::new(PERMITS as usize))
     }
 
-    /// Waits until the leader's own step has ended. Requests do not exclude each other.
+    /// Waits until the leader has finished any step of its own. Requests can run concurrently with each
+    /// other.
     pub(super) async fn for_request(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
         self.0.acquire().await.ok()
     }
 
-    /// Waits until no request is in progress, and holds new ones back.
+    /// Waits until no request is in progress, and blocks new ones.
     pub(super) async fn exclusive(&self) -> Option<SemaphorePermit<'_>> {
         self.0.acquire_many(PERMITS).await.ok()
     }
 }
 
 impl Node {
-    /// Runs while this node leads.
+    /// Finishes interrupted voter changes. Runs while this node is the leader.
     pub(super) async fn finish_changes(self) {
         let mut changes = self.inner.raft.server_metrics();
         loop {
@@ -56,15 +58,19 @@ impl Node {
         }
     }
 
-    /// Takes the second step, if it is due and no request takes it.
+    /// Leaves a committed joint configuration, unless a request in progress does so first.
     async fn finish_change(&self) -> Result<(), Error> {
         if self.committed_joint().is_none() {
             return Ok(());
         }
+
+        // Check again after acquiring the permit, because a request may have finished the change meanwhile.
         let permit = self.inner.change_permits.exclusive().await;
         let Some(joint) = self.committed_joint() else { return Ok(()) };
         let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: *joint.log_id() }];
-        // The engine ends a joint configuration with any change that keeps its new voters.
+
+        // Any change that keeps the new voters makes the engine leave the joint configuration, so use an
+        // empty one.
         let step = ChangeMembers::AddVoterIds(BTreeSet::new());
         let finishing = Box::pin(self.inner.raft.change_membership_if(step, true, unchanged));
         let finished = self.unless_hung(finishing).await?.map_err(write_error)?;

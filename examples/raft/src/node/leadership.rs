@@ -1,7 +1,8 @@
-//! Who leads, and whether that is certain: the check that the engine leaves to its user.
+//! Tracks who the leader is, and whether it is confirmed. openraft leaves that check to its user.
 //!
-//! A leader that is cut off from its followers goes on as leader until it hears of another. Here it counts as one only while
-//! it holds a *lease*: a quorum has acknowledged it within its election timeout, and their [promises](Promises) are in force.
+//! A leader that is cut off from its followers keeps acting as the leader until it learns of a newer one.
+//! Here, it counts as the leader only while it holds a *lease*: a quorum has acknowledged it within its
+//! election timeout, and their [promises](Promises) are in force.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::storage::Raft;
 use crate::types::{Id, Types};
 
 impl Leadership {
-    /// The other node that leads, if one is known.
+    /// Returns the leader, if it is known and is another node.
     pub fn other(&self) -> Option<(Leader, &LeaderHint)> {
         match self {
             Self::Following { leader: Some(hint), .. } => {
@@ -30,21 +31,21 @@ impl Leadership {
     }
 }
 
-/// What is known of a node's role at some time.
+/// The information about a node's role at one point in time.
 #[derive(Clone, Debug)]
 struct Facts {
-    /// The term in which this node was elected, while it leads.
+    /// The term in which this node was elected, if it is the leader.
     elected: Option<u64>,
-    /// When a quorum last acknowledged it.
+    /// When a quorum last acknowledged this node.
     acknowledged: Option<Instant>,
-    /// When the promises of its followers expire.
+    /// When the followers' promises expire.
     promised: Option<Instant>,
     alone: bool,
     term: u64,
     leader: Option<LeaderHint>,
 }
 
-/// Judges facts: pure, but for the counting of epochs.
+/// Derives [`Leadership`] from [`Facts`]. It keeps state only to count epochs.
 #[derive(Debug)]
 struct Judge {
     timeout: Duration,
@@ -53,10 +54,11 @@ struct Judge {
 }
 
 impl Judge {
-    /// Who leads, and until when that is certain if nothing is heard.
+    /// Returns the current leadership and, if it depends on a lease, the time at which that lease expires.
     fn judge(&mut self, facts: Facts, now: Instant) -> (Leadership, Option<Instant>) {
         let Facts { elected, acknowledged, promised, alone, term, leader } = facts;
         let confirmed_until = acknowledged.map(|at| at + self.timeout).min(promised);
+
         let (leadership, until) = match elected {
             None => (Leadership::Following { leader, term }, None),
             Some(term) if alone || confirmed_until.is_some_and(|until| now < until) => {
@@ -68,12 +70,13 @@ impl Judge {
             }
             Some(term) => (Leadership::Unconfirmed { term }, None),
         };
+
         self.last = leadership.clone();
         (leadership, until)
     }
 }
 
-/// Keeps up with who leads, until the engine stops.
+/// Publishes leadership changes until the engine stops.
 pub(crate) async fn observe(
     raft: Raft,
     peers: Arc<Peers>,
@@ -83,6 +86,7 @@ pub(crate) async fn observe(
     let mut metrics = raft.metrics();
     let last = leadership.borrow().clone();
     let mut judge = Judge { timeout, epochs: 0, last };
+
     loop {
         let facts = facts(&metrics.borrow_watched(), &peers.promises);
         let (now, until) = judge.judge(facts, Instant::now());
@@ -94,6 +98,7 @@ pub(crate) async fn observe(
             }
             changed
         });
+
         let expires = async {
             match until {
                 Some(until) => sleep_until(until).await,
@@ -106,22 +111,23 @@ pub(crate) async fn observe(
             () = expires => {}
         }
     }
+
     let term = leadership.borrow().term();
     leadership.send_replace(Leadership::Following { leader: None, term });
 }
 
-/// Whether this node was elected, and its engine runs.
+/// Returns whether this node is the elected leader and its engine is running.
 pub(crate) fn leads(metrics: &RaftMetrics<Types>) -> bool {
     metrics.state == ServerState::Leader && metrics.vote.committed && metrics.running_state.is_ok()
 }
 
-/// Whether this node is the only voter, and needs nobody to confirm it.
+/// Returns whether this node is the only voter, and therefore needs no confirmation.
 pub(crate) fn is_alone(metrics: &RaftMetrics<Types>) -> bool {
-    // This runs with each heartbeat, and `voter_ids` would build a set.
+    // Avoid `voter_ids`, which builds a set, because this runs on every heartbeat.
     metrics.membership_config.membership().get_joint_config().iter().flatten().all(|id| *id == metrics.id)
 }
 
-/// The time until which the followers' promises to this node rule out another leader.
+/// Returns the time until which the followers' promises to this node rule out another leader.
 pub(crate) fn promised_until(metrics: &RaftMetrics<Types>, promises: &Promises) -> Option<Instant> {
     promises.expiry(metrics.vote.leader_id.term, metrics.membership_config.membership().get_joint_config())
 }
@@ -133,6 +139,7 @@ fn facts(metrics: &RaftMetrics<Types>, promises: &Promises) -> Facts {
     let leader = other.and_then(|node| {
         Some(LeaderHint { node, address: address(node)?, term: metrics.vote.leader_id.term })
     });
+
     Facts {
         elected: leads(metrics).then_some(metrics.vote.leader_id.term),
         acknowledged: metrics.last_quorum_acked.and_then(|at| Instant::now().checked_sub(at.elapsed())),
@@ -172,15 +179,19 @@ mod tests {
     #[test]
     fn a_leader_is_one_while_a_quorum_confirms_it() {
         let (mut judge, start) = (judge(), Instant::now());
+
         let unconfirmed = Leadership::Unconfirmed { term: 3 };
         assert_eq!(judge.judge(elected(3, None), start), (unconfirmed.clone(), None), "not acknowledged yet");
+
         let leading = |epoch| Leadership::Leading { term: 3, epoch };
         let facts = elected(3, Some(start));
         let until = start + TIMEOUT;
         assert_eq!(judge.judge(facts.clone(), start), (leading(1), Some(until)));
+
         let just_before = until - Duration::from_nanos(1);
         assert_eq!(judge.judge(facts.clone(), just_before), (leading(1), Some(until)));
         assert_eq!(judge.judge(facts, until), (unconfirmed, None), "not a moment longer");
+
         assert_eq!(
             judge.judge(elected(3, Some(until)), until).0,
             leading(2),
@@ -200,7 +211,9 @@ mod tests {
     fn a_follower_knows_its_leader() {
         let leader = Some(LeaderHint { node: 2, address: "b:1".into(), term: 4 });
         let facts = Facts { elected: None, leader: leader.clone(), ..elected(4, None) };
+
         let (leadership, until) = judge().judge(facts, Instant::now());
+
         assert_eq!((leadership.clone(), until), (Leadership::Following { leader, term: 4 }, None));
         assert_eq!(leadership.other().unwrap().0, Leader { id: 2, term: 4 });
     }

@@ -1,4 +1,5 @@
-//! Keeps [promises](crate::network::Promises) in force: a follower's across its restart, and those to a leader between its heartbeats.
+//! Upholds lease [promises](crate::network::Promises): a follower keeps its promise across a restart, and a
+//! leader renews short promises between heartbeats.
 
 use std::io;
 use std::time::Duration;
@@ -20,14 +21,15 @@ pub(super) async fn longest_promise(log: &LogStore, timeout: Duration, is_new: b
 }
 
 impl Node {
-    /// Saves a lowered election timeout once the promises made with the `old` one have expired. Until then, another restart has to
-    /// find the old one.
+    /// Saves a lowered election timeout once the promises made with the `old` one have expired. If the node
+    /// restarts again before then, it must still find the old timeout on disk.
     pub(super) async fn retire_old_timeout(self, log: LogStore, old: Duration) {
         let new = self.inner.options.election_timeout;
         tracing::info!(
             "the election timeout was lowered from {old:?} to {new:?}. A leader may still rely on the old one, so this node \
              stays out of elections for {old:?}"
         );
+
         sleep_until(self.inner.votes_from).await;
         if let Err(error) = log.save_election_timeout(new).await {
             tracing::warn!(

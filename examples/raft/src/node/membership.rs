@@ -1,4 +1,4 @@
-//! Who belongs to the cluster.
+//! Bootstraps the cluster and changes its membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,21 +20,25 @@ use crate::storage::Raft;
 use crate::types::{Id, Types};
 
 impl Node {
-    /// Makes the first cluster of these nodes, by their ids and addresses, if the node does not belong to one yet. Every
-    /// node of it may be told so, with the same members. Call it before the node serves: until then, it follows any leader.
+    /// Bootstraps a cluster with these initial members, given by id and address, unless the node already
+    /// belongs to one.
     ///
-    /// A node with an empty storage may have lost its data. So it takes part only once enough of the others have confirmed that
-    /// it is new, which happens in the background. If it is not, it [fails](Self::failed). A node that lists only itself has
-    /// nobody to ask, so list all members once the cluster has grown.
+    /// You can call this on every initial member, with the same list. Call it before the node starts serving,
+    /// because an uninitialized node follows any leader.
+    ///
+    /// A node with empty storage may have lost its data, so it participates only once enough peers have
+    /// confirmed that it is new. This check runs in the background, and the node [fails](Self::failed) if it
+    /// is not new. A node that lists only itself has no peers to ask, so list all members once the cluster
+    /// has grown.
     ///
     /// # Errors
     ///
-    /// The node itself is not a member, or has stopped.
+    /// Fails if this node is not in `members`, or has stopped.
     pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
         self.initialize_boxed(members).await
     }
 
-    /// The box keeps the code in this crate, as in [`start_boxed`](Self::start_boxed).
+    /// Boxes the future so that it is compiled in this crate, like [`start_boxed`](Self::start_boxed).
     fn initialize_boxed(&self, members: BTreeMap<Id, String>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.begin_founding(members))
     }
@@ -44,6 +48,7 @@ impl Node {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|(id, address)| (id, Member { address })).collect();
         let standing = &self.inner.standing;
+
         if self.inner.listed.set(members.clone()).is_ok() {
             self.spawn(self.clone().warn_of_second_cluster(members.clone()));
         }
@@ -55,7 +60,8 @@ impl Node {
                 "this node has data: remove `--first-start`, which could hide the loss of its directory"
             );
         }
-        // The engine says what is wrong if this node is no member.
+
+        // If this node is not in the list, let the engine report the error.
         let has_peers = members.len() > 1 && members.contains_key(&self.id());
         if has_peers && standing.begin_enrolling() {
             self.spawn(self.clone().found_once_enrolled(members));
@@ -70,7 +76,8 @@ impl Node {
         if !self.enrol(&members).await {
             return self.inner.standing.fail_enrolling();
         }
-        // If this fails, the engine has stopped, and `failed` says why.
+
+        // If this fails, the engine has stopped, and `failed` reports the reason.
         if self.found(members).await.is_ok() {
             self.inner.standing.finish_enrolling();
         }
@@ -79,7 +86,8 @@ impl Node {
     async fn found(&self, members: BTreeMap<Id, Member>) -> Result<(), Error> {
         match self.inner.raft.initialize(members).await {
             Ok(()) => {
-                // Calls of peers are checked against the members in the metrics, which follow a moment later.
+                // Calls from peers are checked against the membership in the metrics, so wait for the metrics
+                // to catch up.
                 let wait = self.inner.raft.wait(None);
                 let shown =
                     wait.metrics(|now| now.membership_config.nodes().next().is_some(), "members").await;
@@ -91,39 +99,45 @@ impl Node {
         }
     }
 
-    /// Adds a node that gets the log and does not vote, and waits until it has caught up. Only on the leader.
+    /// Adds a learner, which receives the log but does not vote, and waits until it has caught up. This node
+    /// must be the leader.
     ///
     /// # Errors
     ///
-    /// [`Error::NotLeader`], or what is wrong with the change, such as another one in progress.
+    /// Returns [`Error::NotLeader`] on a follower. Also fails if the change is rejected, for example because
+    /// another one is in progress.
     pub async fn add_learner(&self, id: Id, address: String) -> Result<LogId, Error> {
         if let Some(known) = self.member(id).filter(|known| known.address != address) {
-            // Only the leader knows: another node may have missed the removal.
+            // Only the leader can be sure, because a follower may have missed the node's removal.
             self.leads().map_err(|error| self.hinted(error))?;
             let error = format!("node {id} is a member already, at {}: remove it first", known.address);
             return Err(Error::Invalid(error));
         }
+
         warn_of_undialable([(self.id(), self.inner.options.address.as_str()), (id, &address)]);
         self.wait_for_first_commit().await;
+
         let added = {
             let _permit = self.inner.change_permits.for_request().await;
             self.unless_hung(Box::pin(self.inner.raft.add_learner(id, Member { address }, false))).await?
         };
         let added = added.map_err(|error| self.refused(error))?.log_id;
-        // The engine has an idea of its own of who has caught up: whoever gets no snapshot any more. The node is a member by now,
-        // whatever comes of the waiting.
+
+        // Wait here instead of in the engine, which considers a node caught up as soon as it no longer needs
+        // a snapshot. The node is already a member, even if this wait fails.
         let caught_up = self.wait_for_peers(|peers| peers.has(id, added.index()).then_some(())).await;
         caught_up.map_err(|_| Error::OutcomeUnknown)?;
         Ok((&added).into())
     }
 
-    /// Lets exactly these nodes vote; former voters become learners. Only on the leader, which hands over afterwards if it is
-    /// one of them.
+    /// Makes exactly these nodes the voters, and demotes the other voters to learners. This node must be the
+    /// leader, and hands leadership over afterwards if it is demoted.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner); and [`Error::Invalid`] if one of the new voters does not answer, or has not caught
-    /// up: a quorum could depend on it. Likewise unless a majority of all these nodes has answered within the election timeout.
+    /// Fails in the same cases as [`add_learner`](Self::add_learner). Also returns [`Error::Invalid`] if a
+    /// new voter does not answer or has not caught up, because a quorum could depend on it, or if no majority
+    /// of `voters` has answered within the election timeout.
     pub async fn set_voters(&self, voters: BTreeSet<Id>) -> Result<LogId, Error> {
         self.set_voters_with(voters, QuorumCheck::RecentAnswers).await
     }
@@ -138,14 +152,17 @@ impl Node {
         for voter in voters.difference(&known) {
             self.check_ready(*voter).await?;
         }
+
         self.change(ChangeMembers::ReplaceAllVoters(voters), true, check).await
     }
 
-    /// Lets a learner vote, and takes another node out in the same change if there is one to be replaced. Only on the leader.
+    /// Promotes a learner to voter, and removes the `replaced` node, if any, in the same change. This node
+    /// must be the leader.
     ///
     /// # Errors
     ///
-    /// As [`set_voters`](Self::set_voters); and [`Error::Invalid`] if the node is to replace itself.
+    /// Fails in the same cases as [`set_voters`](Self::set_voters). Also returns [`Error::Invalid`] if the
+    /// node would replace itself.
     pub async fn promote(&self, id: Id, replaced: Option<Id>) -> Result<LogId, Error> {
         self.promote_with(id, replaced, QuorumCheck::RecentAnswers).await
     }
@@ -157,19 +174,21 @@ impl Node {
         check: QuorumCheck,
     ) -> Result<LogId, Error> {
         replaced.map_or(Ok(()), |old| check_replacement(old, id))?;
+
         let _permit = self.inner.change_permits.for_request().await;
         self.check_ready(id).await?;
+
         let mut changes = vec![ChangeMembers::AddVoterIds(BTreeSet::from([id]))];
         changes.extend(replaced.map(|replaced| self.removal(replaced)));
         self.change(ChangeMembers::Batch(changes), false, check).await
     }
 
-    /// Takes a node out of the cluster, a voter or a learner. Only on the leader.
+    /// Removes a voter or learner from the cluster. This node must be the leader.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner); and [`Error::Invalid`] unless a majority of the remaining voters has answered
-    /// within the election timeout.
+    /// Fails in the same cases as [`add_learner`](Self::add_learner). Also returns [`Error::Invalid`] unless
+    /// a majority of the remaining voters has answered within the election timeout.
     pub async fn remove(&self, id: Id) -> Result<LogId, Error> {
         self.remove_with(id, QuorumCheck::RecentAnswers).await
     }
@@ -192,7 +211,10 @@ impl Node {
         raft.borrow_watched().membership_config.membership().get_node(&id).cloned()
     }
 
-    /// The caller needs a [permit](super::joint::ChangePermits) from before it has looked at the voters.
+    /// Applies a membership change. If `retain` is set, former voters remain as learners.
+    ///
+    /// The caller must acquire a [permit](super::joint::ChangePermits) before it reads the current voters,
+    /// and hold it until this returns.
     async fn change(
         &self,
         change: ChangeMembers<Id, Member>,
@@ -201,18 +223,23 @@ impl Node {
     ) -> Result<LogId, Error> {
         self.check_quorum(&change, check).await?;
         self.wait_for_first_commit().await;
+
         let before = self.membership_id();
         let changed = self.unless_hung(Box::pin(self.inner.raft.change_membership(change, retain))).await?;
         let changed = changed.map_err(|error| {
             // The engine takes two steps, and the first one may have taken effect.
             if self.membership_id() == before { self.refused(error) } else { Error::OutcomeUnknown }
         })?;
+
         self.wait_until_shown(changed.log_id).await;
         Ok((&changed.log_id).into())
     }
 
-    /// The first leader of a cluster refuses changes until it has committed the founders' list. That takes one round of replication.
-    /// A leader without a quorum would never get there, so this gives up after an election timeout, and leaves the refusal to the engine.
+    /// Waits until the initial membership is committed, because a cluster's first leader rejects changes
+    /// until then.
+    ///
+    /// This takes one round of replication. A leader without a quorum would wait forever, so this gives up
+    /// after an election timeout and lets the engine reject the change.
     async fn wait_for_first_commit(&self) {
         let wait = self.inner.raft.wait(Some(self.inner.options.election_timeout));
         let committed =
@@ -220,8 +247,8 @@ impl Node {
         drop(self.unless_hung(Box::pin(committed)).await);
     }
 
-    /// Waits until the metrics show a committed change, because the next one is checked against them. If the node stops or hangs
-    /// meanwhile, the change is committed all the same.
+    /// Waits until the metrics reflect a committed change, because the next change is checked against them.
+    /// Errors are ignored, since the change is committed even if the node stops or hangs meanwhile.
     pub(super) async fn wait_until_shown(&self, change: crate::types::LogId) {
         let wait = self.inner.raft.wait(None);
         let shown = wait.metrics(|now| *now.membership_config.log_id() >= Some(change), "members");
@@ -236,17 +263,18 @@ impl Node {
         self.hinted(write_error(error))
     }
 
-    /// Syncs the state now, and cuts the log up to it, but for the entries that are kept.
+    /// Triggers a sync of the state, after which the log is purged except for the entries kept for lagging
+    /// followers.
     ///
     /// # Errors
     ///
-    /// The node has stopped.
+    /// Fails if the node has stopped.
     pub async fn compact(&self) -> Result<(), Error> {
         self.inner.raft.trigger().snapshot().await.map_err(|fatal| Error::Stopped(fatal.to_string()))
     }
 }
 
-/// Refuses to replace a node with itself, which would only remove it.
+/// Rejects replacing a node with itself, which would simply remove it.
 pub(crate) fn check_replacement(old: Id, new: Id) -> Result<(), Error> {
     if old == new {
         return Err(Error::Invalid(format!(
@@ -256,7 +284,7 @@ pub(crate) fn check_replacement(old: Id, new: Id) -> Result<(), Error> {
     Ok(())
 }
 
-/// Logs each change of the members, and closes the connections to nodes that leave the cluster.
+/// Logs each membership change, and closes the connections to nodes that leave the cluster.
 pub(crate) async fn forget_former(raft: Raft, peers: Arc<Peers>) {
     let mut metrics = raft.server_metrics();
     let mut last = None;
@@ -271,6 +299,7 @@ pub(crate) async fn forget_former(raft: Raft, peers: Arc<Peers>) {
             }
             last = Some(membership);
         }
+
         if metrics.changed().await.is_err() {
             return;
         }

@@ -1,4 +1,4 @@
-//! What a node counts, for Prometheus.
+//! A node's Prometheus metrics.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::proto::PeerStatus;
 
-/// The counters of a node.
+/// A node's call counters and latency histograms.
 #[derive(Debug)]
 pub(crate) struct Meters {
     calls: Family<Call, Counter>,
@@ -52,7 +52,7 @@ impl Meters {
 }
 
 impl Node {
-    /// Counts a call of a client.
+    /// Records the outcome and duration of a client call.
     pub(crate) fn count<T>(&self, method: &'static str, result: &Result<T, Error>, time: Duration) {
         let outcome = match result {
             Ok(_) => "ok",
@@ -66,11 +66,11 @@ impl Node {
         self.inner.meters.ended(method, outcome, time);
     }
 
-    /// The metrics of this node, in the text format of `OpenMetrics`.
+    /// Returns this node's metrics in `OpenMetrics` text format.
     ///
     /// # Errors
     ///
-    /// None in practice: they are written to memory.
+    /// Never fails in practice, because the metrics are written to memory.
     pub fn metrics(&self) -> Result<String, std::fmt::Error> {
         let mut registry = Registry::with_prefix("raft");
         let Meters { calls, latency, overloaded } = &self.inner.meters;
@@ -82,13 +82,14 @@ impl Node {
             overloaded.clone(),
         );
         registry.register_collector(Box::new(State(self.clone())));
+
         let mut text = self.disk().metrics("raft");
         prometheus_client::encoding::text::encode(&mut text, &registry)?;
         Ok(text)
     }
 }
 
-/// What is read at the time of asking.
+/// Collects the metrics that are read from the node's state at scrape time.
 #[derive(Debug)]
 struct State(Node);
 
@@ -103,6 +104,7 @@ impl Collector for State {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let status = self.0.status();
         let attempts = self.0.inner.forwarder.attempts();
+
         let gauges = [
             ("leading", "1 if this node leads, confirmed by a quorum", u64::from(status.confirmed)),
             ("ready", "1 if this node takes part", u64::from(self.0.is_ready())),
@@ -123,6 +125,7 @@ impl Collector for State {
         for (name, help, value) in gauges {
             gauge(&mut encoder, name, help, value)?;
         }
+
         for (name, help, value) in [
             ("forwards", "Calls that were made to the leader", attempts.made),
             ("forwards_failed", "Those that it did not answer", attempts.failed),
@@ -130,6 +133,7 @@ impl Collector for State {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
         }
+
         let of_peers: [(&str, &str, Value); 4] = [
             ("peer_reachable", "1 if the peer is connected", |peer| u64::from(peer.reachable)),
             ("peer_queued", "Messages that wait to be written to the peer", |peer| peer.queued),

@@ -1,4 +1,4 @@
-//! Writes on their way into the log: those that have queued up are proposed together.
+//! Batches queued writes into log entries and proposes them.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,15 +12,18 @@ use crate::proto::{Batch, Command, Operation, Outcome, Written, command, outcome
 use crate::storage::Raft;
 use crate::types::{Applied, Types};
 
-/// Operations in one entry, at most.
+/// The maximum number of operations in one entry.
 const BATCH: usize = 256;
-/// Their bytes, at most, unless a single one has more.
+/// The maximum size of a batch in bytes. A single larger operation gets an entry to itself.
 const BATCH_BYTES: usize = 512 << 10;
-/// Entries that are proposed and not yet applied. With these, the leader is busy; more operations in each are better then.
+/// The maximum number of entries that are proposed but not yet applied. This many keep the leader busy, so
+/// beyond that it is better to grow the batches.
 const IN_FLIGHT: usize = 8;
 
-/// Writes that wait to be proposed. Those that nobody waits for any more are left out. What is proposed is proposed: that
-/// one of its callers goes changes nothing for the entry or the other callers.
+/// The queue of writes that are waiting to be proposed.
+///
+/// A write is skipped if its caller has stopped waiting. Once an entry is proposed, cancelling one of its
+/// writes affects neither the entry nor the other callers.
 #[derive(Debug)]
 pub(crate) struct Proposals {
     queue: Mutex<Queue>,
@@ -31,8 +34,8 @@ pub(crate) struct Proposals {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: VecDeque<Queued>,
-    /// The length after the last cleanup, or less if entries were taken since. The next cleanup comes when the queue is more
-    /// than twice as long.
+    /// The queue's length after the last cleanup, or less if it has since been drained. The next cleanup runs
+    /// when the queue is more than twice this long.
     cleaned: usize,
 }
 
@@ -53,38 +56,41 @@ impl Proposals {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues an operation at once, and gives the way to its result.
+    /// Queues an operation without waiting, and returns a receiver for its result.
     pub(crate) fn enqueue(&self, operation: Operation) -> oneshot::Receiver<Result<Written, Error>> {
         let (reply, result) = oneshot::channel();
         let mut queue = self.queue();
-        // Without a quorum, none is taken, and callers give up.
+
+        // Remove abandoned writes, which would otherwise pile up while there is no quorum.
         if queue.waiting.len() > 2 * queue.cleaned {
             queue.waiting.retain(|queued| !queued.reply.is_closed());
             queue.cleaned = queue.waiting.len();
         }
+
         queue.waiting.push_back(Queued { operation, reply });
         drop(queue);
         self.wake.notify_one();
         result
     }
 
-    /// Tells all whose writes are not proposed yet that the node stops.
+    /// Fails all writes that have not been proposed yet, because the node is stopping.
     pub(crate) fn close(&self) {
         for queued in self.queue().waiting.drain(..) {
-            // The caller may have gone.
+            // The caller may have stopped waiting.
             let _ = queued.reply.send(Err(Error::Stopped("the node has stopped".into())));
         }
     }
 
-    /// How many wait to be proposed.
+    /// Returns the number of writes that are waiting to be proposed.
     pub(crate) fn len(&self) -> usize {
         self.queue().waiting.len()
     }
 
-    /// The operations for the next entry.
+    /// Dequeues the operations for the next entry, along with their reply channels.
     fn take(&self) -> (Vec<Operation>, Vec<oneshot::Sender<Result<Written, Error>>>) {
         let (mut operations, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
         let mut queue = self.queue();
+
         while let Some(queued) = queue.waiting.pop_front() {
             if queued.reply.is_closed() {
                 continue;
@@ -97,26 +103,28 @@ impl Proposals {
             operations.push(queued.operation);
             replies.push(queued.reply);
         }
+
         queue.cleaned = queue.cleaned.min(queue.waiting.len());
         (operations, replies)
     }
 
-    /// Proposes what is queued, until it is dropped.
+    /// Proposes queued writes until the future is dropped.
     pub(crate) async fn run(&self, raft: Raft) {
         loop {
             self.wake.notified().await;
             loop {
-                // What comes while there is no slot goes into the same entry.
+                // Acquire a slot first, so that writes that arrive during the wait join the same entry.
                 let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
                 let (operations, replies) = self.take();
                 if operations.is_empty() {
                     break;
                 }
+
                 let raft = raft.clone();
                 tokio::spawn(async move {
                     let results = propose(&raft, operations, replies.len()).await;
                     for (reply, result) in replies.into_iter().zip(results) {
-                        // The caller may have gone.
+                        // The caller may have stopped waiting.
                         let _ = reply.send(result);
                     }
                     drop(slot);
@@ -126,7 +134,7 @@ impl Proposals {
     }
 }
 
-/// Proposes operations in one entry, and gives the result of each.
+/// Proposes the operations as one entry, and returns the result of each.
 async fn propose(raft: &Raft, operations: Vec<Operation>, count: usize) -> Vec<Result<Written, Error>> {
     let command = Command { kind: Some(command::Kind::Batch(Batch { operations })) };
     match write(raft, command).await {
@@ -169,10 +177,12 @@ mod tests {
     fn writes_that_were_given_up_do_not_pile_up_while_nothing_is_proposed() {
         let proposals = Proposals::default();
         let waiting: Vec<_> = (0..100).map(|_| proposals.enqueue(Operation::default())).collect();
+
         for _ in 0..10_000 {
             drop(proposals.enqueue(Operation::default()));
             assert!(proposals.len() <= 2 * waiting.len() + 1, "{}", proposals.len());
         }
+
         assert_eq!(proposals.take().0.len(), waiting.len(), "the others are still there");
     }
 }

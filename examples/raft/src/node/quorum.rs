@@ -1,6 +1,7 @@
-//! Which peers the leader can depend on, and whether they are enough for a change of the members.
+//! Checks that enough peers are up for a membership change to be safe.
 //!
-//! A change takes effect as soon as it is in the log. If its voters have no majority, the cluster cannot even take it back.
+//! A change takes effect as soon as it is in the log. If a majority of its voters is not up, the cluster
+//! cannot even undo it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,22 +15,22 @@ use crate::node::{Leadership, Node};
 use crate::proto::Member;
 use crate::types::{Id, Types};
 
-/// The metadata of a change that is to be made even if it costs the quorum.
+/// The metadata key that forces a membership change, even if the cluster would lose its quorum.
 pub(crate) const FORCE: &str = "raft-force";
 
 /// Which voters count towards the quorum after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QuorumCheck {
-    /// Those that have caught up, and answer a heartbeat which is sent after the request.
+    /// Voters that have caught up, and that answer a heartbeat sent after the request.
     NewAnswers,
-    /// Those that are connected, and have not been silent for an election timeout.
+    /// Voters that are connected, and have not been silent for an election timeout.
     RecentAnswers,
-    /// All of them.
+    /// All voters, so the check is skipped.
     Forced,
 }
 
 impl Node {
-    /// Makes sure that a majority of the voters after a change are up.
+    /// Checks that a majority of the voters would be up after `change`.
     pub(super) async fn check_quorum(
         &self,
         change: &ChangeMembers<Id, Member>,
@@ -40,6 +41,7 @@ impl Node {
             return Ok(());
         }
         self.leads().map_err(|error| self.hinted(error))?;
+
         let (begun, last) = (Instant::now(), self.last_index());
         let (mut voters, mut silent) = (BTreeSet::new(), BTreeSet::new());
         let enough = self.wait_for_peers(|peers| {
@@ -51,9 +53,11 @@ impl Node {
                 _ => self.is_connected(id) && peers.silence(id).is_none_or(|silence| silence < patience),
             };
             silent = voters.iter().copied().filter(|id| !is_up(*id)).collect();
-            // The engine refuses a cluster without voters.
+
+            // Let an empty set of voters pass, because the engine rejects it anyway.
             (voters == *before || voters.is_empty() || 2 * silent.len() < voters.len()).then_some(())
         });
+
         let waited = timeout(2 * patience, enough).await;
         waited.unwrap_or_else(|_| {
             Err(self.refusal(format!(
@@ -63,7 +67,8 @@ impl Node {
         })
     }
 
-    /// Makes sure that the cluster may depend on a node from now on: that it answers, and has what this leader has by now.
+    /// Checks that the cluster can depend on a node: it must respond, and have every entry that this leader
+    /// has now.
     pub(super) async fn check_ready(&self, id: Id) -> Result<(), Error> {
         self.leads().map_err(|error| self.hinted(error))?;
         if id == self.id() {
@@ -72,6 +77,7 @@ impl Node {
         if self.member(id).is_none() {
             return Err(Error::Invalid(format!("node {id} is not a member: add it first")));
         }
+
         let patience = self.inner.options.election_timeout;
         let last = self.last_index();
         let ready =
@@ -80,7 +86,8 @@ impl Node {
         timeout(2 * patience, ready).await.unwrap_or_else(refusal)
     }
 
-    /// The error for peers that do not answer. It may be this node that is cut off.
+    /// Returns the error to report when peers do not answer, which may be because this node is the one that
+    /// is cut off.
     fn refusal(&self, reason: String) -> Error {
         match *self.inner.leadership.borrow() {
             Leadership::Unconfirmed { .. } => Error::Unconfirmed,
@@ -88,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Whether a peer is connected, has the log up to an index, and has answered lately.
+    /// Returns whether a peer is connected, has the log up to `index`, and has answered within `max_silence`.
     pub(super) fn keeps_up(&self, peers: &PeersSeen<'_>, id: Id, index: u64, lately: Duration) -> bool {
         self.is_connected(id) && peers.has(id, index) && peers.answers(id, lately)
     }
@@ -101,7 +108,7 @@ impl Node {
         self.inner.raft.metrics().borrow_watched().last_log_index.unwrap_or(0)
     }
 
-    /// Waits until `find` returns something for the peers as the leader sees them.
+    /// Calls `find` whenever the leader's view of its peers changes, until it returns `Some`.
     pub(super) async fn wait_for_peers<T>(
         &self,
         mut find: impl FnMut(&PeersSeen<'_>) -> Option<T>,
@@ -114,6 +121,7 @@ impl Node {
             if let Some(found) = find(&peers) {
                 return Ok(found);
             }
+
             if changes.changed().await.is_err() {
                 return Err(Error::Stopped("the node has stopped".into()));
             }
@@ -133,29 +141,30 @@ fn voters_after(change: &ChangeMembers<Id, Member>, voters: BTreeSet<Id>) -> BTr
     }
 }
 
-/// The leader's metrics of its peers, with the last entry that each is known to have.
+/// The leader's view of its peers, including the last entry that each is known to have.
 pub(super) struct PeersSeen<'m> {
     matched: &'m BTreeMap<Id, Option<crate::types::LogId>>,
     metrics: &'m RaftMetrics<Types>,
 }
 
 impl<'m> PeersSeen<'m> {
-    /// `None` if this node does not lead.
+    /// Returns `None` if this node is not the leader.
     fn of(metrics: &'m RaftMetrics<Types>) -> Option<Self> {
         Some(Self { matched: metrics.replication.as_ref()?, metrics })
     }
 
-    /// Whether a peer has the log up to an index.
+    /// Returns whether a peer has the log up to `index`.
     pub(super) fn has(&self, id: Id, index: u64) -> bool {
         self.matched.get(&id).is_some_and(|last| last.index() >= Some(index))
     }
 
-    /// Whether it has answered a heartbeat lately.
+    /// Returns whether a peer has answered a heartbeat within `max_silence`.
     fn answers(&self, id: Id, lately: Duration) -> bool {
         self.silence(id).is_some_and(|silence| silence < lately)
     }
 
-    /// The age of the last heartbeat that it has answered; `None` before its first answer to this leader.
+    /// Returns the age of the last heartbeat that a peer answered, or `None` if it has not answered this
+    /// leader yet.
     fn silence(&self, id: Id) -> Option<Duration> {
         self.metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|at| at.elapsed())
     }

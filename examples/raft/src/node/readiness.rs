@@ -1,4 +1,4 @@
-//! Whether a node takes part in its cluster.
+//! Tracks whether a node is participating in its cluster.
 
 use std::sync::atomic::Ordering;
 
@@ -8,25 +8,28 @@ use tokio::time::{sleep, timeout};
 use crate::node::{Leadership, Node};
 use crate::storage::recovery_advice;
 
-/// A follower is ready for so many election timeouts after an append: the longest time that it waits for a leader.
+/// A follower stays ready for this many election timeouts after an append, which is the longest that it waits
+/// for a leader.
 const TIMEOUTS_UNTIL_UNREADY: u32 = 2;
-/// A node is cut off once it has not been ready for so many election timeouts. An election takes fewer.
+/// A node counts as cut off once it has been unready for this many election timeouts, which is longer than an
+/// election takes.
 const TIMEOUTS_UNTIL_CUT_OFF: u32 = 5;
 
 const NO_MEMBER: &str = "this node is not a member";
 
 impl Node {
-    /// Whether the node takes part: it is a member, and either is the confirmed leader, or has accepted an append of that
-    /// leader within two election timeouts.
+    /// Returns whether the node is participating in the cluster. It must be a member, and must either be the
+    /// confirmed leader or have accepted an append from that leader within two election timeouts.
     pub fn is_ready(&self) -> bool {
         self.check_readiness().is_ok()
     }
 
-    /// Fails with the reason unless the node [is ready](Self::is_ready).
+    /// Checks that the node [is ready](Self::is_ready), and returns the reason if it is not.
     pub(crate) fn check_readiness(&self) -> Result<(), &'static str> {
         if self.inner.raft.metrics().borrow_watched().membership_config.get_node(&self.id()).is_none() {
             return Err(NO_MEMBER);
         }
+
         let lately = self.inner.options.election_timeout * TIMEOUTS_UNTIL_UNREADY;
         match &*self.inner.leadership.borrow() {
             Leadership::Leading { .. } => Ok(()),
@@ -37,7 +40,7 @@ impl Node {
         }
     }
 
-    /// Fails until the node has caught up with the cluster for the first time since its start.
+    /// Checks that the node has caught up with the cluster at least once since startup.
     pub(crate) fn check_caught_up(&self) -> Result<(), &'static str> {
         if self.inner.has_caught_up.load(Ordering::Relaxed) || self.inner.leadership.borrow().is_leading() {
             return Ok(());
@@ -45,7 +48,7 @@ impl Node {
         Err("this node is still catching up with the leader")
     }
 
-    /// Records when the node has caught up for the first time. A leader always has.
+    /// Sets `has_caught_up` once the node first catches up or becomes the leader.
     pub(super) async fn track_catch_up(self) {
         let mut leadership = self.leadership();
         tokio::select! {
@@ -58,8 +61,8 @@ impl Node {
 
     /// Waits until the node applies, within an election timeout, everything that a heartbeat has reported as committed.
     ///
-    /// No fixed target works under load: a follower may never reach the latest commit index, and the first one that it hears of
-    /// may be far out of date by the time it gets there.
+    /// A fixed target would not work under load: a follower may never reach the latest commit index, and the
+    /// first index that it learns may be far out of date by the time it is applied.
     async fn catch_up(&self) {
         loop {
             let target = self.inner.contact.next_commit().await;
@@ -69,23 +72,24 @@ impl Node {
         }
     }
 
-    /// Waits until the node has not been ready for so long that its state may be far behind.
+    /// Waits until the node has been unready for so long that its state may be far behind.
     pub(super) async fn cut_off(&self) {
         let mut changes = self.inner.is_cut_off.subscribe();
         // The flag stays set for up to an election timeout after the node is ready again.
         while !*changes.borrow_and_update() || self.is_ready() {
-            // The node has the sender.
+            // This cannot fail, because the node owns the sender.
             let _ = changes.changed().await;
         }
     }
 
-    /// Checks once in each election timeout whether the node is cut off.
+    /// Checks once per election timeout whether the node is cut off.
     pub(super) async fn track_readiness(self) {
         let mut failures = 0_u32;
         loop {
             sleep(self.inner.options.election_timeout).await;
             let readiness = self.check_readiness();
             failures = if readiness.is_ok() { 0 } else { failures.saturating_add(1) };
+
             let is_cut_off = failures > TIMEOUTS_UNTIL_CUT_OFF;
             match (self.inner.is_cut_off.send_replace(is_cut_off), readiness) {
                 (false, Err(NO_MEMBER)) if is_cut_off => tracing::warn!("not ready: {NO_MEMBER}"),

@@ -1,7 +1,8 @@
-//! Linearizable reads without a log entry: `ReadIndex`, after Ongaro's dissertation, section 6.4.
+//! Linearizable reads that need no log entry, using `ReadIndex` from section 6.4 of Ongaro's dissertation.
 //!
-//! A round asks a quorum once whether the leader still leads, for all reads that were waiting when it began. Reads that come
-//! later wait for the next round: an answer that was given before a read began says nothing about it.
+//! Each round confirms leadership with a quorum once, on behalf of all reads that were waiting when it began.
+//! Later reads wait for the next round, because a confirmation from before a read began proves nothing about
+//! that read.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,14 +16,14 @@ use crate::error::Error;
 use crate::storage::Raft;
 use crate::types::Types;
 
-/// Reads that wait for the next round.
+/// The reads that are waiting for the next round.
 #[derive(Debug, Default)]
 pub(crate) struct ReadRounds {
     waiting: Mutex<Vec<Waiting>>,
     wake: Notify,
 }
 
-/// Gets the index up to which the read has to see.
+/// Delivers the read index to a waiting read.
 type Waiting = oneshot::Sender<Result<u64, Error>>;
 
 impl ReadRounds {
@@ -30,11 +31,12 @@ impl ReadRounds {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The index up to which a read that begins now has to see. Without a quorum, there is none until the caller gives up.
+    /// Returns the index that must be applied before a read that starts now can proceed. Without a quorum,
+    /// this waits until the caller gives up.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped: the others in the round are left alone.
+    /// This method is cancel safe. Other reads in the same round are unaffected.
     pub(crate) async fn read_index(&self) -> Result<u64, Error> {
         let (sender, index) = oneshot::channel();
         self.waiting().push(sender);
@@ -42,17 +44,17 @@ impl ReadRounds {
         index.await.unwrap_or_else(|_| Err(Error::Stopped("the node has stopped".into())))
     }
 
-    /// How many wait for the next round to begin.
+    /// Returns the number of reads that are waiting for the next round.
     pub(crate) fn len(&self) -> usize {
         self.waiting().len()
     }
 
-    /// Tells all who wait that the node stops.
+    /// Fails all waiting reads, because the node is stopping.
     pub(crate) fn close(&self) {
         self.waiting().clear();
     }
 
-    /// Holds rounds as long as somebody waits.
+    /// Runs rounds whenever reads are waiting.
     pub(crate) async fn run(&self, raft: Raft, patience: Duration) {
         loop {
             self.wake.notified().await;
@@ -72,20 +74,22 @@ impl ReadRounds {
         let answer = match raft.get_read_linearizer(option).await {
             Ok(linearizer) => Ok(index(&linearizer)),
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                // They go on waiting, each as long as it likes.
+                // Requeue the reads, which keep waiting until their own deadlines.
                 self.waiting().extend(round);
                 return;
             }
             Err(error) => Err(read_error(error)),
         };
+
         for read in round {
-            // The caller may have gone.
+            // The caller may have stopped waiting.
             let _ = read.send(answer.clone());
         }
     }
 }
 
-/// The index up to which a read has to see while a quorum has acknowledged the leader within the lease; `None` if it has not.
+/// Returns the read index without contacting any peer, or `None` if no quorum has acknowledged the leader
+/// within `lease`.
 pub(crate) async fn lease_index(raft: &Raft, lease: Duration) -> Result<Option<u64>, Error> {
     let option = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
     match raft.get_read_linearizer(option).await {

@@ -13,8 +13,9 @@ use crate::storage::LogStore;
 use crate::types::Id;
 
 impl Node {
-    /// Counts all that is committed as written, because a client is about to rely on it. Only for an application that has
-    /// [commands which are no writes](crate::Application::is_write), and only on the leader.
+    /// Counts every committed entry as a write, because a client is about to rely on it. Call this only on
+    /// the leader, and only if the application has [commands that are not
+    /// writes](crate::Application::is_write).
     pub fn count_as_written(&self) {
         let committed = self.inner.raft.metrics().borrow_watched().local_committed;
         if let Some(entry) = committed {
@@ -22,24 +23,28 @@ impl Node {
         }
     }
 
-    /// Keeps the table of acknowledgements up to date with the voters and, on the leader, with their progress.
+    /// Keeps the acknowledgement table in sync with the set of voters and, on the leader, with their
+    /// progress.
     pub(super) async fn track_acknowledgements(self, log: LogStore) {
         let (table, mut changes) = (&self.inner.peers.acknowledgements, self.inner.raft.metrics());
         let mut seen = (None, None);
+
         while changes.changed().await.is_ok() {
             let metrics = changes.borrow_watched();
-            // The metrics also change with each heartbeat.
+            // Skip updates that carry no progress, because every heartbeat also changes the metrics.
             if (&metrics.replication, metrics.local_committed) == (&seen.0, seen.1) {
                 continue;
             }
             seen = (metrics.replication.clone(), metrics.local_committed);
+
             let voters = metrics.membership_config.membership().get_joint_config();
             let is_voter = |id| voters.iter().any(|voters| voters.contains(&id));
             for (&id, &matched) in metrics.replication.iter().flatten().filter(|(id, _)| is_voter(**id)) {
                 if id == self.id() {
                     table.record_own(matched);
                 }
-                // A later leader may remove entries that are not committed.
+
+                // Record only committed entries, because a later leader may remove the others.
                 if let Some(entry) = matched.min(metrics.local_committed) {
                     table.record(id, entry, log.last_write());
                 }
@@ -48,11 +53,12 @@ impl Node {
         }
     }
 
-    /// Asks the other members for their tables, during the election timeout in which a restarted node does not vote. Without a
-    /// leader, none of them might call this node before it has won an election.
+    /// Asks the other members for their tables during the election timeout in which a restarted node does not
+    /// vote. If there is no leader, this node could otherwise win an election before any peer has called it.
     pub(super) async fn ask_witnesses(self) {
         let (peers, timeout) = (&self.inner.peers, self.inner.options.election_timeout);
         let Some(others) = self.dial_members(|_| true).await else { return };
+
         let calls = others.iter().map(|witness| async move {
             let call = witness.get_progress(AcknowledgedRequest {}).wait_for_ready(true).timeout(timeout);
             let table = match call.await {
@@ -68,7 +74,7 @@ impl Node {
         join_all(calls).await;
     }
 
-    /// New connections to the other members that are `wanted`. `None` if there are none.
+    /// Opens new connections to the other members that match `wanted`. Returns `None` if there are none.
     pub(super) async fn dial_members(&self, wanted: impl Fn(Id) -> bool) -> Option<Configuration> {
         let members =
             self.inner.raft.with_raft_state(|state| state.membership_state.effective().clone()).await.ok()?;
@@ -78,16 +84,19 @@ impl Node {
         Some(others)
     }
 
-    /// The table for a peer that asks.
+    /// Returns the acknowledgement table to send to a peer.
     pub(super) fn progress(&self) -> Progress {
-        // Without a cluster id, the server also accepts nodes of other clusters.
+        // Return an empty table until the cluster id is known, because the caller could belong to another
+        // cluster.
         self.cluster_id().map(|_| self.inner.peers.acknowledgements.to_message()).unwrap_or_default()
     }
 
-    /// Waits for the proof of a rollback or of a divergence. Marks the log first, so that a restart beside other peers does not
-    /// hide it, and then stops the engine, which makes the node [fail](Self::failed).
+    /// Waits for proof of a rollback or divergence, and then stops the engine, which makes the node
+    /// [fail](Self::failed). The flaw is saved in the log first, so that restarting with different peers
+    /// cannot hide it.
     pub(super) async fn stop_on_flaw(self, log: LogStore) {
         let flaw = self.inner.peers.acknowledgements.wait_for_flaw().await;
+
         self.inner.raft.runtime_config().elect(false);
         if let Err(error) = log.save_flaw(flaw).await {
             tracing::warn!("cannot mark the directory as unusable: {error}");
@@ -96,7 +105,7 @@ impl Node {
     }
 }
 
-/// Serves nodes of release 0.1.4 that have restarted.
+/// Serves restarted nodes that run release 0.1.4.
 #[derive(Debug)]
 pub(super) struct WitnessService(pub(super) Node);
 

@@ -1,12 +1,13 @@
-//! How a founder with an empty directory finds out whether it has taken part before.
+//! Determines whether an initial member (*founder*) with an empty directory has run before.
 //!
-//! Each directory has a random number. A founder enrols it with others, which store it, before it votes or takes entries. Of `n`
-//! founders, `n / 2` others are enough until the cluster has had a leader, so that a majority can found it. Later it takes
-//! `n - n / 2` others, of which at least one has stored any earlier number of this node. An empty founder may not know of the
-//! leader, so the remaining ones get an election timeout to object.
+//! Each directory is identified by a random number. Before an initial member votes or accepts entries, it
+//! enrols that number with its peers, which store it. With `n` initial members, `n / 2` peers are enough
+//! until the cluster has had a leader, so a majority can bootstrap the cluster. After that, the node needs
+//! `n - n / 2` peers, so that at least one of them has stored any number that it used before. A peer that is
+//! itself empty may not know about the leader, so the remaining peers get one election timeout to object.
 //!
-//! If those others are gone, or have kept no complete roster, the operator can vouch for a founder. Then `n / 2` others are
-//! enough, and only a stored number of another directory counts against it.
+//! If those peers are gone or their rosters are incomplete, the operator can vouch for the node. Then `n / 2`
+//! peers are enough, and they reject the node only if they have stored a different number for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,22 +29,24 @@ use crate::proto::{
 use crate::storage::LogStore;
 use crate::types::{Id, Types};
 
-/// How often a founder that has to wait says for whom.
+/// How often a waiting initial member logs which peers it is waiting for.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The metadata of an enrolment for which the operator vouches.
+/// The metadata key that marks an enrolment that the operator has vouched for.
 const VOUCHED: &str = "raft-first-start";
 
-/// Work for the task that keeps the roster.
+/// A request to the task that owns the roster.
 pub(super) enum RosterJob {
-    /// Answers another founder.
+    /// Handles another initial member's enrolment.
     Enrol { request: EnrolRequest, is_vouched: bool, reply: oneshot::Sender<Result<EnrolReply, Status>> },
-    /// Stores that the cluster has had a leader, if this is true. Replies whether that was ever heard.
+    /// If the flag is set, records that the cluster has had a leader. Replies with whether that has ever been
+    /// recorded.
     NoteBegun(bool, oneshot::Sender<bool>),
 }
 
 impl Node {
-    /// Asks the other founders until enough of them have stored the disk of this node. Returns false if it has lost its data.
+    /// Enrols this node's directory with enough of the other initial members. Returns false if the node turns
+    /// out to have lost its data.
     pub(super) async fn enrol(&self, founders: &BTreeMap<Id, Member>) -> bool {
         let options = &self.inner.options;
         let request = EnrolRequest {
@@ -51,10 +54,12 @@ impl Node {
             disk: self.inner.disk,
             founders: founders.clone().into_iter().collect(),
         };
+
         let others = founders.iter().filter(|(id, _)| **id != self.id());
         let mut silent: BTreeSet<_> = others.clone().map(|(id, _)| *id).collect();
         let mut answers: FuturesUnordered<_> =
             others.map(|(id, member)| self.ask_founder(*id, member, &request)).collect();
+
         let mut has_begun = self.note_begun(false).await;
         let (mut report_at, mut objections_until) = (Instant::now() + options.election_timeout, None);
         loop {
@@ -66,6 +71,7 @@ impl Node {
             } else {
                 report_at
             };
+
             let Ok(answer) = tokio::time::timeout_at(deadline, answers.next()).await else {
                 if has_enough {
                     break;
@@ -81,6 +87,7 @@ impl Node {
                 report_at += REPORT_EVERY;
                 continue;
             };
+
             let Some((id, reply)) = answer else { break };
             has_begun = self.note_begun(reply.has_begun).await;
             if reply.has_lost_data {
@@ -88,24 +95,27 @@ impl Node {
             }
             silent.remove(&id);
         }
+
         true
     }
 
-    /// Asks one founder until it answers.
+    /// Sends the enrolment to one initial member, retrying until it answers.
     async fn ask_founder(&self, id: Id, member: &Member, request: &EnrolRequest) -> (Id, EnrolReply) {
         let (options, mut has_warned) = (&self.inner.options, false);
         let mut metadata = MetadataMap::new();
         if options.is_first_start {
             metadata.insert(VOUCHED, MetadataValue::from_static("1"));
         }
+
         loop {
-            // Each founder has connections of its own, because a wrong list may mix clusters.
+            // Use a separate connection for each peer, because a wrong node list may mix clusters.
             if let Ok(peer) = self.inner.peers.of_any_cluster([(&id, member)].into_iter()) {
                 let (peer, timeout) = (&peer.nodes()[0], options.election_timeout);
                 let call = peer.enrol(request.clone()).metadata(metadata.clone());
                 match call.wait_for_ready(true).timeout(timeout).await {
                     Ok(reply) => return (id, reply),
-                    // Such a node keeps no roster, so it can only tell whether the cluster has had a leader.
+                    // An old release has no roster, so it can only report whether the cluster has had a
+                    // leader.
                     Err(error) if is_of_old_release(&error) => {
                         if let Some(has_begun) = has_old_node_begun(peer, timeout).await {
                             return (id, EnrolReply { has_lost_data: false, has_begun });
@@ -122,25 +132,28 @@ impl Node {
         }
     }
 
-    /// Notes the answer of a founder. Returns whether any has said that the cluster has had a leader, also before a restart.
+    /// Records whether a peer reported that the cluster has had a leader. Returns whether any peer has ever
+    /// reported this, including before a restart.
     async fn note_begun(&self, has_begun: bool) -> bool {
         let (reply, answer) = oneshot::channel();
-        // If the node has stopped, this drops `reply`.
+        // If the node has stopped, the send fails and `reply` is dropped.
         let _ = self.inner.roster.send(RosterJob::NoteBegun(has_begun, reply)).await;
         answer.await.unwrap_or(true)
     }
 
-    /// Refuses a founder of another cluster, which must neither enter the roster nor count as lost.
+    /// Rejects an initial member of another cluster, which must neither enter the roster nor count as lost.
     async fn check_founder(&self, request: &EnrolRequest) -> Result<(), Status> {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         if !has_had_leader(&metrics) || shares_a_member(&metrics, request) {
             return Ok(());
         }
-        // It may spell all addresses differently. Then its disk is found at the address that this node knows.
+
+        // The caller may just spell every address differently. Accept it if its directory is at the address
+        // that this node has for it.
         if let Some(member) = metrics.membership_config.get_node(&request.node)
             && let Ok(peer) = self.inner.peers.of_any_cluster([(&request.node, member)].into_iter())
         {
-            // The founder waits twice as long for the answer.
+            // Use half of the caller's timeout, to leave time for the reply.
             let call =
                 peer.nodes()[0].get_disk(DiskRequest {}).timeout(self.inner.options.election_timeout / 2);
             if call.await.is_ok_and(|disk| disk.number == request.disk) {
@@ -150,7 +163,7 @@ impl Node {
         Err(Status::failed_precondition("this node has other members: check --nodes, or use --join"))
     }
 
-    /// Answers founders one at a time, and tells the network which peers have taken part.
+    /// Handles roster jobs one at a time, and tells the network layer which peers have participated before.
     pub(super) async fn keep_roster(
         self,
         log: LogStore,
@@ -164,10 +177,11 @@ impl Node {
             let has_taken_part =
                 |id: &Id| disks.is_upgraded || has_changed || disks.enrolled.contains_key(id);
             self.inner.peers.veterans.send_replace(membership.voter_ids().filter(has_taken_part).collect());
+
             tokio::select! {
                 biased;
                 running = changes.changed() => if running.is_err() { return },
-                // The sender of a job may have stopped waiting.
+                // Replies can fail, because the job's sender may have stopped waiting.
                 Some(job) = requests.recv() => match job {
                     RosterJob::Enrol { request, is_vouched, reply } => {
                         let _ = reply.send(self.record(&log, &mut disks, &request, is_vouched).await);
@@ -198,6 +212,7 @@ impl Node {
             Some(disk) => *disk != request.disk,
             None => has_begun && !is_vouched && self.inner.peers.veterans.borrow().contains(&request.node),
         };
+
         if has_lost_data {
             tracing::warn!(
                 "node {} has lost its data, or starts late: its own error says what to do",
@@ -209,6 +224,7 @@ impl Node {
             log.save_disks(&more).await.map_err(|error| Status::internal(error.to_string()))?;
             *disks = more;
         }
+
         Ok(EnrolReply { has_lost_data, has_begun: has_begun || disks.has_begun })
     }
 }
@@ -217,29 +233,29 @@ fn has_had_leader(metrics: &RaftMetrics<Types>) -> bool {
     metrics.last_log_index > Some(0) || metrics.vote.committed
 }
 
-/// Whether the peer has answered with an error that an operator has to mend.
+/// Returns whether the peer replied with an error that only an operator can fix.
 fn is_refusal(error: &NodeError) -> bool {
     error.status().is_some_and(|status| {
         matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated)
     })
 }
 
-/// Whether the founders include another member of this node's cluster, at its address.
+/// Returns whether the request lists another member of this node's cluster, at the same address.
 fn shares_a_member(metrics: &RaftMetrics<Types>, request: &EnrolRequest) -> bool {
     let mut others = metrics.membership_config.nodes().filter(|(id, _)| **id != metrics.id);
     others.any(|(id, member)| request.founders.get(id) == Some(member))
 }
 
-/// Whether the peer does not have the method that was called.
+/// Returns whether the peer does not implement the method that was called.
 pub(crate) fn is_of_old_release(error: &NodeError) -> bool {
     error.status().is_some_and(|status| status.code() == Code::Unimplemented)
 }
 
-/// Serves founders, and leaders that look for a successor.
+/// Serves enrolments from initial members, and disk queries from leaders that are looking for a successor.
 #[derive(Debug)]
 pub(super) struct RosterService {
     pub(super) node: Node,
-    /// Whether a founder has to prove its id by its certificate.
+    /// Whether an enrolling node must prove its id with its certificate.
     pub(super) certified: bool,
 }
 
@@ -258,21 +274,24 @@ impl Roster for RosterService {
                 request.node
             )));
         }
+
         self.node.check_founder(&request).await?;
         self.node.compare_founders(&request);
+
         let is_vouched = ctx.metadata().contains_key(VOUCHED);
         let (reply, answer) = oneshot::channel();
-        // If the node has stopped, this drops `reply`.
+        // If the node has stopped, the send fails and `reply` is dropped.
         let _ = self.node.inner.roster.send(RosterJob::Enrol { request, is_vouched, reply }).await;
         answer.await.unwrap_or_else(|_| Err(Status::unavailable("the node has stopped")))
     }
 }
 
-/// Asks a node of a release without enrolment whether its cluster has had a leader. `None` if it does not answer.
+/// Asks a node whose release predates enrolment whether its cluster has had a leader. Returns `None` if the
+/// node does not answer.
 async fn has_old_node_begun(peer: &gorums::Node, timeout: std::time::Duration) -> Option<bool> {
     match peer.get_status(StatusRequest {}).timeout(timeout).await {
         Ok(status) => Some(status.last_index > 0),
-        // Without its status, the safe guess is that there was a leader.
+        // The node rejected the status request, so the safe assumption is that there has been a leader.
         Err(error) if is_refusal(&error) => Some(true),
         Err(error) => {
             tracing::debug!("node {} has not told its status: {error:#}", peer.id());

@@ -1,4 +1,4 @@
-//! Work that only the leader does.
+//! Routines that run only on the leader.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -13,14 +13,14 @@ use tokio::time::sleep;
 use crate::node::Node;
 use crate::node::leadership::Leadership;
 
-/// The pause after the first panic of a routine; it doubles.
+/// The delay before restarting a routine after its first panic. It doubles with each further panic.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// A routine in a box, so that [`run`] is compiled once for all of them.
+/// A boxed routine, so that [`run`] is compiled only once.
 pub(crate) type Routine = Box<dyn Fn(LeaderContext) -> BoxFuture<'static, ()> + Send>;
 
-/// What a routine knows of the leadership that it runs under.
+/// Describes the period of leadership in which a routine runs.
 #[derive(Clone, Debug)]
 pub struct LeaderContext {
     node: Node,
@@ -29,32 +29,34 @@ pub struct LeaderContext {
 }
 
 impl LeaderContext {
-    /// The node that leads.
+    /// Returns the local node, which is the leader.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// The term in which it was elected.
+    /// Returns the term in which the node was elected.
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// Which time it is that the node leads; see [`Leadership::Leading`].
+    /// Returns the epoch of this period of leadership. See [`Leadership::Leading`].
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Whether the node still leads, and is still confirmed. Other nodes may know better: what must not happen after the
-    /// next leader has begun goes through the log, where the term tells.
+    /// Returns whether the node is still the confirmed leader in this epoch.
+    ///
+    /// This is only the local view, which may be out of date. Anything that must not happen once a new leader
+    /// has taken over has to go through the log, where terms enforce the order.
     pub fn is_current(&self) -> bool {
         *self.node.leadership().borrow() == Leadership::Leading { term: self.term, epoch: self.epoch }
     }
 }
 
-/// Runs a routine whenever the node leads, until the node stops.
+/// Runs a routine whenever the node is the leader, until the node stops.
 ///
-/// The future of the routine is dropped as soon as leadership is lost or cannot be confirmed. One that returns is done until
-/// the next time; one that panics is started again after a pause.
+/// The routine's future is dropped as soon as leadership is lost or cannot be confirmed. A routine that
+/// returns does not run again until the next epoch. A routine that panics is restarted after a delay.
 pub(crate) async fn run(
     node: Node,
     name: &'static str,
@@ -67,12 +69,14 @@ pub(crate) async fn run(
         };
         let Leadership::Leading { term, epoch } = leading else { continue };
         let context = LeaderContext { node: node.clone(), term, epoch };
+
         let lost = async {
             let mut leadership = leadership.clone();
-            // The node has stopped if this fails, which is a loss as well.
+            // An error means that the node has stopped, which also ends its leadership.
             let _ = leadership.wait_for(|now| *now != leading).await;
         };
         let mut lost = pin!(lost);
+
         let mut pause = FIRST_PAUSE;
         loop {
             tokio::select! {
@@ -86,6 +90,7 @@ pub(crate) async fn run(
                     Err(panic) => tracing::error!("routine {name} panicked: {}", panic_text(&*panic)),
                 }
             }
+
             tokio::select! {
                 biased;
                 () = &mut lost => break,

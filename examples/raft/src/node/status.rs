@@ -1,4 +1,4 @@
-//! How a node is.
+//! Reports a node's status.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, LogIdOptionExt, RaftMetrics, ServerState};
@@ -10,10 +10,11 @@ use crate::proto::{LeaderHint, Member, NodeStatus, PeerStatus};
 use crate::types::{Id, Types};
 
 impl Node {
-    /// How the node is at this moment.
+    /// Returns the node's current status.
     pub fn status(&self) -> NodeStatus {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         let leadership = self.inner.leadership.borrow().clone();
+
         let leader = match &leadership {
             Leadership::Following { leader, .. } => leader.clone(),
             Leadership::Leading { term, .. } | Leadership::Unconfirmed { term } => {
@@ -27,6 +28,7 @@ impl Node {
             ServerState::Learner => "learner",
             _ => "follower",
         };
+
         let others = metrics.membership_config.nodes().filter(|(id, _)| **id != self.id());
         NodeStatus {
             node: self.id(),
@@ -45,26 +47,30 @@ impl Node {
         }
     }
 
-    /// Whether this node leads and holds a lease at this very moment: a quorum has confirmed it within the election timeout. If a
-    /// follower's timeout is shorter than this node's, its confirmation lasts only that long.
+    /// Returns whether this node is the leader and holds a lease right now, meaning that a quorum has
+    /// confirmed it within the election timeout. If a follower's timeout is shorter than this node's, its
+    /// confirmation lasts only that long.
     ///
-    /// Unlike [`leadership`](Self::leadership), which a task updates, this is also right in a process that has just resumed after
-    /// a suspension. It relies on clocks that run at about the same speed on all nodes. It is false while leadership is being
-    /// handed over, which the engine does by itself when the leader is removed from the cluster.
+    /// Unlike [`leadership`](Self::leadership), which is updated by a background task, this is correct even
+    /// in a process that has just resumed after being suspended. It assumes that all nodes' clocks run at
+    /// about the same rate. It returns false during a leadership transfer, including the one that the engine
+    /// starts when the leader is removed from the cluster.
     pub fn is_confirmed(&self) -> bool {
         let raft = self.inner.raft.metrics();
         let metrics = raft.borrow_watched();
         let timeout = self.inner.options.election_timeout;
         let now = Instant::now();
+
         let has_lease = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < timeout)
             && promised_until(&metrics, &self.inner.peers.promises).is_some_and(|until| now < until);
+
         leads(&metrics)
             && metrics.membership_config.membership().get_node(&metrics.id).is_some()
             && !self.is_handing_over(now)
             && (has_lease || is_alone(&metrics))
     }
 
-    /// How many calls of clients are in progress.
+    /// Returns the number of client calls in progress.
     pub fn waiting(&self) -> usize {
         self.inner.options.max_calls.max(1) - self.inner.calls.available_permits()
     }
@@ -74,6 +80,7 @@ impl Node {
         let stats = peer.as_ref().map(gorums::Node::stats).unwrap_or_default();
         let matched = metrics.replication.as_ref().and_then(|known| known.get(&id));
         let acknowledged = metrics.heartbeat.as_ref().and_then(|known| *known.get(&id)?);
+
         PeerStatus {
             node: id,
             address: member.address.clone(),

@@ -1,4 +1,4 @@
-//! The service for administrators.
+//! The `Admin` service, which reports status and changes the cluster.
 
 use std::future::Future;
 
@@ -13,7 +13,7 @@ use crate::proto::{
     StatusRequest, TransferTo, VotersRequest,
 };
 
-/// Serves administrators.
+/// Implements the `Admin` service.
 #[derive(Debug)]
 pub(crate) struct AdminService {
     node: Node,
@@ -24,7 +24,7 @@ impl AdminService {
         Self { node }
     }
 
-    /// Waits for a change, no longer than the caller does.
+    /// Waits for a change until the caller's deadline.
     async fn change(
         &self,
         ctx: &ServerContext,
@@ -37,7 +37,8 @@ impl AdminService {
     }
 }
 
-/// An operator may have stopped a node just before the call, so earlier answers do not count.
+/// Chooses the quorum check for a request. Earlier answers do not count, because the operator may have
+/// stopped a node just before the call.
 fn quorum_check(ctx: &ServerContext) -> QuorumCheck {
     if ctx.metadata().contains_key(FORCE) { QuorumCheck::Forced } else { QuorumCheck::NewAnswers }
 }
@@ -54,6 +55,7 @@ impl Admin for AdminService {
                 Error::Invalid(format!("{} is not an id: they go from 1 to 2^20 - 1", request.node)).into()
             );
         }
+
         let added = self.node.add_learner(request.node, member.address);
         self.change(ctx, async { added.await.map(Some) }).await
     }

@@ -1,4 +1,4 @@
-//! The service that tells which cluster a node belongs to.
+//! The `Identity` service, which reports the cluster that a node belongs to.
 
 use gorums::{ServerContext, Status};
 

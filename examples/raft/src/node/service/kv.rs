@@ -1,4 +1,4 @@
-//! The key-value store, as a node serves it.
+//! The `Kv` service, which exposes the key-value store to clients.
 
 use std::future::Future;
 use std::pin::pin;
@@ -17,13 +17,13 @@ use crate::proto::{
 };
 use crate::storage::Updated;
 
-/// The longest key, in bytes.
+/// The maximum key length, in bytes.
 const MAX_KEY: usize = 4 << 10;
 const _: () = assert!(MAX_KEY < crate::cluster_id::KEY.len());
-/// The longest value, in bytes.
+/// The maximum value length, in bytes.
 const MAX_VALUE: usize = 1 << 20;
 
-/// Serves clients.
+/// Implements the `Kv` service.
 #[derive(Debug)]
 pub(crate) struct KvService {
     node: Node,
@@ -34,7 +34,7 @@ impl KvService {
         Self { node }
     }
 
-    /// Begins a call in its turn, and ends it when nobody waits for it any more.
+    /// Starts a call in request order, cancels it if the caller stops waiting, and records its metrics.
     async fn serve<T>(
         &self,
         ctx: &ServerContext,
@@ -47,6 +47,7 @@ impl KvService {
             result = in_turn(ctx, call) => result,
             () = ctx.cancelled() => return Err(Status::cancelled("nobody waits for the answer any more")),
         };
+
         self.node.count(method, &result, begun.elapsed());
         result.map_err(Status::from)
     }
@@ -58,8 +59,8 @@ impl KvService {
         write: Write,
     ) -> Result<Written, Status> {
         let call = async {
-            // The request may come again when its connection has broken: without a session, the node could not recognize the
-            // repetition.
+            // A request may be resent after its connection breaks. Without a session, the node could not
+            // recognize the duplicate.
             if write.session.is_none() {
                 return Err(Error::Invalid("a write needs a session: see OpenSession".into()));
             }
@@ -70,7 +71,7 @@ impl KvService {
     }
 }
 
-/// When the answer has to be on its way.
+/// Returns the caller's deadline, minus a margin for sending the reply.
 fn deadline(ctx: &ServerContext) -> Option<Instant> {
     ctx.deadline().map(|deadline| deadline.checked_sub(MARGIN).unwrap_or(deadline))
 }
@@ -81,6 +82,7 @@ fn check(change: &operation::Change) -> Result<(), Error> {
         operation::Change::Delete(delete) => (&delete.key, None),
         operation::Change::CompareAndSwap(swap) => (&swap.key, swap.value.as_ref()),
     };
+
     if key.len() > MAX_KEY {
         return Err(Error::Invalid(format!("a key of {} bytes is longer than {MAX_KEY}", key.len())));
     }
@@ -136,13 +138,17 @@ impl Kv for KvService {
         mut updates: Updates<WatchEvent>,
     ) -> Result<(), Status> {
         ctx.release();
+
         let no_leader = || Err(Error::NotLeader { leader: None }.into());
         let mut cut_off = pin!(self.node.cut_off());
         if cut_off.as_mut().now_or_never().is_some() {
             return no_leader();
         }
+
+        // The first event has no key. It only reports the revision after which the changes begin.
         let (start, mut feed) = self.node.reader().watch().map_err(Error::from)?;
         updates.send(WatchEvent { revision: start, key: None, value: None }).await?;
+
         loop {
             let happened = tokio::select! {
                 biased;
@@ -155,6 +161,7 @@ impl Kv for KvService {
                 Ok(Updated::Replaced) | Err(RecvError::Lagged(_)) => return Err(Error::Lagged.into()),
                 Err(RecvError::Closed) => return Err(Error::Stopped("the node has stopped".into()).into()),
             };
+
             for change in changes.iter() {
                 if change.revision > start && change.key.starts_with(&request.prefix) {
                     let (key, value) = (Some(change.key.clone()), change.value.clone());

@@ -1,4 +1,4 @@
-//! The service that tells who votes.
+//! The `MemberList` service, which reports the members and voters.
 
 use gorums::{ServerContext, Status};
 use openraft::LogIdOptionExt;
