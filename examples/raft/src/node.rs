@@ -168,18 +168,22 @@ impl Node {
         let config = config(&options).validate().map_err(|error| Error::Invalid(error.to_string()))?;
 
         let storage = if options.has(Defect::UnsyncedLog) { storage.unsynced() } else { storage };
-        let (monitor, program) = (storage.monitor.clone(), application.data_format().unwrap_or(RAFT));
+        let monitor = storage.monitor.clone();
+        let program = application.data_format().unwrap_or(RAFT);
         let (mut log, machine) =
             storage.open(options.id, application).map_err(|error| Error::Invalid(error.to_string()))?;
         if let Some(flaw) = log.flaw()? {
             return Err(Error::Invalid(flaw.explain(options.id, program)));
         }
 
-        let (reader, stage) = (machine.reader(), machine.stage());
-        let (knowledge, has_new_data) = (machine.knowledge(), machine.has_new_data());
+        let reader = machine.reader();
+        let stage = machine.stage();
+        let knowledge = machine.knowledge();
+        let has_new_data = machine.has_new_data();
 
         let is_new = log.read_vote().await?.is_none();
-        let (summary, disks) = (log.summary()?, log.open_disks().await?);
+        let summary = log.summary()?;
+        let disks = log.open_disks().await?;
 
         let (roster, requests) = mpsc::channel(1);
         let promise = lease::longest_promise(&log, options.election_timeout, is_new).await?;

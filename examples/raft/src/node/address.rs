@@ -98,7 +98,8 @@ impl Node {
     }
 
     async fn correct_address(&self, saved: &str, listed: String) {
-        let (id, raft) = (self.id(), &self.inner.raft);
+        let id = self.id();
+        let raft = &self.inner.raft;
         let change = ChangeMembers::SetNodes(BTreeMap::from([(id, Member { address: listed })]));
 
         loop {

@@ -83,9 +83,9 @@ impl Node {
 
             let end = theirs.entries.first().and_then(|entry| entry.id).map_or(0, |id| id.index);
             let Ok(own) = log.sample(end).await else { return false };
-            let by_both = theirs.committed.min(committed.index().unwrap_or(0));
+            let common_commit = theirs.committed.min(committed.index().unwrap_or(0));
             let forgotten = committed.filter(|entry| theirs.term >= term && lacks(&theirs, *entry));
-            if let Some(entry) = forgotten.or_else(|| find_mismatch(&own, &theirs.entries, by_both)) {
+            if let Some(entry) = forgotten.or_else(|| find_mismatch(&own, &theirs.entries, common_commit)) {
                 self.inner.peers.acknowledgements.record_divergence(entry);
             }
             return true;

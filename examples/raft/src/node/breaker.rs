@@ -99,7 +99,7 @@ impl CircuitBreaker {
     }
 
     /// Records the outcome of a call. Calls to former leaders are ignored.
-    #[allow(clippy::needless_pass_by_value)] // A pass is good for one call.
+    #[allow(clippy::needless_pass_by_value)] // Consuming the pass prevents its reuse.
     pub fn settle(&mut self, pass: Pass, verdict: Verdict, now: Instant) {
         if self.leader != Some(pass.leader) {
             return;
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn three_failures_in_a_row_open_it() {
+    fn opens_after_three_consecutive_failures() {
         let now = Instant::now();
         let mut breaker = CircuitBreaker::default();
         for verdict in [Verdict::Failed, Verdict::Failed, Verdict::Answered, Verdict::Failed, Verdict::Failed]
@@ -161,16 +161,17 @@ mod tests {
             breaker.settle(pass, verdict, now);
         }
 
-        let (third, cancelled) = (breaker.admit(A, now).unwrap(), breaker.admit(A, now).unwrap());
+        let third = breaker.admit(A, now).unwrap();
+        let cancelled = breaker.admit(A, now).unwrap();
         breaker.settle(cancelled, Verdict::Cancelled, now);
-        assert!(!breaker.is_open(), "two in a row and one that was cancelled");
+        assert!(!breaker.is_open(), "a cancelled call should not count as a third failure");
 
         breaker.settle(third, Verdict::Failed, now);
         assert_eq!(breaker.admit(A, now).unwrap_err(), Refused::Until(now + 100 * MS));
     }
 
     #[test]
-    fn probes_go_one_at_a_time_with_growing_pauses() {
+    fn allows_one_probe_at_a_time_with_exponential_backoff() {
         let mut now = Instant::now();
         let mut breaker = open(now);
 
@@ -195,11 +196,11 @@ mod tests {
             let pass = breaker.admit(A, now).unwrap();
             breaker.settle(pass, Verdict::Failed, now);
         }
-        assert!(!breaker.is_open(), "it counts from 0 again");
+        assert!(!breaker.is_open(), "closing should reset the failure count");
     }
 
     #[test]
-    fn a_cancelled_probe_makes_room_and_changes_nothing() {
+    fn cancelled_probe_allows_another_without_extra_backoff() {
         let start = Instant::now();
         let mut breaker = open(start);
         let now = start + 100 * MS;
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn another_leader_or_term_starts_anew() {
+    fn resets_when_leader_or_term_changes() {
         let now = Instant::now();
         for other in [Leader { id: 2, term: 1 }, Leader { id: 1, term: 2 }] {
             let mut breaker = open(now);
@@ -221,7 +222,7 @@ mod tests {
 
             let pass = breaker.admit(other, now).unwrap();
             breaker.settle(probe, Verdict::Failed, now);
-            assert!(!breaker.is_open(), "the old leader's failure is none of the new one's");
+            assert!(!breaker.is_open(), "the old leader's failure should not count against the new one");
 
             breaker.settle(pass, Verdict::Failed, now);
             assert!(breaker.admit(other, now).is_ok());
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_were_in_flight_when_it_opened_do_not_prolong_it() {
+    fn failures_of_earlier_calls_do_not_extend_open_period() {
         let now = Instant::now();
         let mut breaker = CircuitBreaker::default();
         let passes: Vec<_> = (0..10).map(|_| breaker.admit(A, now).unwrap()).collect();
@@ -244,28 +245,28 @@ mod tests {
     proptest! {
         /// For any sequence of events, an open circuit has at most one probe in flight, and its pause stays within bounds.
         #[test]
-        fn at_most_one_probe_is_out(steps in prop::collection::vec((0u8..4, 0u64..3000), 1..200)) {
+        fn at_most_one_probe_is_in_flight(steps in prop::collection::vec((0u8..4, 0u64..3000), 1..200)) {
             let mut now = Instant::now();
             let mut breaker = CircuitBreaker::default();
-            let mut out: Vec<Pass> = Vec::new();
+            let mut in_flight: Vec<Pass> = Vec::new();
 
             for (step, argument) in steps {
                 match step {
                     0 => match breaker.admit(A, now) {
-                        Ok(pass) => out.push(pass),
+                        Ok(pass) => in_flight.push(pass),
                         Err(Refused::Until(until)) => prop_assert!(until > now && until <= now + LONGEST_PAUSE),
                         Err(Refused::Probing) => {}
                     },
                     1 => now += Duration::from_millis(argument),
-                    _ if !out.is_empty() => {
-                        let pass = out.swap_remove(argument as usize % out.len());
+                    _ if !in_flight.is_empty() => {
+                        let pass = in_flight.swap_remove(argument as usize % in_flight.len());
                         let verdicts = [Verdict::Answered, Verdict::Failed, Verdict::Cancelled];
                         breaker.settle(pass, verdicts[argument as usize % 3], now);
                     }
                     _ => {}
                 }
 
-                let probes = out.iter().filter(|pass| pass.probe == Some(breaker.openings)).count();
+                let probes = in_flight.iter().filter(|pass| pass.probe == Some(breaker.openings)).count();
                 prop_assert!(probes <= 1 || !breaker.is_open());
             }
         }

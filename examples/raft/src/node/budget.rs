@@ -38,10 +38,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_call_in_ten_may_be_made_again() {
+    fn allows_initial_burst_then_one_retry_per_ten_calls() {
         let mut budget = RetryBudget::default();
-        let at_once = (0..100).filter(|_| budget.withdraw()).count();
-        assert_eq!(at_once, 10);
+        let burst = (0..100).filter(|_| budget.withdraw()).count();
+        assert_eq!(burst, 10);
 
         let mut retries = 0;
         for _ in 0..1000 {
@@ -53,6 +53,6 @@ mod tests {
         for _ in 0..10_000 {
             budget.deposit();
         }
-        assert_eq!((0..100).filter(|_| budget.withdraw()).count(), 10, "it is never more than full");
+        assert_eq!((0..100).filter(|_| budget.withdraw()).count(), 10, "the budget should be capped");
     }
 }

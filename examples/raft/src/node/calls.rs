@@ -41,7 +41,8 @@ impl Write {
 
     /// Sends this write to the leader.
     fn send(&self, session: Session, leader: &gorums::Node, time: Duration) -> RpcFuture<Written> {
-        let (session, routing) = (Some(session), Routing::Redirect.into());
+        let session = Some(session);
+        let routing = Routing::Redirect.into();
 
         match self.change.clone() {
             operation::Change::Put(put) => {
@@ -197,7 +198,8 @@ impl Node {
     pub async fn get(&self, request: GetRequest, deadline: Option<Instant>) -> Result<GetReply, Error> {
         let _admitted = self.admit()?;
         let deadline = self.deadline(deadline);
-        let (consistency, routing) = (request.consistency(), request.routing());
+        let consistency = request.consistency();
+        let routing = request.routing();
 
         let here = async || {
             self.linearize(consistency, Some(deadline)).await?;

@@ -28,12 +28,13 @@ impl Node {
     /// Proposes a cluster id if there is none yet. `is_new` means that no older release has used this node's
     /// data.
     pub(super) async fn assign_cluster_id(self, is_new: bool) {
-        let (options, knowledge) = (&self.inner.options, &self.inner.peers.knowledge);
-        let patience = Instant::now() + options.election_timeout;
+        let options = &self.inner.options;
+        let knowledge = &self.inner.peers.knowledge;
+        let deadline = Instant::now() + options.election_timeout;
 
         while knowledge.borrow().applied.is_none() {
             // If it is still unclear at the deadline, assume that some member runs an old release.
-            let has_old = self.has_old_members(is_new).or((Instant::now() >= patience).then_some(true));
+            let has_old = self.has_old_members(is_new).or((Instant::now() >= deadline).then_some(true));
             if let Some(takes_revision) = has_old {
                 let assignment = Assignment { id: knowledge.borrow().expected(), takes_revision };
                 match write(&self.inner.raft, assignment.command()).await {
@@ -86,19 +87,20 @@ impl Node {
     /// instead. Each time the entry is withheld, this takes one step: first it builds a snapshot, and then it
     /// purges the log.
     pub(super) async fn purge_withheld(self) {
-        let (raft, mut withheld) = (&self.inner.raft, self.inner.peers.withheld.subscribe());
+        let raft = &self.inner.raft;
+        let mut withheld = self.inner.peers.withheld.subscribe();
 
         while withheld.changed().await.is_ok() {
             let index = *withheld.borrow_and_update();
             self.wait_applied(index).await;
 
             let is_in_snapshot = raft.metrics().borrow_watched().snapshot.index() >= Some(index);
-            let asked = if is_in_snapshot {
+            let triggered = if is_in_snapshot {
                 raft.trigger().purge_log(index).await
             } else {
                 raft.trigger().snapshot().await
             };
-            if asked.is_err() {
+            if triggered.is_err() {
                 return;
             }
         }

@@ -122,13 +122,14 @@ impl Node {
 
     /// Finds the first voter that has caught up and answers a new heartbeat.
     async fn find_successor(&self) -> Option<Id> {
-        let (begun, last) = (Instant::now(), self.last_index());
+        let started = Instant::now();
+        let last = self.last_index();
         let voters: Vec<_> = self.inner.raft.voter_ids().filter(|id| *id != self.id()).collect();
         self.inner.raft.trigger().heartbeat().await.ok()?;
 
         let found = self.wait_for_peers(|peers| {
             let successor =
-                voters.iter().copied().find(|id| self.keeps_up(peers, *id, last, begun.elapsed()));
+                voters.iter().copied().find(|id| self.keeps_up(peers, *id, last, started.elapsed()));
             let is_alone = !voters.iter().any(|id| self.is_connected(*id));
             (successor.is_some() || is_alone).then_some(successor)
         });

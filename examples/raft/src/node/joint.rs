@@ -72,7 +72,8 @@ impl Node {
         // Any change that keeps the new voters makes the engine leave the joint configuration, so use an
         // empty one.
         let step = ChangeMembers::AddVoterIds(BTreeSet::new());
-        let finishing = Box::pin(self.inner.raft.change_membership_if(step, true, unchanged));
+        let retain = true;
+        let finishing = Box::pin(self.inner.raft.change_membership_if(step, retain, unchanged));
         let finished = self.unless_hung(finishing).await?.map_err(write_error)?;
         self.wait_until_shown(finished.log_id).await;
         drop(permit);

@@ -89,12 +89,12 @@ pub(crate) async fn observe(
 
     loop {
         let facts = facts(&metrics.borrow_watched(), &peers.promises);
-        let (now, until) = judge.judge(facts, Instant::now());
+        let (current, until) = judge.judge(facts, Instant::now());
         leadership.send_if_modified(|known| {
-            let changed = *known != now;
+            let changed = *known != current;
             if changed {
-                tracing::info!("{}", describe(&now));
-                *known = now;
+                tracing::info!("{}", describe(&current));
+                *known = current;
             }
             changed
         });
@@ -177,8 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_one_while_a_quorum_confirms_it() {
-        let (mut judge, start) = (judge(), Instant::now());
+    fn leadership_lasts_only_while_quorum_confirms_it() {
+        let mut judge = judge();
+        let start = Instant::now();
 
         let unconfirmed = Leadership::Unconfirmed { term: 3 };
         assert_eq!(judge.judge(elected(3, None), start), (unconfirmed.clone(), None), "not acknowledged yet");
@@ -190,31 +191,32 @@ mod tests {
 
         let just_before = until - Duration::from_nanos(1);
         assert_eq!(judge.judge(facts.clone(), just_before), (leading(1), Some(until)));
-        assert_eq!(judge.judge(facts, until), (unconfirmed, None), "not a moment longer");
+        assert_eq!(judge.judge(facts, until), (unconfirmed, None), "the lease should have expired");
 
         assert_eq!(
             judge.judge(elected(3, Some(until)), until).0,
             leading(2),
-            "again, which is another epoch"
+            "a new confirmation should start a new epoch"
         );
         assert_eq!(judge.judge(elected(5, Some(until)), until).0, Leadership::Leading { term: 5, epoch: 3 });
     }
 
     #[test]
-    fn whoever_is_alone_needs_nobody() {
+    fn sole_voter_needs_no_confirmation() {
         let now = Instant::now();
         let facts = Facts { alone: true, ..elected(1, None) };
         assert_eq!(judge().judge(facts, now), (Leadership::Leading { term: 1, epoch: 1 }, None));
     }
 
     #[test]
-    fn a_follower_knows_its_leader() {
+    fn follower_reports_its_leader() {
         let leader = Some(LeaderHint { node: 2, address: "b:1".into(), term: 4 });
         let facts = Facts { elected: None, leader: leader.clone(), ..elected(4, None) };
 
         let (leadership, until) = judge().judge(facts, Instant::now());
 
-        assert_eq!((leadership.clone(), until), (Leadership::Following { leader, term: 4 }, None));
+        assert_eq!(leadership, Leadership::Following { leader, term: 4 });
+        assert_eq!(until, None);
         assert_eq!(leadership.other().unwrap().0, Leader { id: 2, term: 4 });
     }
 }

@@ -89,9 +89,9 @@ impl Node {
                 // Calls from peers are checked against the membership in the metrics, so wait for the metrics
                 // to catch up.
                 let wait = self.inner.raft.wait(None);
-                let shown =
+                let published =
                     wait.metrics(|now| now.membership_config.nodes().next().is_some(), "members").await;
-                shown.map(drop).map_err(|error| Error::Stopped(error.to_string()))
+                published.map(drop).map_err(|error| Error::Stopped(error.to_string()))
             }
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(error)) => Err(Error::Invalid(error.to_string())),
@@ -153,7 +153,8 @@ impl Node {
             self.check_ready(*voter).await?;
         }
 
-        self.change(ChangeMembers::ReplaceAllVoters(voters), true, check).await
+        let retain = true;
+        self.change(ChangeMembers::ReplaceAllVoters(voters), retain, check).await
     }
 
     /// Promotes a learner to voter, and removes the `replaced` node, if any, in the same change. This node
@@ -180,7 +181,8 @@ impl Node {
 
         let mut changes = vec![ChangeMembers::AddVoterIds(BTreeSet::from([id]))];
         changes.extend(replaced.map(|replaced| self.removal(replaced)));
-        self.change(ChangeMembers::Batch(changes), false, check).await
+        let retain = false;
+        self.change(ChangeMembers::Batch(changes), retain, check).await
     }
 
     /// Removes a voter or learner from the cluster. This node must be the leader.
@@ -195,7 +197,8 @@ impl Node {
 
     pub(super) async fn remove_with(&self, id: Id, check: QuorumCheck) -> Result<LogId, Error> {
         let _permit = self.inner.change_permits.for_request().await;
-        self.change(self.removal(id), false, check).await
+        let retain = false;
+        self.change(self.removal(id), retain, check).await
     }
 
     fn removal(&self, id: Id) -> ChangeMembers<Id, Member> {
@@ -251,8 +254,8 @@ impl Node {
     /// Errors are ignored, since the change is committed even if the node stops or hangs meanwhile.
     pub(super) async fn wait_until_shown(&self, change: crate::types::LogId) {
         let wait = self.inner.raft.wait(None);
-        let shown = wait.metrics(|now| *now.membership_config.log_id() >= Some(change), "members");
-        drop(self.unless_hung(Box::pin(shown)).await);
+        let published = wait.metrics(|now| *now.membership_config.log_id() >= Some(change), "members");
+        drop(self.unless_hung(Box::pin(published)).await);
     }
 
     fn membership_id(&self) -> Option<crate::types::LogId> {

@@ -88,7 +88,9 @@ impl Proposals {
 
     /// Dequeues the operations for the next entry, along with their reply channels.
     fn take(&self) -> (Vec<Operation>, Vec<oneshot::Sender<Result<Written, Error>>>) {
-        let (mut operations, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut operations = Vec::new();
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         let mut queue = self.queue();
 
         while let Some(queued) = queue.waiting.pop_front() {
@@ -174,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_that_were_given_up_do_not_pile_up_while_nothing_is_proposed() {
+    fn abandoned_writes_do_not_accumulate_in_stalled_queue() {
         let proposals = Proposals::default();
         let waiting: Vec<_> = (0..100).map(|_| proposals.enqueue(Operation::default())).collect();
 
@@ -183,6 +185,6 @@ mod tests {
             assert!(proposals.len() <= 2 * waiting.len() + 1, "{}", proposals.len());
         }
 
-        assert_eq!(proposals.take().0.len(), waiting.len(), "the others are still there");
+        assert_eq!(proposals.take().0.len(), waiting.len(), "live writes should stay queued");
     }
 }

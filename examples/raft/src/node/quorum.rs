@@ -42,14 +42,16 @@ impl Node {
         }
         self.leads().map_err(|error| self.hinted(error))?;
 
-        let (begun, last) = (Instant::now(), self.last_index());
-        let (mut voters, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        let started = Instant::now();
+        let last = self.last_index();
+        let mut voters = BTreeSet::new();
+        let mut silent = BTreeSet::new();
         let enough = self.wait_for_peers(|peers| {
             let before = peers.metrics.membership_config.membership().get_joint_config().last()?;
             voters = voters_after(change, before.clone());
             let is_up = |id| match check {
                 _ if id == self.id() => true,
-                QuorumCheck::NewAnswers => self.keeps_up(peers, id, last, begun.elapsed()),
+                QuorumCheck::NewAnswers => self.keeps_up(peers, id, last, started.elapsed()),
                 _ => self.is_connected(id) && peers.silence(id).is_none_or(|silence| silence < patience),
             };
             silent = voters.iter().copied().filter(|id| !is_up(*id)).collect();
@@ -96,8 +98,8 @@ impl Node {
     }
 
     /// Returns whether a peer is connected, has the log up to `index`, and has answered within `max_silence`.
-    pub(super) fn keeps_up(&self, peers: &PeersSeen<'_>, id: Id, index: u64, lately: Duration) -> bool {
-        self.is_connected(id) && peers.has(id, index) && peers.answers(id, lately)
+    pub(super) fn keeps_up(&self, peers: &PeersSeen<'_>, id: Id, index: u64, max_silence: Duration) -> bool {
+        self.is_connected(id) && peers.has(id, index) && peers.answers(id, max_silence)
     }
 
     pub(super) fn is_connected(&self, id: Id) -> bool {
@@ -159,8 +161,8 @@ impl<'m> PeersSeen<'m> {
     }
 
     /// Returns whether a peer has answered a heartbeat within `max_silence`.
-    fn answers(&self, id: Id, lately: Duration) -> bool {
-        self.silence(id).is_some_and(|silence| silence < lately)
+    fn answers(&self, id: Id, max_silence: Duration) -> bool {
+        self.silence(id).is_some_and(|silence| silence < max_silence)
     }
 
     /// Returns the age of the last heartbeat that a peer answered, or `None` if it has not answered this

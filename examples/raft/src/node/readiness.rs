@@ -30,12 +30,12 @@ impl Node {
             return Err(NO_MEMBER);
         }
 
-        let lately = self.inner.options.election_timeout * TIMEOUTS_UNTIL_UNREADY;
+        let window = self.inner.options.election_timeout * TIMEOUTS_UNTIL_UNREADY;
         match &*self.inner.leadership.borrow() {
             Leadership::Leading { .. } => Ok(()),
             Leadership::Unconfirmed { .. } => Err("no quorum confirms that this node leads"),
             Leadership::Following { leader: None, .. } => Err("no leader is known"),
-            Leadership::Following { .. } if self.inner.contact.is_within(lately) => Ok(()),
+            Leadership::Following { .. } if self.inner.contact.is_within(window) => Ok(()),
             Leadership::Following { .. } => Err("this node gets no entries from a leader with a quorum"),
         }
     }

@@ -26,7 +26,8 @@ impl Node {
     /// Keeps the acknowledgement table in sync with the set of voters and, on the leader, with their
     /// progress.
     pub(super) async fn track_acknowledgements(self, log: LogStore) {
-        let (table, mut changes) = (&self.inner.peers.acknowledgements, self.inner.raft.metrics());
+        let table = &self.inner.peers.acknowledgements;
+        let mut changes = self.inner.raft.metrics();
         let mut seen = (None, None);
 
         while changes.changed().await.is_ok() {
@@ -56,7 +57,8 @@ impl Node {
     /// Asks the other members for their tables during the election timeout in which a restarted node does not
     /// vote. If there is no leader, this node could otherwise win an election before any peer has called it.
     pub(super) async fn ask_witnesses(self) {
-        let (peers, timeout) = (&self.inner.peers, self.inner.options.election_timeout);
+        let peers = &self.inner.peers;
+        let timeout = self.inner.options.election_timeout;
         let Some(others) = self.dial_members(|_| true).await else { return };
 
         let calls = others.iter().map(|witness| async move {

@@ -61,7 +61,8 @@ impl Node {
             others.map(|(id, member)| self.ask_founder(*id, member, &request)).collect();
 
         let mut has_begun = self.note_begun(false).await;
-        let (mut report_at, mut objections_until) = (Instant::now() + options.election_timeout, None);
+        let mut report_at = Instant::now() + options.election_timeout;
+        let mut objections_until = None;
         loop {
             let needs_proof = has_begun && !options.is_first_start;
             let needed = if needs_proof { founders.len().div_ceil(2) } else { founders.len() / 2 };
@@ -101,7 +102,8 @@ impl Node {
 
     /// Sends the enrolment to one initial member, retrying until it answers.
     async fn ask_founder(&self, id: Id, member: &Member, request: &EnrolRequest) -> (Id, EnrolReply) {
-        let (options, mut has_warned) = (&self.inner.options, false);
+        let options = &self.inner.options;
+        let mut has_warned = false;
         let mut metadata = MetadataMap::new();
         if options.is_first_start {
             metadata.insert(VOUCHED, MetadataValue::from_static("1"));
@@ -110,7 +112,8 @@ impl Node {
         loop {
             // Use a separate connection for each peer, because a wrong node list may mix clusters.
             if let Ok(peer) = self.inner.peers.of_any_cluster([(&id, member)].into_iter()) {
-                let (peer, timeout) = (&peer.nodes()[0], options.election_timeout);
+                let peer = &peer.nodes()[0];
+                let timeout = options.election_timeout;
                 let call = peer.enrol(request.clone()).metadata(metadata.clone());
                 match call.wait_for_ready(true).timeout(timeout).await {
                     Ok(reply) => return (id, reply),
@@ -267,7 +270,7 @@ impl Roster for RosterService {
     async fn enrol(&self, ctx: &ServerContext, request: EnrolRequest) -> Result<EnrolReply, Status> {
         let is_named = ctx
             .peer_certificates()
-            .is_some_and(|shown| shown.node_ids().iter().any(|id| *id == request.node));
+            .is_some_and(|chain| chain.node_ids().iter().any(|id| *id == request.node));
         if self.certified && !is_named {
             return Err(Status::permission_denied(format!(
                 "the certificate does not name node {}",

@@ -18,8 +18,8 @@ impl Node {
         let leader = match &leadership {
             Leadership::Following { leader, .. } => leader.clone(),
             Leadership::Leading { term, .. } | Leadership::Unconfirmed { term } => {
-                let (node, address) = (self.id(), self.inner.options.address.clone());
-                Some(LeaderHint { node, address, term: *term })
+                let address = self.inner.options.address.clone();
+                Some(LeaderHint { node: self.id(), address, term: *term })
             }
         };
         let role = match metrics.state {

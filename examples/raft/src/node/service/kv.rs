@@ -41,14 +41,14 @@ impl KvService {
         method: &'static str,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Status> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let result = tokio::select! {
             biased;
             result = in_turn(ctx, call) => result,
             () = ctx.cancelled() => return Err(Status::cancelled("nobody waits for the answer any more")),
         };
 
-        self.node.count(method, &result, begun.elapsed());
+        self.node.count(method, &result, started.elapsed());
         result.map_err(Status::from)
     }
 
@@ -110,7 +110,8 @@ impl Kv for KvService {
     }
 
     async fn put(&self, ctx: &ServerContext, request: PutRequest) -> Result<Written, Status> {
-        let (session, routing) = (request.session, request.routing());
+        let session = request.session;
+        let routing = request.routing();
         let change = request.put.ok_or_else(missing)?.into();
         self.write(ctx, "put", Write { session, routing, change }).await
     }
@@ -120,13 +121,15 @@ impl Kv for KvService {
     }
 
     async fn delete(&self, ctx: &ServerContext, request: DeleteRequest) -> Result<Written, Status> {
-        let (session, routing) = (request.session, request.routing());
+        let session = request.session;
+        let routing = request.routing();
         let change = request.delete.ok_or_else(missing)?.into();
         self.write(ctx, "delete", Write { session, routing, change }).await
     }
 
     async fn compare_and_swap(&self, ctx: &ServerContext, request: SwapRequest) -> Result<Written, Status> {
-        let (session, routing) = (request.session, request.routing());
+        let session = request.session;
+        let routing = request.routing();
         let change = request.swap.ok_or_else(missing)?.into();
         self.write(ctx, "compare_and_swap", Write { session, routing, change }).await
     }
@@ -150,13 +153,13 @@ impl Kv for KvService {
         updates.send(WatchEvent { revision: start, key: None, value: None }).await?;
 
         loop {
-            let happened = tokio::select! {
+            let received = tokio::select! {
                 biased;
-                happened = feed.recv() => happened,
+                received = feed.recv() => received,
                 () = &mut cut_off => return no_leader(),
                 () = ctx.cancelled() => return Err(Status::cancelled("nobody watches any more")),
             };
-            let changes = match happened {
+            let changes = match received {
                 Ok(Updated::Changes(changes)) => changes,
                 Ok(Updated::Replaced) | Err(RecvError::Lagged(_)) => return Err(Error::Lagged.into()),
                 Err(RecvError::Closed) => return Err(Error::Stopped("the node has stopped".into()).into()),
@@ -164,7 +167,8 @@ impl Kv for KvService {
 
             for change in changes.iter() {
                 if change.revision > start && change.key.starts_with(&request.prefix) {
-                    let (key, value) = (Some(change.key.clone()), change.value.clone());
+                    let key = Some(change.key.clone());
+                    let value = change.value.clone();
                     updates.send(WatchEvent { revision: change.revision, key, value }).await?;
                 }
             }
