@@ -1,12 +1,13 @@
-//! The log and the state, in [redb](https://docs.rs/redb): two databases, so that applying never waits for the disk.
+//! Stores the log and the state in [redb](https://docs.rs/redb). They are separate databases, so that
+//! applying entries never waits for a log sync.
 //!
-//! What is acknowledged is on disk: the log is synced before the engine is told so. The state is written without waiting
-//! for the disk, together with the index up to which it was applied, and synced every thousand entries and with each
-//! snapshot; the log is kept from there on, so that what a crash takes from the state is applied again.
+//! Every acknowledged entry is on disk, because the log is synced before it reports an append to the engine.
+//! The state is written together with its applied index, but is synced only about every thousand entries and
+//! for each snapshot. The log keeps all entries since that sync, so that they can be replayed after a crash.
 //!
-//! The state has no copy in snapshots: a snapshot is a read transaction, which redb keeps stable while others write, and
-//! is read from when it is sent. The receiver writes the chunks into tables beside its own, and swaps them in one
-//! transaction when all are there.
+//! A snapshot does not copy the state. It is a read transaction, which redb isolates from later writes, and
+//! is read as it is sent. The receiver writes the chunks to staging tables, and swaps those in with one
+//! transaction once all chunks have arrived.
 
 mod application;
 mod apply;
@@ -50,9 +51,9 @@ pub(crate) use self::state_machine::StateMachine;
 use self::worker::Worker;
 use crate::types::Types;
 
-/// A snapshot on its way.
+/// A snapshot that is being sent or received.
 pub(crate) type Snapshot = SnapshotOf<Types, SnapshotData>;
-/// The consensus engine on this storage.
+/// The consensus engine, backed by this storage.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
 /// Where a node keeps its log and its state.
@@ -60,42 +61,44 @@ pub struct Storage {
     log: Unchecked,
     state: Unchecked,
     pub(crate) monitor: Monitor,
-    /// Whether reads and writes take place in tasks, as a simulation needs it, and not in threads.
+    /// Whether I/O runs in Tokio tasks, as simulations require, instead of on dedicated threads.
     inline: bool,
     synced: bool,
 }
 
 impl Storage {
-    /// Files in a directory, which is made if need be.
+    /// Opens the files in `directory`, creating the directory if necessary.
     ///
     /// # Errors
     ///
-    /// The directory or the files cannot be used, or belong to another program or to a process that runs; a file was altered; or
-    /// the disk has less than 4 MiB left.
+    /// Fails if the directory or its files are inaccessible, belong to another program, or are in use by
+    /// another process. Also fails if a file is corrupted, or if the disk has less than 4 MiB free.
     pub fn in_directory(directory: impl AsRef<Path>) -> io::Result<Self> {
         let directory = directory.as_ref();
         prepare_directory(directory, &[LOG_FILE, STATE_FILE])?;
+
         let open = |name| Unchecked::open(&directory.join(name)).map_err(|error| open_error(name, error));
         let storage = Self::new(open(LOG_FILE)?, open(STATE_FILE)?, Monitor::of(directory), false);
+
         database::check_room(directory)?;
         Ok(storage)
     }
 
-    /// Gone when the node is.
+    /// Creates in-memory storage, which is lost when the node stops.
     ///
     /// # Errors
     ///
-    /// As [`on`](Self::on).
+    /// Fails in the same cases as [`on`](Self::on).
     pub fn in_memory() -> io::Result<Self> {
         Self::on(redb::backends::InMemoryBackend::new(), redb::backends::InMemoryBackend::new())
     }
 
-    /// On disks of another kind, as in a simulation. Reads and writes take place in tasks: no thread
-    /// takes part, so that a run can be repeated.
+    /// Opens storage on custom backends, such as simulated disks. I/O runs in Tokio tasks instead of on
+    /// threads, so that runs are reproducible.
     ///
     /// # Errors
     ///
-    /// What is on a disk is not a database.
+    /// Fails if a backend contains something other than a database.
     pub fn on(log: impl StorageBackend, state: impl StorageBackend) -> io::Result<Self> {
         let log = Unchecked::on(log).map_err(io::Error::other)?;
         let state = Unchecked::on(state).map_err(io::Error::other)?;
@@ -106,7 +109,7 @@ impl Storage {
         Self { log: log.monitored(&monitor), state: state.monitored(&monitor), monitor, inline, synced: true }
     }
 
-    /// Reads and writes in threads of their own, as on disks that take time.
+    /// Moves I/O to dedicated threads, for backends that block like real disks.
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn with_threads(mut self) -> Self {
@@ -114,13 +117,13 @@ impl Storage {
         self
     }
 
-    /// Acknowledges before the log is synced: a defect.
+    /// Injects the defect of acknowledging entries before the log is synced.
     pub(crate) fn unsynced(mut self) -> Self {
         self.synced = false;
         self
     }
 
-    /// Opens both for this node, and no other.
+    /// Opens the log and the state, after checking that they belong to `node`.
     pub(crate) fn open(
         self,
         node: u32,
@@ -128,6 +131,7 @@ impl Storage {
     ) -> io::Result<(LogStore, StateMachine)> {
         let (log_file, state_file) = (self.log.activity(), self.state.activity());
         let (_, log, state) = format::open(self.log, self.state, Some(node), application.data_format())?;
+
         let worker = if self.inline { Worker::Inline(state_file) } else { Worker::thread("state")? };
         let machine = StateMachine::open(state, worker, self.monitor, application.clone())?;
         let log = LogStore::open(
@@ -136,6 +140,7 @@ impl Storage {
             machine.knowledge(),
             application,
         )?;
+
         Ok((log, machine))
     }
 }

@@ -1,4 +1,4 @@
-//! The part of the state that belongs to the application on top of the node.
+//! The application's part of the replicated state.
 
 use std::io;
 
@@ -7,47 +7,50 @@ use redb::{ReadableTable, Table};
 
 use crate::storage::format::RAFT;
 
-/// A state machine of an application, in the same log as the store.
+/// An application's state machine, which is replicated through the same log as the key-value store.
 ///
-/// Commands come from [`Node::propose`](crate::Node::propose), and are applied on every node in the same order. The state
-/// is a table of bytes, which snapshots contain.
+/// Commands are submitted with [`Node::propose`](crate::Node::propose), and every node applies them in the
+/// same order. The state is a table of byte keys and values, and is included in snapshots.
 pub trait Application: Send + Sync + 'static {
-    /// Applies a command and answers whoever proposed it. It has to be deterministic: without a clock, without chance, and
-    /// without anything but the state and the command. It runs in a transaction; what it wrote is undone if it fails.
+    /// Applies a command, and returns the reply for its proposer.
+    ///
+    /// This must be deterministic: it may depend only on the state and the command, not on clocks or
+    /// randomness. It runs in a transaction, which is rolled back if it fails.
     ///
     /// # Errors
     ///
-    /// Those of the state itself, and nothing else: a node that cannot read or write its state stops for good. A command
-    /// that makes no sense is answered so.
+    /// Return only errors from `state`, because any error stops the node permanently. Report an invalid
+    /// command in the reply instead.
     fn apply(&self, state: &mut ApplicationState<'_, '_>, command: Bytes) -> io::Result<Bytes>;
 
-    /// The name that marks the data of this application. A node refuses data with another name, so choose it before the
-    /// first start. Without one, the data has the name `raft`.
+    /// Returns the name that identifies this application's data. A node rejects data with a different name,
+    /// so choose it before the first start. The default, `None`, uses the name `raft`.
     fn data_format(&self) -> Option<&'static str> {
         None
     }
 
-    /// Whether a command counts as a write; by default, all do. A node is refused for good if it has lost a write that it had
-    /// acknowledged. If it has lost only other commands, it catches up.
+    /// Returns whether a command counts as a write. By default, all commands do. A node that has lost an
+    /// acknowledged write is rejected permanently, but a node that has lost only other commands catches up.
     ///
-    /// Return false for a command that prepares for later calls, such as a reservation. Call
-    /// [`Node::count_as_written`](crate::Node::count_as_written) when a client comes to rely on it.
+    /// Return false for a command that only prepares for later calls, such as a reservation. Then call
+    /// [`Node::count_as_written`](crate::Node::count_as_written) before a client relies on it.
     fn is_write(&self, _command: &[u8]) -> bool {
         true
     }
 
-    /// Adjusts the state when it [becomes that of a new cluster](crate::Storage::recover), which may lack the last commands of
-    /// the old one. It may be called again after a crash. By default, it changes nothing.
+    /// Adjusts the state when it is [recovered into a new cluster](crate::Storage::recover), which may lack
+    /// the old cluster's last commands. This may be called again after a crash. The default implementation
+    /// does nothing.
     ///
     /// # Errors
     ///
-    /// Those of the state.
+    /// Return only errors from `state`.
     fn recover(&self, _state: &mut ApplicationState<'_, '_>) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// No application: commands are ignored.
+/// An application that ignores all commands.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoApplication;
 
@@ -61,7 +64,7 @@ impl Application for NoApplication {
     }
 }
 
-/// The state of the application while a command is applied.
+/// Provides access to the application's state while a command is being applied.
 #[derive(Debug)]
 pub struct ApplicationState<'s, 't> {
     table: &'s mut Table<'t, &'static [u8], &'static [u8]>,
@@ -72,11 +75,11 @@ impl<'s, 't> ApplicationState<'s, 't> {
         Self { table }
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     ///
     /// # Errors
     ///
-    /// The disk cannot be read.
+    /// Fails if the disk cannot be read.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         let value = self.table.get(key).map_err(io::Error::other)?;
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
@@ -86,7 +89,7 @@ impl<'s, 't> ApplicationState<'s, 't> {
     ///
     /// # Errors
     ///
-    /// The disk cannot be written.
+    /// Fails if the disk cannot be written.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.table.insert(key, value).map(drop).map_err(io::Error::other)
     }
@@ -95,7 +98,7 @@ impl<'s, 't> ApplicationState<'s, 't> {
     ///
     /// # Errors
     ///
-    /// The disk cannot be written.
+    /// Fails if the disk cannot be written.
     pub fn remove(&mut self, key: &[u8]) -> io::Result<()> {
         self.table.remove(key).map(drop).map_err(io::Error::other)
     }

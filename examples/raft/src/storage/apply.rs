@@ -1,4 +1,5 @@
-//! What the operations of the store do to the state. Deterministic: every node applies the same ones in the same order.
+//! Applies store operations to the state. This must be deterministic, because every node applies the same
+//! operations in the same order.
 
 use std::io;
 
@@ -13,25 +14,26 @@ use crate::proto::{
 };
 use crate::storage::state_tables::{Origin, StateTables};
 
-/// Sessions that are remembered. When there are more, those that were not used for longest are forgotten.
+/// The maximum number of sessions to keep. Beyond this, the least recently used session expires.
 const MAX_SESSIONS: u64 = 10_000;
 
 const REVISION: &[u8] = b"revision";
 const SESSION_COUNT: &[u8] = b"sessions";
-/// All sessions that were forgotten were opened before this index.
+/// The counter that holds a log index before which all expired sessions were opened.
 const FORGOTTEN: &[u8] = b"forgotten";
 
-/// A change of the store, for those who watch it.
+/// A change to the store, as reported to watchers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) revision: u64,
     pub(crate) key: Bytes,
-    /// None: it was deleted.
+    /// The new value, or `None` if the key was deleted.
     pub(crate) value: Option<Bytes>,
 }
 
 impl StateTables<'_> {
-    /// Executes an operation of the entry with this index, unless its session shows that it was executed before.
+    /// Executes an operation from the entry at `index`, unless its session shows that it has already been
+    /// executed.
     pub(crate) fn execute(
         &mut self,
         index: u64,
@@ -43,32 +45,36 @@ impl StateTables<'_> {
         }
         let Some(change) = operation.change else { return Ok(written(Written::default())) };
         let Some(session) = operation.session else { return Ok(written(self.change(change, changes)?)) };
+
         let record = self.session(session.client)?;
         match record {
             Some(record) if record.sequence == session.sequence => {
                 return Ok(written(record.reply.unwrap_or_default()));
             }
             Some(record) if record.sequence > session.sequence => return Ok(lost()),
-            // It was forgotten, or cannot be told from one that was: this operation may have been executed before.
+            // The session has expired, or cannot be distinguished from an expired one, so this operation may
+            // be a duplicate.
             None if session.sequence != 1 || !self.may_be_new(index, &session)? => return Ok(lost()),
             _ => {}
         }
+
         let reply = self.change(change, changes)?;
         self.remember(index, session, record.map(|record| record.used), reply.clone())?;
         Ok(written(reply))
     }
 
-    /// Replaces the id of the cluster. The revision stays.
+    /// Replaces the cluster id without changing the revision.
     pub(crate) fn reassign(&mut self, id: ClusterId) -> io::Result<()> {
         self.store.remove(&cluster_id::KEY[..]).map_err(io::Error::other)?;
         self.assign(Assignment { id, takes_revision: false })
     }
 
-    /// Sets the id of the cluster, unless it has one. Watchers see nothing of it.
+    /// Sets the cluster id, unless there already is one. Watchers are not notified.
     fn assign(&mut self, assignment: Assignment) -> io::Result<()> {
         if self.value(&cluster_id::KEY)?.is_some() {
             return Ok(());
         }
+
         let before = self.revision()?;
         self.set(Bytes::from_static(&cluster_id::KEY), Some(assignment.value()), &mut Vec::new())?;
         if assignment.takes_revision { Ok(()) } else { self.set_counter(REVISION, before) }
@@ -101,6 +107,7 @@ impl StateTables<'_> {
     fn set(&mut self, key: Bytes, value: Option<Bytes>, changes: &mut Vec<Change>) -> io::Result<u64> {
         let revision = self.revision()? + 1;
         self.set_counter(REVISION, revision)?;
+
         match &value {
             Some(value) => {
                 let row = [&revision.to_be_bytes()[..], value].concat();
@@ -110,6 +117,7 @@ impl StateTables<'_> {
                 self.store.remove(&key[..]).map_err(io::Error::other)?;
             }
         }
+
         changes.push(Change { revision, key, value });
         Ok(revision)
     }
@@ -132,7 +140,8 @@ impl StateTables<'_> {
         self.counters.insert(name, &value.to_be_bytes()[..]).map(drop).map_err(io::Error::other)
     }
 
-    /// Whether a session that is not remembered was opened after all those that were forgotten, and before this entry.
+    /// Returns whether an unknown session was opened after all expired sessions and before the entry at
+    /// `index`.
     fn may_be_new(&self, index: u64, session: &Session) -> io::Result<bool> {
         if session.opened == 0 && self.origin == Origin::Format1 {
             return Ok(true);
@@ -159,22 +168,25 @@ impl StateTables<'_> {
             }
             None => self.make_room()?,
         }
+
         let record = SessionRecord { sequence, used: index, reply: Some(reply), opened }.encode_to_vec();
         self.sessions.insert(&client.to_be_bytes()[..], &record[..]).map_err(io::Error::other)?;
         self.sessions_by_use.insert(&by_use(index, client)[..], &[][..]).map(drop).map_err(io::Error::other)
     }
 
-    /// Counts a new session, and forgets the one that was not used for longest if there are too many.
+    /// Counts a new session, evicting the least recently used one if there are too many.
     fn make_room(&mut self) -> io::Result<()> {
         let count = self.counter(SESSION_COUNT)?;
         if count < MAX_SESSIONS {
             return self.set_counter(SESSION_COUNT, count + 1);
         }
+
         let oldest = self.sessions_by_use.pop_first().map_err(io::Error::other)?;
         let Some(client) = oldest.map(|(key, _)| key.value()[8..].to_vec()) else { return Ok(()) };
         let record = self.sessions.remove(&client[..]).map_err(io::Error::other)?;
         let record = record.map(|record| SessionRecord::decode(record.value())).transpose();
         let opened = record.map_err(io::Error::other)?.map_or(0, |record| record.opened);
+
         if opened == 0 && self.origin != Origin::Format2 {
             return Ok(());
         }
@@ -193,7 +205,7 @@ fn number(bytes: &[u8]) -> io::Result<u64> {
     bytes.try_into().map(u64::from_be_bytes).map_err(io::Error::other)
 }
 
-/// A row of the store: the revision, and the value.
+/// Splits a row of the store into its revision and value.
 pub(crate) fn split(row: &[u8]) -> io::Result<(u64, Bytes)> {
     let (revision, value) =
         row.split_at_checked(8).ok_or_else(|| io::Error::other("a value without a revision"))?;
@@ -219,7 +231,7 @@ mod tests {
     use crate::proto::{Delete, Put};
     use crate::storage::state_tables;
 
-    /// Executes operations, each in an entry of its own.
+    /// A test state machine that executes each operation in a separate entry.
     struct Machine {
         database: Database,
         index: u64,
@@ -230,17 +242,18 @@ mod tests {
     impl Machine {
         fn new() -> Self {
             let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-            // Entries 0 and 1 have the members, and begin the first term.
+            // Entry 0 holds the initial membership, and entry 1 starts the first term.
             Self { database, index: 1, opened: HashMap::new(), changes: Vec::new() }
         }
 
         fn execute(&mut self, session: Option<(u64, u64)>, change: operation::Change) -> Option<Written> {
             self.index += 1;
-            // Each was opened just before its first operation.
+            // Treat each session as having been opened just before its first operation.
             let session = session.map(|(client, sequence)| {
                 let opened = *self.opened.entry(client).or_insert(self.index - 1);
                 Session { client, sequence, opened }
             });
+
             let operation = Operation { session, change: Some(change) };
             let outcome = state_tables::write(&self.database, false, |transaction| {
                 StateTables::open(transaction, Origin::Format3)?.execute(
@@ -249,6 +262,7 @@ mod tests {
                     &mut self.changes,
                 )
             });
+
             match outcome.unwrap().result.unwrap() {
                 outcome::Result::Written(written) => Some(written),
                 outcome::Result::SessionLost(_) => None,
@@ -269,7 +283,7 @@ mod tests {
         CompareAndSwap { key: key.into(), expected: expected.map(bytes), value: value.map(bytes) }.into()
     }
 
-    /// Its session was good, and it took effect.
+    /// Returns the result of a write that took effect at `revision`.
     #[allow(clippy::unnecessary_wraps)] // As the machine answers.
     fn done(revision: u64) -> Option<Written> {
         Some(Written { revision, done: true, found: None })
@@ -281,6 +295,7 @@ mod tests {
         let refused = |revision, found: Option<&'static str>| {
             Some(Written { revision, done: false, found: found.map(Bytes::from) })
         };
+
         assert_eq!(machine.execute(None, Delete { key: "k".into() }.into()), refused(0, None));
         assert_eq!(machine.execute(None, swap("k", Some("a"), Some("b"))), refused(0, None));
         assert_eq!(machine.execute(None, swap("k", None, Some("a"))), done(1));
@@ -289,6 +304,7 @@ mod tests {
         assert_eq!(machine.execute(None, swap("k", Some("b"), None)), done(3));
         assert_eq!(machine.execute(None, put("k", "c")), done(4));
         assert_eq!(machine.execute(None, Delete { key: "k".into() }.into()), done(5));
+
         let values: Vec<_> = machine.changes.iter().map(|change| change.value.as_deref()).collect();
         assert_eq!(values, [Some(&b"a"[..]), Some(b"b"), None, Some(b"c"), None]);
     }
@@ -303,9 +319,11 @@ mod tests {
             let values = [1, 2].map(|byte| {
                 Assignment { id: gorums::ClusterId::from_bytes([byte; 16]), takes_revision }.value()
             });
+
             for value in &values {
                 machine.execute(None, swap(None, Some(value.clone())));
             }
+
             let read = machine.execute(None, swap(None, None)).unwrap();
             assert_eq!((read.found.as_ref(), read.revision), (Some(&values[0]), takes_revision.into()));
             assert_eq!(machine.changes, []);
@@ -319,6 +337,7 @@ mod tests {
         assert_eq!(machine.execute(Some((7, 1)), put("k", "a")), done(1));
         assert_eq!(machine.execute(Some((7, 2)), swap("k", Some("a"), Some("b"))), done(2));
         assert_eq!(machine.execute(Some((7, 2)), swap("k", Some("a"), Some("b"))), done(2));
+
         assert_eq!(machine.execute(Some((7, 1)), put("k", "late")), None, "an old one");
         assert_eq!(machine.execute(Some((8, 2)), put("k", "forgotten")), None, "not its first one");
         assert_eq!(machine.changes.len(), 2);
@@ -332,7 +351,9 @@ mod tests {
         for client in 10..10 + MAX_SESSIONS - 2 {
             machine.execute(Some((client, 1)), put("k", "c"));
         }
+
         assert!(machine.execute(Some((1, 2)), put("k", "d")).is_some(), "all are remembered");
+
         machine.execute(Some((99_999, 1)), put("k", "e"));
         assert_eq!(machine.execute(Some((2, 2)), put("k", "f")), None, "the least recently used one");
         assert!(machine.execute(Some((1, 3)), put("k", "g")).is_some());
@@ -358,15 +379,18 @@ mod tests {
                         &mut Vec::new(),
                     )
                 };
+
                 write(2, forgotten)?;
                 write(3, 0)?;
                 write(4, 0)
             });
+
             assert_eq!(outcome.unwrap() != lost(), executed, "{origin:?}, {forgotten}");
         }
     }
 
-    /// The first write of a session comes again after the session was forgotten: a program that writes once has no other.
+    /// A session's first write is resent after the session has expired. For a program that writes only once,
+    /// this is its only write.
     #[test]
     fn the_first_write_of_a_forgotten_session_is_refused() {
         let mut machine = Machine::new();
@@ -374,8 +398,10 @@ mod tests {
         for client in 10..10 + MAX_SESSIONS {
             assert!(machine.execute(Some((client, 1)), put("k", "new")).is_some(), "{client} is new");
         }
+
         assert_eq!(machine.execute(Some((1, 1)), put("k", "old")), None);
         assert!(machine.execute(Some((2, 1)), put("k", "newer")).is_some(), "one that was opened just now");
+
         machine.opened.insert(3, u64::MAX);
         assert_eq!(machine.execute(Some((3, 1)), put("k", "k")), None, "nobody has opened it");
     }

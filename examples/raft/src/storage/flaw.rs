@@ -1,21 +1,22 @@
-//! Why a directory must not take part in a cluster. The log keeps the reason, so that a restart does not hide it.
+//! Flaws that make a data directory unusable. The flaw is saved in the log, so that a restart does not hide
+//! it.
 
 use crate::storage::{REPLACE, recovery_advice};
 use crate::types::{Id, LogId};
 
-/// The reason why a data directory must not take part in its cluster.
+/// The reason that a data directory must not participate in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
     /// The log lacks this entry, which the node has acknowledged.
     OldCopy(LogId),
-    /// The log has this entry, and the history of the cluster does not.
+    /// The log contains this entry, but the cluster's history does not.
     Diverged(LogId),
-    /// A [recovery](crate::Storage::recover) has begun and not ended.
+    /// A [recovery](crate::Storage::recover) was started but not finished.
     HalfRecovered,
 }
 
 impl Flaw {
-    /// The error of a node of this program.
+    /// Returns the error message for the operator. `program` names the binary in the suggested commands.
     pub(crate) fn explain(self, node: Id, program: &str) -> String {
         match self {
             Self::OldCopy(entry) => format!(

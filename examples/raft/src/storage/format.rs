@@ -1,10 +1,10 @@
-//! The format of the log and the state, and the migration of earlier ones.
+//! The on-disk format of the log and the state, and migration from earlier versions.
 //!
 //! | version | release | difference |
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
-//! | 2 | 0.1.1 | both files have an [identity]; sessions say when they were opened |
-//! | 3 | | both files have a mark; the state has its [`Origin`] |
+//! | 2 | 0.1.1 | both files have an [identity]; sessions record when they were opened |
+//! | 3 | | both files have a format marker; the state records its [`Origin`] |
 
 use std::io;
 
@@ -20,18 +20,22 @@ const VERSION: u32 = 3;
 pub(crate) const LOG_FILE: &str = "log.redb";
 pub(crate) const STATE_FILE: &str = "state.redb";
 
-/// The name of the data without an application, or with one that has no name.
+/// The format name that is used if there is no application, or if the application does not name its format.
 pub(crate) const RAFT: &str = "raft";
-/// The other program that wrote unmarked data: its name, its key, and the length of its commands.
+/// The name, state key and command length of `tso`, the only other program that wrote data without a format
+/// marker.
 const TSO: &str = "tso";
 const TSO_KEY: &[u8] = b"tso/mark";
 const TSO_COMMAND: usize = 16;
 
-/// Brings the log and the state to the current format. Nothing is written until both have passed all checks.
+/// Migrates the log and the state to the current format. Nothing is written until both have passed all
+/// checks.
 ///
-/// Each file takes one transaction, the log first. After a crash in between, the next start finishes the work.
+/// Each file is migrated in one transaction, starting with the log. After a crash in between, the next start
+/// finishes the migration.
 ///
-/// Without a `node`, the files must have data, which may be that of any node. Returns the node, the log and the state.
+/// If `node` is `None`, the files must contain data, but may belong to any node. Returns the node id, the log
+/// and the state.
 pub(crate) fn open(
     log: Unchecked,
     state: Unchecked,
@@ -46,17 +50,19 @@ pub(crate) fn open(
     let log = log.accept(&log_format, |transaction, _| Ok(log_tables::create(transaction, node, identity)?));
     let log = log.map_err(refused(LOG_FILE))?;
     log_tables::claim(&log, node)?;
+
     let state = state
         .accept(&state_format, |transaction, _| Ok(state_tables::create(transaction, identity, origin)?));
     Ok((node, log, state.map_err(refused(STATE_FILE))?))
 }
 
-/// Makes the checks of [`open`] on files that must have data, and writes nothing. Returns their node.
+/// Runs the same checks as [`open`] without writing anything, and returns the node that owns the files. The
+/// files must contain data.
 pub(crate) fn owner(log: &Unchecked, state: &Unchecked, application: Option<&str>) -> io::Result<Id> {
     check(log, state, None, application).map(|checked| checked.node)
 }
 
-/// What the files are to say of themselves in the current format.
+/// The metadata that the files should store in the current format.
 struct Checked {
     node: Id,
     identity: u64,
@@ -73,6 +79,7 @@ fn check(
     let found = |file: &Unchecked, tables| file.check(&Format { name, version: VERSION, tables });
     let in_log = found(log, &log_tables).map_err(refused(LOG_FILE))?;
     let in_state = found(state, &state_tables).map_err(refused(STATE_FILE))?;
+
     let old_log = (in_log != Found::Empty).then(|| log.database());
     let old_state = (in_state != Found::Empty).then(|| state.database());
     if (in_log, in_state) == (Found::Unmarked, Found::Unmarked)
@@ -82,8 +89,10 @@ fn check(
     {
         return Err(io::Error::other(format::Error::OtherProgram(program.to_owned())));
     }
+
     let node = node.map_or_else(|| identity::owner(old_log, old_state), Ok)?;
     let identity = identity::check(old_log, old_state, node)?;
+
     let origin = match old_state.map(state_tables::identity).transpose()? {
         None => Origin::Format3,
         Some(None) => Origin::Format1,
@@ -92,7 +101,7 @@ fn check(
     Ok(Checked { node, identity, origin })
 }
 
-/// The tables that the log and the state have in every version.
+/// Returns the names of the tables that the log and the state have in every version.
 fn table_names() -> (Vec<&'static str>, Vec<&'static str>) {
     let rows = [&STORE, &SESSIONS, &SESSIONS_BY_USE, &APPLICATION, &COUNTERS].map(TableHandle::name);
     (
@@ -105,13 +114,15 @@ fn refused(file: &'static str) -> impl Fn(format::Error) -> io::Error {
     move |error| io::Error::other(format!("{file}: {error}"))
 }
 
-/// The program that wrote unmarked data; `None` if it has neither a key nor a mark of timestamps.
+/// Infers which program wrote data that has no format marker. Returns `None` if the data contains neither
+/// store writes nor a `tso` high-water mark.
 fn program(log: &Database, state: &Database) -> io::Result<Option<&'static str>> {
     if state_tables::row(state, APPLICATION, TSO_KEY)?.is_some() {
         return Ok(Some(TSO));
     }
     let mut has_writes = state_tables::row(state, COUNTERS, b"revision")?.is_some();
-    // A killed node may have everything in its log alone.
+
+    // If the node was killed, the evidence may be only in its log.
     let mark = log_tables::find(log, |entry| {
         let Payload::Normal(command) = &entry.payload else { return None };
         has_writes |= matches!(command.kind, Some(command::Kind::Batch(_)));

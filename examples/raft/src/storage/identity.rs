@@ -1,8 +1,9 @@
-//! Whether what is on the disks of a node is all that it had there.
+//! Checks that a node's files are complete and belong together.
 //!
-//! A node that has lost its log, and begins a new one, breaks what it has promised: it may vote twice in a term, and a quorum
-//! with it may miss writes that it had acknowledged. So the log and the state carry the same random number, which is written
-//! before the node takes part: the log's first.
+//! A node that loses its log and starts a new one breaks its promises: it may vote twice in a term, and a
+//! quorum that includes it may miss writes that it acknowledged. To detect this, the log and the state store
+//! the same random number. It is written before the node participates, first to the log and then to the
+//! state.
 
 use std::io;
 
@@ -12,47 +13,54 @@ use redb::{Database, ReadableDatabase};
 use crate::storage::{log_tables, state_tables};
 use crate::types::Id;
 
-/// What to do about a node that has lost data.
+/// The advice for a node that has lost data.
 pub(crate) const REPLACE: &str = "Without it, the cluster could lose writes that this node has acknowledged. Put a new node in \
      its place, with an id and a directory that were never used. Start it with `--join <host:port>`, and run \
      `raft member replace <old id> <new id>=<host:port>`";
 
-/// Makes sure that the log and the state belong together and to this node, and that neither is missing. `None` stands for an
-/// empty database. Returns the number that both are to carry.
+/// Checks that the log and the state belong together and to this node, and that neither is missing. An empty
+/// database is passed as `None`. Returns the identity that both files should store.
 pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) -> io::Result<u64> {
     let lost = |what: &str| Err(io::Error::other(format!("{what}. {REPLACE}")));
     let no_log = || lost("the log (log.redb) is missing or empty, and the state (state.redb) is there");
     let no_state = || lost("the state (state.redb) is missing or empty, and the log (log.redb) is there");
+
     let Some(log) = log.map(log_tables::summary).transpose()? else {
         return if state.is_some() { no_log() } else { Ok(common::unique_number()) };
     };
-    // An unused log has promised nothing. A start with the wrong id may have left it.
+
+    // An unused log has made no promises, and may be left over from a start with the wrong id.
     if let Some(other) = log.node.filter(|other| *other != node && log.is_used) {
         return Err(io::Error::other(format!("this is the data of node {other}, not of node {node}")));
     }
+
     let identity = log.identity.unwrap_or_else(common::unique_number);
     let Some(state) = state else {
-        // Its first start may have ended between the two files.
+        // The node's first start may have been interrupted between creating the two files.
         return if log.is_used { no_state() } else { Ok(identity) };
     };
+
     let applied = state_tables::meta(&state.begin_read().map_err(io::Error::other)?)?.last_log_id;
     match (log.identity, state_tables::identity(state)?) {
         (Some(log), Some(state)) if log == state => Ok(identity),
         (Some(_), Some(_)) => lost("the log (log.redb) and the state (state.redb) are not of the same node"),
         (None, Some(_)) => no_log(),
-        // Format 1 has no numbers, and its migration may have ended between the two files. The content has to tell.
+        // Format 1 has no identity, and its migration may have been interrupted between the two files, so
+        // compare their contents instead.
         (_, None) if applied.is_some() && !log.is_used => no_log(),
         (_, None) if applied < log.purged => no_state(),
         (_, None) => Ok(identity),
     }
 }
 
-/// The node whose data this is. Fails unless it has an entry of a leader; the first entry only lists the founders.
+/// Returns the node that owns this data. Fails unless the data includes an entry from a leader; the first
+/// entry only lists the initial members.
 pub(crate) fn owner(log: Option<&Database>, state: Option<&Database>) -> io::Result<Id> {
     let empty = || {
         io::Error::other("the log or the state is empty: name the directory of a node that has taken part")
     };
     let (log, state) = log.zip(state).ok_or_else(empty)?;
+
     let applied = state_tables::meta(&state.begin_read().map_err(io::Error::other)?)?.last_log_id;
     let has_data = applied.index() > Some(0)
         || log_tables::find(log, |entry| (entry.log_id.index() > 0).then_some(()))?.is_some();
@@ -74,6 +82,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_has_lost_its_log_or_its_state_does_not_start() {
         use openraft::storage::RaftLogStorage;
+
         let (log, state) = (Disk::new(), Disk::new());
         drop(open(&log, &state).unwrap());
         drop(open(&log, &Disk::new()).expect("nothing was written yet: its first start has not ended"));
@@ -82,6 +91,7 @@ mod tests {
         store.save_vote(&crate::types::Vote::new(1, 1)).await.unwrap();
         drop(store);
         drop(open(&log, &state).unwrap());
+
         let other = (Disk::new(), Disk::new());
         drop(open(&other.0, &other.1).unwrap());
         for (log, state, what) in [
@@ -92,6 +102,7 @@ mod tests {
             let error = open(log, state).map(drop).unwrap_err().to_string();
             assert!(error.contains(what) && error.contains("member replace"), "{error}");
         }
+
         drop(open(&log, &state).expect("nothing was changed"));
     }
 }

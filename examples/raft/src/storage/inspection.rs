@@ -1,4 +1,4 @@
-//! Reads the directory of a stopped node without changing it, to choose the one to recover.
+//! Reads a stopped node's directory without modifying it, to help choose which directory to recover.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,26 +21,28 @@ use crate::storage::state_tables::{self, APPLICATION, STORE};
 use crate::storage::{Application, ApplicationState, Flaw, Storage, log_tables, open_error};
 use crate::types::{Id, Payload, term_of};
 
-/// A summary of the directory of a stopped node. It displays as a report for the operator.
+/// A summary of a stopped node's directory. Its `Display` output is a report for the operator.
 ///
-/// Of the directories of one cluster, the newest has the highest `(last_term, last_index)`. Raft elects its leaders by the same
-/// rule (section 5.4.1 of its paper). No node can start on the directory until this is dropped.
+/// Among a cluster's directories, the newest is the one with the highest `(last_term, last_index)`. Raft uses
+/// the same rule to elect leaders (section 5.4.1 of the Raft paper). No node can start on the directory until
+/// this value is dropped.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// The node whose directory it is.
+    /// The node that owns the directory.
     pub node: Id,
-    /// The id of its cluster, unless the node never got one.
+    /// The cluster id, if the node ever received one.
     pub cluster_id: Option<ClusterId>,
-    /// The members with their addresses, as the node knew them last.
+    /// The last membership that the node knew, with each member's address.
     pub members: BTreeMap<Id, String>,
-    /// The term of the last entry. The node's own term may be higher, and does not count.
+    /// The term of the last entry. The node's current term may be higher, but is irrelevant for the
+    /// comparison.
     pub last_term: u64,
     /// The index of the last entry.
     pub last_index: u64,
     flaw: Option<Flaw>,
     program: &'static str,
-    /// With the application's commands of the whole log applied, in memory only.
+    /// The state, with all of the log's application commands applied in memory only.
     state: Unchecked,
 }
 
@@ -49,7 +51,7 @@ impl Storage {
     ///
     /// # Errors
     ///
-    /// A node runs on the directory, or `recover` would refuse its files.
+    /// Fails if a node is running on the directory, or if `recover` would reject its files.
     pub fn inspect(directory: impl AsRef<Path>, application: &dyn Application) -> io::Result<Inspection> {
         Inspection::read(directory.as_ref(), application)
     }
@@ -62,6 +64,7 @@ impl Inspection {
             |name| Unchecked::open_read_only(&directory.join(name)).map_err(|error| open_error(name, error));
         let (log_file, state) = (open(LOG_FILE)?, open(STATE_FILE)?);
         let node = format::owner(&log_file, &state, application.data_format())?;
+
         let log = log_file.database();
         let meta = state_tables::meta(&state.database().begin_read().map_err(io::Error::other)?)?;
         let (last_logged, purged) = log_tables::bounds(log)?;
@@ -71,12 +74,15 @@ impl Inspection {
         let stored_id = stored_id.as_deref().map(split).transpose()?;
         let mut cluster_id = stored_id.and_then(|(_, value)| cluster_id::decode(&value));
         let mut membership = meta.last_membership.membership().clone();
+
+        // Replay the entries that the state has not applied yet.
         state_tables::write(state.database(), false, |transaction| {
             let mut table = transaction.open_table(APPLICATION).map_err(io::Error::other)?;
             let failure = log_tables::find(log, |entry| {
                 if entry.log_id.index() < meta.last_log_id.next_index() {
                     return None;
                 }
+
                 cluster_id = cluster_id.or(Assignment::of_entry(entry).map(|assignment| assignment.id));
                 match &entry.payload {
                     Payload::Membership(new) => membership = new.clone(),
@@ -106,11 +112,11 @@ impl Inspection {
         })
     }
 
-    /// The value of a key in the application's state, once all entries of the log have taken effect.
+    /// Returns a value from the application's state, as it would be after applying the whole log.
     ///
     /// # Errors
     ///
-    /// The disk cannot be read.
+    /// Fails if the disk cannot be read.
     pub fn application_value(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         state_tables::row(self.state.database(), APPLICATION, key)
     }
@@ -123,6 +129,7 @@ impl fmt::Display for Inspection {
             self.cluster_id.map_or("a cluster without an id".to_owned(), |id| format!("cluster {id}"));
         writeln!(f, "node {node} of {cluster}, with the members {}", node_list(&self.members))?;
         writeln!(f, "last entry: term {last_term}, index {last_index}")?;
+
         match self.flaw {
             Some(Flaw::OldCopy(entry)) => {
                 writeln!(
@@ -144,6 +151,7 @@ impl fmt::Display for Inspection {
             }
             None => {}
         }
+
         write!(
             f,
             "nothing was changed. Compare all directories of this cluster: the newest has the highest term, and among those \

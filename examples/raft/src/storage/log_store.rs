@@ -1,4 +1,4 @@
-//! The log, as the engine uses it.
+//! Implements openraft's log storage traits.
 
 use std::fmt::Debug;
 use std::io;
@@ -20,17 +20,19 @@ use crate::storage::tail::Tail;
 use crate::storage::{Application, Flaw};
 use crate::types::{Entry, LogId, Payload, Types, Vote};
 
-/// Appends and other changes that wait for the disk; whoever brings more waits too.
+/// The capacity of the queue of appends and other writes. Submitters wait while it is full.
 const QUEUE: usize = 256;
-/// Bytes that are written with one sync, at most, unless a single append has more.
+/// A batch of appends is synced as soon as it reaches this many bytes.
 const SYNCED_AT_ONCE: usize = 4 << 20;
-/// Bytes of entries that are read at once, to be sent to a peer or to be applied, unless a single one has more.
+/// The maximum number of bytes read at a time for replicating or applying entries. A single larger entry is
+/// still read whole.
 const READ_AT_ONCE: usize = 1 << 20;
-/// Entries in a sample, at most. One write is enough to tell two logs apart, and few entries in a row are no writes.
+/// The maximum number of entries in a sample. One write is enough to tell two logs apart, and long runs of
+/// entries without a write are rare.
 const SAMPLED: usize = 64;
 
-/// The log of a node: in memory at its end, and on disk. A thread writes; appends that have queued up meanwhile share one
-/// sync.
+/// A node's log, stored on disk with its tail cached in memory. A background thread does the writing, and
+/// appends that queue up during a write share one sync.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
@@ -50,7 +52,7 @@ enum Job {
 }
 
 impl LogStore {
-    /// With the file in `inline`, a task writes instead of a thread.
+    /// Opens the log. If `inline` is set, writes run in a Tokio task instead of on a thread.
     pub(crate) fn open(
         tables: LogTables,
         inline: Option<Arc<Activity>>,
@@ -61,6 +63,7 @@ impl LogStore {
             let logged = tables.assignments()?;
             knowledge.send_modify(|known| known.logged = logged);
         }
+
         let (last, purged) = tables.bounds()?;
         let shared = Arc::new(Shared { tail: Mutex::new(Tail::new(last, purged)), tables });
         let jobs = match inline {
@@ -74,8 +77,8 @@ impl LogStore {
         self.shared.tables.summary()
     }
 
-    /// What this node knows of the disks of the others. A new log starts with an empty list, so a used one without a list
-    /// is of an earlier release.
+    /// Loads the roster of the other nodes' directories, creating it if necessary. A new log starts with an
+    /// empty roster, so a used log without one must come from an older release.
     pub(crate) async fn open_disks(&self) -> io::Result<Disks> {
         if let Some(disks) = self.shared.tables.disks()? {
             return Ok(disks);
@@ -89,7 +92,8 @@ impl LogStore {
         self.perform(move |tables| tables.save_disks(&disks)).await
     }
 
-    /// The saved election timeout. `None` if the log is new, or was written by a release up to 0.1.6.
+    /// Returns the saved election timeout, or `None` if the log is new or was written by a release up to
+    /// 0.1.6.
     pub(crate) fn election_timeout(&self) -> io::Result<Option<Duration>> {
         self.shared.tables.election_timeout()
     }
@@ -98,8 +102,8 @@ impl LogStore {
         self.perform(move |tables| tables.save_election_timeout(timeout)).await
     }
 
-    /// The greatest entry that was ever on this disk. The log may end before it, even without an acknowledged entry: the engine
-    /// truncates it before it installs a snapshot that conflicts with it.
+    /// Returns the highest entry that was ever stored on this disk. The log may now end earlier, and may even
+    /// lack an acknowledged entry, because the engine truncates it before installing a conflicting snapshot.
     pub(crate) fn reached(&self) -> io::Result<Option<LogId>> {
         self.shared.tables.reached()
     }
@@ -108,7 +112,7 @@ impl LogStore {
         self.shared.tail().last
     }
 
-    /// No entry after this one is a write.
+    /// Returns the last entry that counts as a write.
     pub(crate) fn last_write(&self) -> Option<LogId> {
         self.shared.tail().last_write
     }
@@ -124,12 +128,15 @@ impl LogStore {
         }
     }
 
-    /// The fingerprints of the last entries up to an index, the last one first. Empty if the log was truncated meanwhile.
+    /// Returns the fingerprints of the last entries up to index `end`, newest first. The result is empty if
+    /// the log was truncated while they were being read.
     pub(crate) async fn sample(&mut self, end: u64) -> io::Result<Vec<Fingerprint>> {
         let truncations = self.shared.tail().truncations;
         let end = end.min(self.last().map_or(0, |last| last.index()));
+
         let (mut sample, mut bytes) = (Vec::new(), 0);
-        // Each founder writes entry 0 itself, with its own spelling of the addresses.
+
+        // Skip entry 0, which each initial member writes itself, possibly spelling the addresses differently.
         for index in (1..=end).rev().take(SAMPLED) {
             let Some(entry) = self.try_get_log_entries(index..=index).await?.pop() else { break };
             let (entry, size) = fingerprint(&entry);
@@ -139,6 +146,7 @@ impl LogStore {
                 break;
             }
         }
+
         Ok(if self.shared.tail().truncations == truncations { sample } else { Vec::new() })
     }
 
@@ -154,13 +162,13 @@ impl LogStore {
         self.jobs.send(job).await.map_err(|_| io::Error::other("the thread of the log has ended"))
     }
 
-    /// Waits until something is done after all that was submitted before.
+    /// Runs `work` after all previously submitted jobs, and waits for its result.
     async fn perform(
         &self,
         work: impl FnOnce(&LogTables) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let (done, result) = oneshot::channel();
-        // Nobody may wait for the result any more.
+        // The caller may have stopped waiting for the result.
         self.submit(Job::Other(Box::new(move |tables| drop(done.send(work(tables)))))).await?;
         result.await.map_err(|_| io::Error::other("the thread of the log has ended"))?
     }
@@ -197,10 +205,11 @@ impl Shared {
         self.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does jobs in order. Appends that follow each other are written together.
+    /// Runs jobs in order, writing consecutive appends in one transaction.
     fn perform(&self, jobs: Vec<Job>) {
         let (mut entries, mut waiting) = (Vec::new(), Vec::new());
         let mut bytes = 0;
+
         for job in jobs {
             match job {
                 Job::Append { number, entries: mut more, flushed } => {
@@ -219,6 +228,7 @@ impl Shared {
                 }
             }
         }
+
         self.flush(&mut entries, &mut waiting);
     }
 
@@ -226,9 +236,11 @@ impl Shared {
         if waiting.is_empty() {
             return;
         }
+
         let committed = self.tail().unsaved_commit.take();
         let written = self.tables.append(entries, committed);
         entries.clear();
+
         for (number, flushed) in waiting.drain(..) {
             if written.is_ok() {
                 self.tail().synced(number);
@@ -250,8 +262,8 @@ impl RaftLogReader<Types> for LogStore {
         Ok(entries)
     }
 
-    /// Reads a part after the other. The state machine applies each part by itself, as there is a pause between them: so
-    /// memory is bounded however much there is to apply.
+    /// Streams the entries in batches, yielding between them. The state machine therefore applies each batch
+    /// separately, which bounds memory use no matter how much there is to apply.
     async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = Result<Entry, io::Error>> + Send
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
@@ -309,8 +321,8 @@ impl RaftLogStorage<Types> for LogStore {
         self.perform(move |tables| tables.save_vote(&vote)).await
     }
 
-    /// Leaves it to the next append: a job of its own would keep the appends around it from sharing a sync. If it is lost, a
-    /// restarted node learns it from the leader.
+    /// Defers the write to the next append, because a separate job would keep the surrounding appends from
+    /// sharing a sync. If the value is lost in a crash, the node relearns it from the leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.tail().unsaved_commit = committed;
         Ok(())
@@ -318,7 +330,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let committed = self.shared.tables.committed()?;
-        // It may be on disk although entries that were appended later are not, as after a loss of power.
+        // After a power loss, the saved commit index may be ahead of the entries that reached the disk.
         Ok(committed.min(self.shared.tail().last))
     }
 
@@ -336,6 +348,7 @@ impl RaftLogStorage<Types> for LogStore {
                 self.knowledge.send_modify(|known| known.logged.push((entry.log_id.index(), assignment.id)));
             }
         });
+
         let (number, entries) = {
             let mut tail = self.shared.tail();
             let appended = tail.append(entries);

@@ -1,4 +1,4 @@
-//! The log on disk.
+//! The tables in the log database.
 
 use std::io;
 use std::ops::Range;
@@ -20,29 +20,31 @@ pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta
 
 const NODE: &str = "node";
 const IDENTITY: &str = "identity";
-/// Release 0.1.2 ignores it.
+/// The key for the roster of the other nodes' directories. Release 0.1.2 ignores it.
 const DISKS: &str = "disks";
-/// The entry of a [`Flaw`]. Release 0.1.4 takes each flaw for an old copy, and earlier ones ignore it.
+/// The key for the entry that a [`Flaw`] refers to. Release 0.1.4 treats every flaw as an old copy, and
+/// earlier releases ignore this key.
 const LOST: &str = "lost";
-/// The kind of the flaw; an old copy if it is absent.
+/// The key for the kind of flaw. If it is absent, the flaw is an old copy.
 const FLAW: &str = "flaw";
 const DIVERGED: &[u8] = b"diverged";
 const HALF_RECOVERED: &[u8] = b"half recovered";
-/// The greatest entry that was ever removed from the end of the log. Releases up to 0.1.3 ignore it.
+/// The key for the highest entry that was ever truncated from the log. Releases up to 0.1.3 ignore it.
 const TRUNCATED: &str = "truncated";
-/// The longest election timeout on which a leader may rely, in milliseconds. Releases up to 0.1.6 ignore it.
+/// The key for the longest election timeout that a leader may rely on, in milliseconds. Releases up to 0.1.6
+/// ignore it.
 const ELECTION_TIMEOUT: &str = "election timeout";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
 
-/// The tables of the log. Every method waits for the disk.
+/// The log's tables. All methods block on disk I/O.
 #[derive(Debug)]
 pub(crate) struct LogTables {
     database: Database,
-    /// Whether what has to be on disk is waited for.
+    /// Whether durable writes are actually synced. This is false only when a test injects a defect.
     synced: bool,
-    /// The cause of the first failed write. Afterwards, redb only says that there was one.
+    /// The cause of the first failed write. On later writes, redb reports only that an earlier one failed.
     failure: OnceLock<String>,
 }
 
@@ -55,7 +57,7 @@ impl LogTables {
         bounds(&self.database)
     }
 
-    /// The cluster ids that entries assign, with their indices. Reads the whole log.
+    /// Returns the cluster id assignments in the log, with their indices. Scans the whole log.
     pub(crate) fn assignments(&self) -> io::Result<Vec<(u64, ClusterId)>> {
         let mut found = Vec::new();
         find(&self.database, |entry| {
@@ -65,12 +67,13 @@ impl LogTables {
         Ok(found)
     }
 
-    /// Appends entries and waits until they are on disk. Notes what is `committed` in the same transaction.
+    /// Appends entries and waits until they are on disk. Saves `committed` in the same transaction.
     pub(crate) fn append(&self, entries: &[(u64, Vec<u8>)], committed: Option<LogId>) -> io::Result<()> {
         self.write(true, |transaction| {
             if let Some(committed) = committed {
                 put(transaction, COMMITTED, &proto::LogId::from(&committed).encode_to_vec())?;
             }
+
             let mut log = transaction.open_table(LOG).map_err(io::Error::other)?;
             for (index, entry) in entries {
                 log.insert(index, entry.as_slice()).map_err(io::Error::other)?;
@@ -79,15 +82,17 @@ impl LogTables {
         })
     }
 
-    /// The entries with these indices, or the first ones of so many bytes.
+    /// Reads the entries in `range`, up to `limit` bytes. The first entry is always included.
     pub(crate) fn entries(&self, range: Range<u64>, limit: usize) -> io::Result<Vec<Entry>> {
         let (mut entries, mut fits) = (Vec::new(), part(limit));
         if range.is_empty() {
             return Ok(entries);
         }
+
         let read = self.database.begin_read().map_err(io::Error::other)?;
         let log = read.open_table(LOG).map_err(io::Error::other)?;
         let rows = log.range(range).map_err(io::Error::other)?;
+
         for row in rows {
             let (_, entry) = row.map_err(io::Error::other)?;
             if !fits(entry.value().len()) {
@@ -98,25 +103,28 @@ impl LogTables {
         Ok(entries)
     }
 
-    /// The greatest entry that the log has, or had before a truncation.
+    /// Returns the highest entry that the log contains, or contained before a truncation.
     pub(crate) fn reached(&self) -> io::Result<Option<LogId>> {
         let truncated = message::<proto::LogId>(&self.database, TRUNCATED)?.map(Into::into);
         Ok(self.bounds()?.0.max(truncated))
     }
 
-    /// Removes the entries from this index on, and notes how far the log had [reached](Self::reached).
+    /// Removes the entries from index `first` onwards, and records how far the log had
+    /// [reached](Self::reached).
     pub(crate) fn truncate(&self, first: u64) -> io::Result<()> {
         let reached = self.reached()?;
         self.write(true, |transaction| {
             if let Some(reached) = reached {
                 put(transaction, TRUNCATED, &proto::LogId::from(&reached).encode_to_vec())?;
             }
+
             let mut log = transaction.open_table(LOG).map_err(io::Error::other)?;
             log.retain_in(first.., |_, _| false).map_err(io::Error::other)
         })
     }
 
-    /// Removes the entries up to one. It need not be on disk at once: they may come back after a crash.
+    /// Removes the entries up to and including `upto`. This is not synced, because it is harmless if they
+    /// reappear after a crash.
     pub(crate) fn purge(&self, upto: LogId) -> io::Result<()> {
         self.write(false, |transaction| {
             let mut log = transaction.open_table(LOG).map_err(io::Error::other)?;
@@ -171,14 +179,16 @@ impl LogTables {
         })
     }
 
-    /// Empties the log, so that it goes on after `first`, and forgets all about the old cluster.
+    /// Empties the log so that it continues after `first`, and discards all metadata from the old cluster.
     pub(crate) fn begin_cluster(&self, first: LogId, vote: &Vote) -> io::Result<()> {
         self.write(true, |transaction| {
             transaction.delete_table(LOG).map_err(io::Error::other)?;
             transaction.open_table(LOG).map_err(io::Error::other)?;
+
             put(transaction, PURGED, &proto::LogId::from(&first).encode_to_vec())?;
             put(transaction, VOTE, &proto::Ballot::from(vote).encode_to_vec())?;
             put(transaction, DISKS, &proto::Disks::default().encode_to_vec())?;
+
             let mut meta = transaction.open_table(META).map_err(io::Error::other)?;
             [COMMITTED, TRUNCATED, LOST, FLAW, ELECTION_TIMEOUT]
                 .into_iter()
@@ -208,17 +218,18 @@ impl LogTables {
         if !(durable && self.synced) {
             transaction.set_durability(Durability::None).map_err(io::Error::other)?;
         }
+
         work(&transaction)?;
         transaction.commit().map_err(io::Error::other)
     }
 }
 
-/// Whose log it is, and how far it has come.
+/// A log's owner and progress.
 pub(crate) struct Summary {
     pub(crate) node: Option<u32>,
-    /// The number that the log shares with the state of its node.
+    /// The random number that pairs the log with its node's state.
     pub(crate) identity: Option<u64>,
-    /// Whether the node has voted, or has got an entry.
+    /// Whether the node has ever voted or stored an entry.
     pub(crate) is_used: bool,
     pub(crate) purged: Option<LogId>,
 }
@@ -227,6 +238,7 @@ pub(crate) fn summary(database: &Database) -> io::Result<Summary> {
     let node = meta(database, NODE)?.map(|bytes| bytes[..].try_into().map(u32::from_be_bytes));
     let identity = meta(database, IDENTITY)?.map(|bytes| bytes[..].try_into().map(u64::from_be_bytes));
     let purged = message::<proto::LogId>(database, PURGED)?.map(Into::into);
+
     Ok(Summary {
         node: node.transpose().map_err(io::Error::other)?,
         identity: identity.transpose().map_err(io::Error::other)?,
@@ -237,9 +249,10 @@ pub(crate) fn summary(database: &Database) -> io::Result<Summary> {
     })
 }
 
-/// The last entry, and up to where the entries were purged.
+/// Returns the ids of the last entry and of the last purged entry.
 pub(crate) fn bounds(database: &Database) -> io::Result<(Option<LogId>, Option<LogId>)> {
     let purged: Option<LogId> = message::<proto::LogId>(database, PURGED)?.map(Into::into);
+
     let read = database.begin_read().map_err(io::Error::other)?;
     let log = read.open_table(LOG).map_err(io::Error::other)?;
     let last = match log.last().map_err(io::Error::other)? {
@@ -258,14 +271,14 @@ pub(crate) fn flaw(database: &Database) -> io::Result<Option<Flaw>> {
     }))
 }
 
-/// Makes the tables if they are not there, and notes whose they are.
+/// Creates any missing tables, and records the node's id and identity.
 pub(crate) fn create(transaction: &WriteTransaction, node: u32, identity: u64) -> io::Result<()> {
     transaction.open_table(LOG).map_err(io::Error::other)?;
     put(transaction, NODE, &node.to_be_bytes())?;
     put(transaction, IDENTITY, &identity.to_be_bytes())
 }
 
-/// Notes whose log it is, if it was created for another node.
+/// Records `node` as the log's owner, if the log was created for another node.
 pub(crate) fn claim(database: &Database, node: u32) -> io::Result<()> {
     if summary(database)?.node == Some(node) {
         return Ok(());
@@ -275,7 +288,7 @@ pub(crate) fn claim(database: &Database, node: u32) -> io::Result<()> {
     transaction.commit().map_err(io::Error::other)
 }
 
-/// Reads the entries in order, until `select` returns something.
+/// Scans the entries in order until `select` returns `Some`.
 pub(crate) fn find<T>(
     database: &Database,
     mut select: impl FnMut(&Entry) -> Option<T>,

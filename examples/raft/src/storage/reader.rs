@@ -1,4 +1,4 @@
-//! The applied state, for those who read it.
+//! Read access to the applied state.
 
 use std::io;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use tokio::sync::{broadcast, watch};
 use crate::storage::apply::{Change, split};
 use crate::storage::state_tables::{self, APPLICATION, COUNTERS, STORE};
 
-/// Updates that a watcher may be behind.
+/// The maximum number of updates by which a watcher may fall behind.
 const FEED: usize = 1024;
 
-/// What happened to the state.
+/// An update to the state.
 #[derive(Clone, Debug)]
 pub(crate) enum Updated {
-    /// The changes of some entries, in order.
+    /// The changes made by one or more entries, in order.
     Changes(Arc<[Change]>),
-    /// It was replaced by a snapshot: nobody knows the changes.
+    /// A snapshot replaced the state, so the individual changes are unknown.
     Replaced,
 }
 
-/// Tells who wants to know what is applied.
+/// Publishes the applied index and state updates to subscribers.
 #[derive(Clone, Debug)]
 pub(crate) struct Feed {
     applied: watch::Sender<u64>,
@@ -36,14 +36,14 @@ impl Feed {
 
     pub(crate) fn publish(&self, applied: u64, updated: Option<Updated>) {
         if let Some(updated) = updated {
-            // Nobody may be watching.
+            // Sending fails if there are no watchers, which is fine.
             let _ = self.updates.send(updated);
         }
         self.applied.send_replace(applied);
     }
 }
 
-/// Reads the state up to what is applied.
+/// Reads the applied state.
 #[derive(Clone, Debug)]
 pub(crate) struct StateReader {
     database: Arc<Database>,
@@ -55,9 +55,9 @@ impl StateReader {
         Self { database, feed }
     }
 
-    /// The value of a key and the revision at which it was set.
+    /// Returns the revision at which a key was last set, and its value.
     ///
-    /// Reads from the disk what is not in memory, in place: a page or two.
+    /// On a cache miss, this blocks the current thread while it reads a page or two from disk.
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<(u64, Bytes)>> {
         let read = self.database.begin_read().map_err(io::Error::other)?;
         let table = read.open_table(STORE).map_err(io::Error::other)?;
@@ -65,12 +65,12 @@ impl StateReader {
         row.map(|row| split(row.value())).transpose()
     }
 
-    /// A value of the application's.
+    /// Returns a value from the application's state.
     pub(crate) fn application(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         state_tables::row(&self.database, APPLICATION, key)
     }
 
-    /// The revision of the store.
+    /// Returns the store's current revision.
     pub(crate) fn revision(&self) -> io::Result<u64> {
         let read = self.database.begin_read().map_err(io::Error::other)?;
         let table = read.open_table(COUNTERS).map_err(io::Error::other)?;
@@ -79,19 +79,20 @@ impl StateReader {
         bytes.map(u64::from_be_bytes).map_err(io::Error::other)
     }
 
-    /// Waits until the entry with this index is applied. False if that will not happen any more.
+    /// Waits until the entry at `index` is applied. Returns false if it never will be.
     pub(crate) async fn wait_applied(&self, index: u64) -> bool {
         self.feed.applied.subscribe().wait_for(|applied| *applied >= index).await.is_ok()
     }
 
-    /// The index up to which is applied.
+    /// Returns the index of the last applied entry.
     pub(crate) fn applied(&self) -> u64 {
         *self.feed.applied.borrow()
     }
 
-    /// The changes from now on, and the revision after which they begin.
+    /// Subscribes to future changes, and returns the revision after which they begin.
     pub(crate) fn watch(&self) -> io::Result<(u64, broadcast::Receiver<Updated>)> {
-        // In this order, a change may be both in the revision and in the updates, and none is missing.
+        // Subscribe before reading the revision, so that no change is missed. A change may then appear in
+        // both.
         let updates = self.feed.updates.subscribe();
         Ok((self.revision()?, updates))
     }

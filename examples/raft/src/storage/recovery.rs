@@ -1,4 +1,4 @@
-//! Turns the data of one stopped node into a new cluster, like `--force-new-cluster` of etcd.
+//! Turns a stopped node's data into a new cluster, like etcd's `--force-new-cluster`.
 //!
 //! The log and the state are separate files, so this takes several transactions. The first one marks the log, which keeps the node
 //! from starting, and the last one removes the mark. After a crash in between, all steps can be repeated.
@@ -18,28 +18,29 @@ use crate::storage::worker::Worker;
 use crate::storage::{Application, Flaw, StateMachine, Storage};
 use crate::types::{Id, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id, term_of};
 
-/// Bytes of entries that are applied in one transaction, unless a single one has more.
+/// The maximum number of bytes of entries applied in one transaction. A single larger entry gets a
+/// transaction to itself.
 const APPLIED_AT_ONCE: usize = 1 << 20;
 
-/// The cluster that [`Storage::recover`] has made.
+/// The cluster that [`Storage::recover`] created.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Recovered {
-    /// The new id of the cluster.
+    /// The new cluster id.
     pub cluster_id: ClusterId,
-    /// Its only member, which keeps its id.
+    /// The cluster's only member, which keeps its node id.
     pub node: Id,
-    /// The address of that member.
+    /// The member's address.
     pub address: String,
-    /// The index of the last entry of the old cluster that the data contains.
+    /// The index of the last entry that was recovered from the old cluster.
     pub last_index: u64,
-    /// The term of that entry.
+    /// The term of the last recovered entry.
     pub last_term: u64,
     program: &'static str,
 }
 
 impl Recovered {
-    /// Tells the operator of this directory how to go on.
+    /// Returns instructions for what the operator should do next with this directory.
     pub fn next_steps(&self, directory: &Path) -> String {
         let Self { cluster_id, node, address, last_index, last_term, program } = self;
         format!(
@@ -62,23 +63,26 @@ impl Storage {
     ///
     /// # Errors
     ///
-    /// The same; or one of the files is missing.
+    /// Fails in the same cases as `in_directory`, or if either file is missing.
     pub fn in_existing_directory(directory: impl AsRef<Path>) -> io::Result<Self> {
         check_files_exist(directory.as_ref())?;
         Self::in_directory(directory)
     }
 
-    /// Makes a new cluster of this storage, for when the majority of the old one is lost. The cluster gets a new id, so it refuses
-    /// the old nodes. Its only member is the node of this storage, at `address`.
+    /// Turns this storage into a new cluster, for use when the old cluster has lost its majority. The new
+    /// cluster gets a new id, so it rejects the old nodes. Its only member is this storage's node, at
+    /// `address`.
     ///
-    /// All entries of the log take effect, because the node cannot know which of the last ones were acknowledged. Writes that
-    /// this node never got are lost, so [inspect](Self::inspect) all directories first, recover the newest, and keep the others.
-    /// The call blocks until all is on disk.
+    /// Every entry in the log takes effect, because the node cannot know which of the last ones were
+    /// acknowledged. Writes that this node never received are lost, so [inspect](Self::inspect) all
+    /// directories first, recover the newest, and keep the others. This method blocks until everything is on
+    /// disk.
     ///
     /// # Errors
     ///
-    /// The storage has no data, or [`Node::start`](crate::Node::start) would refuse its files; then nothing is changed. Or the
-    /// disk fails; then no node starts on the storage until another call has succeeded.
+    /// Fails without changing anything if the storage has no data, or if [`Node::start`](crate::Node::start)
+    /// would reject its files. If the disk fails partway through, no node can start on the storage until a
+    /// later recovery succeeds.
     pub fn recover(self, address: impl Into<String>, application: impl Application) -> io::Result<Recovered> {
         self.recover_with(address.into(), Arc::new(application))
     }
@@ -99,7 +103,8 @@ impl Storage {
             state.apply_entries(entries)?;
         }
 
-        // One more entry, in a term of its own, changes the members. No log has it, so new members start with a snapshot.
+        // Change the membership with one more entry, in a new term. That entry is not in any log, so new
+        // members start from a snapshot.
         let last = state.meta().last_log_id;
         let last_term = last.map_or(0, term_of);
         let term = log.vote()?.map_or(0, |vote| vote.leader_id.term).max(last_term) + 1;
@@ -110,15 +115,18 @@ impl Storage {
             last_log_id: Some(first),
             last_membership: StoredMembership::new(Some(first), members),
         };
+
         let cluster_id = ClusterId::random();
         state.begin_cluster(cluster_id, &meta)?;
         log.begin_cluster(first, &Vote::new_committed(term, node))?;
+
         let (last_index, program) = (last.index().unwrap_or(0), program.unwrap_or(RAFT));
         Ok(Recovered { cluster_id, node, address, last_index, last_term, program })
     }
 }
 
-/// The first steps of a recovery, as the end of a sentence. Every message that advises one uses these words.
+/// Describes the first steps of a recovery, worded to complete a sentence. Every message that recommends a
+/// recovery uses this text.
 pub(crate) fn recovery_advice(program: &str) -> String {
     format!(
         "stop all nodes, and run `{program} recover --dry-run --data <directory>` on each to find the newest directory. Run \
@@ -137,7 +145,7 @@ pub(super) fn check_files_exist(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails if the log has dropped entries that the state has not applied.
+/// Fails if the log has purged entries that the state has not applied.
 pub(super) fn check_same_copy(applied: Option<LogId>, purged: Option<LogId>) -> io::Result<()> {
     if applied < purged {
         return Err(io::Error::other(format!(

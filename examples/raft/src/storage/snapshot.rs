@@ -1,4 +1,4 @@
-//! Snapshots: views of the state that are read while they are sent, and stages on which they are received.
+//! Sends snapshots from a read-only view of the state, and receives them into staging tables.
 
 use std::fmt;
 use std::io;
@@ -16,30 +16,31 @@ use crate::storage::state_tables::{self, Rows, TABLES};
 use crate::storage::worker::Worker;
 use crate::types::SnapshotMeta;
 
-/// The prefix of tables that are to be deleted.
+/// The name prefix for tables that are waiting to be deleted.
 const ASIDE: &str = "aside_";
-/// About how many bytes of rows one job deletes.
+/// The approximate number of bytes that one job deletes.
 const DELETED_AT_ONCE: usize = 1 << 20;
-/// Every 64th chunk is synced, so that little is left to sync before the last one is answered.
+/// The extra bytes charged for each deleted row, because even small rows take time to delete.
+/// Every 64th chunk is synced, so that little remains to be synced before replying to the last one.
 const SYNCED_EVERY: u64 = 64;
 
-/// The data of a snapshot, on its way out or in.
+/// The data of an outgoing or incoming snapshot.
 #[derive(Clone, Debug)]
 pub(crate) enum SnapshotData {
-    /// The state of this node at some time.
+    /// A point-in-time view of the local state.
     View(Arc<View>),
-    /// What was received from another one, and is on the stage: the number of the transfer.
+    /// A snapshot from another node that is in the staging tables, identified by its transfer number.
     Staged(u64),
 }
 
-/// The state as it was when the view was made.
+/// A read-only view of the state at the time that the view was created.
 pub(crate) struct View {
     transaction: ReadTransaction,
     meta: SnapshotMeta,
     worker: Worker,
 }
 
-/// How far a view was read.
+/// A cursor into a [`View`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Position {
     table: usize,
@@ -57,7 +58,8 @@ impl View {
         &self.meta
     }
 
-    /// The next rows, of about this many bytes, and where to go on; `None` when these are the last.
+    /// Reads about `bytes` bytes of rows from `position`. Returns them with the next position, which is
+    /// `None` after the last row.
     pub(crate) async fn chunk(
         self: &Arc<Self>,
         position: Position,
@@ -69,16 +71,19 @@ impl View {
 
     fn read(&self, mut position: Position, limit: usize) -> io::Result<(Vec<Record>, Option<Position>)> {
         let (mut records, mut bytes) = (Vec::new(), 0);
+
         while let Some((table, _)) = TABLES.get(position.table) {
             let rows = self.transaction.open_table(*table).map_err(io::Error::other)?;
             let after = position.key.as_deref().map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
             let range = rows.range::<&[u8]>((after, std::ops::Bound::Unbounded)).map_err(io::Error::other)?;
+
             for row in range {
                 let (key, value) = row.map_err(io::Error::other)?;
                 let (key, value) = (key.value(), value.value());
                 if bytes + key.len() + value.len() > limit && !records.is_empty() {
                     return Ok((records, Some(position)));
                 }
+
                 bytes += key.len() + value.len();
                 let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
                 position.key = Some(key.clone());
@@ -86,6 +91,7 @@ impl View {
             }
             position = Position { table: position.table + 1, key: None };
         }
+
         Ok((records, None))
     }
 }
@@ -96,30 +102,32 @@ impl fmt::Debug for View {
     }
 }
 
-/// Where the chunks of a snapshot are put until all are there. The chunks of one transfer come one after the other; the
-/// first one of another transfer takes their place, unless they are complete and wait to be installed. Everything is decided
-/// by the jobs of the worker, which run one after the other: chunks of two transfers do not mix.
+/// Holds the chunks of an incoming snapshot until all of them have arrived.
+///
+/// A transfer's chunks arrive in order. The first chunk of a new transfer replaces them, unless they are
+/// complete and waiting to be installed. The worker processes chunks one at a time, so two transfers never
+/// mix.
 #[derive(Clone, Debug)]
 pub(crate) struct Stage {
     database: Arc<Database>,
     worker: Worker,
     staged: Arc<Mutex<Staged>>,
-    /// Tables were put aside.
+    /// Notified when tables are set aside for deletion.
     aside: Arc<Notify>,
 }
 
-/// What is on the stage.
+/// The contents of the staging tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Staged {
     #[default]
     Nothing,
-    /// The chunks of a transfer before this one.
+    /// A transfer's chunks up to, but not including, `next`.
     Part { transfer: u64, next: u64 },
     /// All chunks of a transfer.
     Whole { transfer: u64 },
 }
 
-/// Keeps a whole snapshot on the stage until the engine has installed it or does not want it.
+/// A guard that keeps a complete snapshot staged until the engine has installed or rejected it.
 #[derive(Debug)]
 pub(crate) struct Kept {
     stage: Stage,
@@ -144,8 +152,8 @@ impl Stage {
         self.staged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts a chunk on the stage; the first one clears it before. One that is there already is left as it is. False if it is
-    /// not the one that comes next.
+    /// Stages a chunk, first clearing the stage if the chunk starts a new transfer. A duplicate of the
+    /// previous chunk is ignored. Returns false if the chunk is out of order.
     pub(crate) async fn put(&self, transfer: u64, sequence: u64, records: Vec<Record>) -> io::Result<bool> {
         let this = self.clone();
         let put = move || {
@@ -162,11 +170,13 @@ impl Stage {
                 Staged::Nothing | Staged::Part { .. } if sequence > 0 => return Ok(false),
                 Staged::Nothing | Staged::Part { .. } => {}
             }
+
             *this.staged() = Staged::Nothing;
             if sequence == 0 {
                 clear(&this.database)?;
                 this.aside.notify_one();
             }
+
             put(&this.database, &records, (sequence + 1).is_multiple_of(SYNCED_EVERY))?;
             *this.staged() = Staged::Part { transfer, next: sequence + 1 };
             Ok(true)
@@ -174,7 +184,8 @@ impl Stage {
         self.worker.run(put).await
     }
 
-    /// Keeps a snapshot whose chunks are all there. `None` if they are not, any more.
+    /// Marks a transfer as complete, so that it cannot be replaced. Returns `None` if its chunks are no
+    /// longer staged.
     pub(crate) fn keep(&self, transfer: u64) -> Option<Kept> {
         let mut staged = self.staged();
         match *staged {
@@ -186,20 +197,22 @@ impl Stage {
         }
     }
 
-    /// Puts what is on the stage in place of the state, on disk when this returns. To be called by a job of the worker.
+    /// Replaces the state with the staged snapshot, which is on disk when this returns. Must be called from a
+    /// worker job.
     pub(crate) fn install(&self, transfer: u64, meta: &SnapshotMeta) -> io::Result<()> {
         let staged = *self.staged();
         if staged != (Staged::Whole { transfer }) {
             return Err(io::Error::other("the snapshot is not there any more"));
         }
+
         install(&self.database, meta)?;
         *self.staged() = Staged::Nothing;
         self.aside.notify_one();
         Ok(())
     }
 
-    /// Deletes the tables that are put aside, also those from before a restart, until it is dropped. Other jobs of the worker
-    /// take place in between.
+    /// Deletes the tables that have been set aside, including any from before a restart, until the future is
+    /// dropped. It works in small batches, so that other worker jobs can run in between.
     pub(crate) async fn delete_aside(self) {
         loop {
             let database = self.database.clone();
@@ -221,8 +234,8 @@ fn clear(database: &Database) -> io::Result<()> {
     })
 }
 
-/// Takes a table away at once, if it is there. To delete it, all of it has to be read: the sender of a snapshot does not wait
-/// for that.
+/// Renames a table, if it exists, so that it can be deleted later. Deleting it now would read all of its rows
+/// while the snapshot's sender waits.
 fn put_aside(transaction: &WriteTransaction, table: Rows) -> io::Result<()> {
     let aside = format!("{ASIDE}{:016x}", rand::random::<u64>());
     match transaction.rename_table(table, TableDefinition::<&[u8], &[u8]>::new(&aside)) {
@@ -231,7 +244,8 @@ fn put_aside(transaction: &WriteTransaction, table: Rows) -> io::Result<()> {
     }
 }
 
-/// Deletes a part of what was put aside. False if there is nothing.
+/// Deletes a batch of rows from the tables that were set aside. Returns false if there is nothing left to
+/// delete.
 fn delete_some(database: &Database) -> io::Result<bool> {
     state_tables::write(database, false, |transaction| {
         let mut names =
@@ -239,13 +253,14 @@ fn delete_some(database: &Database) -> io::Result<bool> {
         let Some(name) = names.find(|name| name.starts_with(ASIDE)) else { return Ok(false) };
         let table = TableDefinition::<&[u8], &[u8]>::new(&name);
         let mut rows = transaction.open_table(table).map_err(io::Error::other)?;
+
         let mut bytes = 0;
         while bytes < DELETED_AT_ONCE
             && let Some((key, value)) = rows.pop_first().map_err(io::Error::other)?
         {
-            // Small rows take their time too.
             bytes += 256 + key.value().len() + value.value().len();
         }
+
         let is_empty = rows.is_empty().map_err(io::Error::other)?;
         drop(rows);
         if is_empty {
@@ -272,7 +287,7 @@ fn put(database: &Database, records: &[Record], durable: bool) -> io::Result<()>
 fn install(database: &Database, meta: &SnapshotMeta) -> io::Result<()> {
     state_tables::write(database, true, |transaction| {
         for (table, staged) in TABLES {
-            // A table without rows was not staged.
+            // Create the staging table if the snapshot had no rows for it.
             drop(transaction.open_table(staged).map_err(io::Error::other)?);
             put_aside(transaction, table)?;
             transaction.rename_table(staged, table).map_err(io::Error::other)?;
@@ -303,6 +318,7 @@ mod tests {
         state_tables::write(&database, true, |write| state_tables::create(write, 1, Origin::Format3))
             .unwrap();
         let stage = Stage::new(database.clone(), Worker::Inline(Arc::default()));
+
         assert!(!stage.put(7, 1, record("early")).await.unwrap(), "the first one is missing");
         for (transfer, sequence, key, taken) in [
             (7, 0, "a", true),
@@ -319,27 +335,31 @@ mod tests {
                 "{transfer}: {sequence}"
             );
         }
+
         let meta =
             SnapshotMeta { last_log_id: Some(log_id(1, 9)), last_membership: StoredMembership::default() };
         assert!(stage.keep(7).is_none());
         assert!(stage.install(8, &meta).is_err(), "nobody has said that it is whole");
+
         let kept = stage.keep(8).unwrap();
         assert!(!stage.put(9, 0, record("q")).await.unwrap(), "it is kept until it is installed");
         stage.install(8, &meta).unwrap();
         drop(kept);
+
         let read = database.begin_read().unwrap();
         let rows = read.open_table(STORE).unwrap();
         let keys: Vec<_> =
             rows.range::<&[u8]>(..).unwrap().map(|row| row.unwrap().0.value().to_vec()).collect();
         assert_eq!(keys, [b"x".to_vec(), b"y".to_vec()]);
         assert_eq!(state_tables::meta(&read).unwrap().last_log_id, meta.last_log_id);
+
         assert!(!stage.put(8, 2, record("late")).await.unwrap());
         assert!(stage.put(9, 0, record("q")).await.unwrap());
         drop(stage.keep(9).unwrap());
         assert!(stage.put(10, 0, record("r")).await.unwrap(), "nobody wanted the other one");
     }
 
-    /// To delete a large state takes longer than the sender of a snapshot waits.
+    /// Deleting a large state inline would exceed the snapshot sender's timeout.
     #[tokio::test(start_paused = true)]
     async fn the_old_state_is_deleted_after_the_new_one_is_in_place() {
         let database = Arc::new(Database::builder().create_with_backend(InMemoryBackend::new()).unwrap());
@@ -348,6 +368,7 @@ mod tests {
         let stage = Stage::new(database.clone(), Worker::Inline(Arc::default()));
         let meta =
             SnapshotMeta { last_log_id: Some(log_id(1, 9)), last_membership: StoredMembership::default() };
+
         for (transfer, key) in [(1, "old"), (2, "new")] {
             for sequence in 0..2 {
                 let records = (0..1_000).map(|number| Record {
@@ -360,6 +381,8 @@ mod tests {
             let _kept = stage.keep(transfer).unwrap();
             stage.install(transfer, &meta).unwrap();
         }
+
+        // Counts the rows in the store, and the rows that are waiting to be deleted.
         let rows = || {
             let read = database.begin_read().unwrap();
             let tables = read.list_tables().unwrap();
@@ -368,11 +391,13 @@ mod tests {
             (read.open_table(STORE).unwrap().len().unwrap(), aside)
         };
         assert_eq!(rows(), (2_000, 2_000), "no row is deleted before the sender has its answer");
+
         while rows().1 == 2_000 {
             assert!(delete_some(&database).unwrap());
         }
         assert!(rows().1 > 0, "one part after the other");
-        // The node is restarted before all are gone.
+
+        // Simulate a restart before all rows have been deleted.
         let restarted = Stage::new(database.clone(), Worker::Inline(Arc::default()));
         timeout(Duration::from_secs(1), restarted.delete_aside()).await.unwrap_err();
         assert_eq!(rows(), (2_000, 0));

@@ -1,4 +1,4 @@
-//! The replicated state machine, as the engine uses it.
+//! Implements openraft's state machine traits.
 
 use std::fmt;
 use std::io;
@@ -21,12 +21,12 @@ use crate::storage::state_tables::{self, Origin, StateTables};
 use crate::storage::worker::Worker;
 use crate::types::{Applied, Entry, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 
-/// Entries that are applied in one transaction.
+/// The maximum number of entries applied in one transaction.
 const APPLIED_AT_ONCE: usize = 256;
-/// Entries that are applied before the state is synced.
+/// The number of entries applied between syncs of the state.
 const SYNCED_EVERY: u64 = 1024;
 
-/// The state of a node.
+/// A node's replicated state machine.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     database: Arc<Database>,
@@ -37,7 +37,7 @@ pub(crate) struct StateMachine {
     origin: Origin,
     knowledge: SharedKnowledge,
     application: Arc<dyn Application>,
-    /// What the state is of; changed by the jobs of the worker alone.
+    /// The last applied entry and membership. Only the worker's jobs modify this.
     meta: Arc<Mutex<SnapshotMeta>>,
 }
 
@@ -53,10 +53,12 @@ impl StateMachine {
         let feed = Feed::new(meta.last_log_id.map_or(0, |id| id.index()));
         let origin = state_tables::origin(&read)?;
         drop(read);
+
         let (database, meta) = (Arc::new(database), Arc::new(Mutex::new(meta)));
         let stage = Stage::new(database.clone(), worker.clone());
         let knowledge = SharedKnowledge::new(Knowledge::new());
         let this = Self { database, worker, monitor, stage, feed, origin, knowledge, application, meta };
+
         this.read_cluster_id()?;
         Ok(this)
     }
@@ -71,7 +73,7 @@ impl StateMachine {
         self.knowledge.clone()
     }
 
-    /// Whether the data began with a release that has cluster ids.
+    /// Returns whether the data was created by a release that supports cluster ids.
     pub(crate) fn has_new_data(&self) -> bool {
         self.origin == Origin::Format3
     }
@@ -92,20 +94,24 @@ impl StateMachine {
         *self.meta.lock().unwrap_or_else(PoisonError::into_inner) = meta;
     }
 
-    /// Applies entries in one transaction, and gives what each of them did.
+    /// Applies entries in one transaction, and returns the result of each.
     pub(super) fn apply_entries(&self, entries: Vec<Entry>) -> io::Result<Vec<Applied>> {
         let Some(last) = entries.last().map(|entry| entry.log_id.index()) else { return Ok(Vec::new()) };
         let before = self.meta();
         let first = before.last_log_id.map_or(0, |id| id.index() + 1);
-        // A restarted node has to know its cluster before it hears from any leader.
+
+        // Sync a cluster id immediately, because a restarted node must know its cluster before any leader
+        // contacts it.
         let assigns = entries.iter().any(|entry| Assignment::of_entry(entry).is_some());
         let durable = assigns
             || first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY
             || !self.monitor.has_room_for_cache();
+
         let (applied, changes, meta) = state_tables::write(&self.database, durable, |transaction| {
             let mut tables = StateTables::open(transaction, self.origin)?;
             let (mut applied, mut changes, mut meta) =
                 (Vec::with_capacity(entries.len()), Vec::new(), before);
+
             for Entry { log_id, payload } in entries {
                 let mut membership = None;
                 applied.push(match payload {
@@ -129,20 +135,24 @@ impl StateMachine {
                 });
                 meta = state_tables::after(meta, log_id, membership);
             }
+
             drop(tables);
             state_tables::put_meta(transaction, &meta)?;
             Ok((applied, changes, meta))
         })?;
+
         self.set_meta(meta);
         if assigns {
             self.read_cluster_id()?;
         }
+
         let changes = (!changes.is_empty()).then(|| Updated::Changes(changes.into()));
         self.feed.publish(last, changes);
         Ok(applied)
     }
 
-    /// Makes this the state of a new cluster, and closes it. All that was applied is then on disk.
+    /// Reassigns the state to a new cluster and closes it. Everything applied so far is on disk when this
+    /// returns.
     pub(super) fn begin_cluster(self, id: ClusterId, meta: &SnapshotMeta) -> io::Result<()> {
         state_tables::write(&self.database, true, |transaction| {
             let mut tables = StateTables::open(transaction, self.origin)?;
@@ -177,6 +187,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 chunk.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
             let this = self.clone();
             let applied = self.worker.run(move || this.apply_entries(entries)).await?;
+
             for (applied, responder) in applied.into_iter().zip(responders) {
                 if let Some(responder) = responder {
                     responder.send(applied);
@@ -194,12 +205,14 @@ impl RaftStateMachine<Types> for StateMachine {
         let SnapshotData::Staged(transfer) = data else {
             return Err(io::Error::other("a view of the own state needs not be installed"));
         };
+
         let (this, meta) = (self.clone(), meta.clone());
         let install = move || {
             this.stage.install(transfer, &meta)?;
             let applied = meta.last_log_id.map_or(0, |id| id.index());
             this.set_meta(meta);
             this.read_cluster_id()?;
+
             this.feed.publish(applied, Some(Updated::Replaced));
             tracing::info!("caught up to entry {applied} with a snapshot of the leader");
             Ok(())
@@ -207,7 +220,8 @@ impl RaftStateMachine<Types> for StateMachine {
         self.worker.run(install).await
     }
 
-    /// Syncs the state first. The engine asks for this after it has replayed the log, and may then purge the replayed entries.
+    /// Syncs the state and returns it as a snapshot. The engine calls this after replaying the log, and may
+    /// then purge the replayed entries.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         if self.meta().last_log_id.is_none() {
             return Ok(None);
@@ -219,7 +233,7 @@ impl RaftStateMachine<Types> for StateMachine {
 impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = SnapshotData;
 
-    /// Syncs the state. Entries up to it may then leave the log.
+    /// Syncs the state, so that the entries it has applied can be purged from the log.
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let this = self.clone();
         let view = self.worker.run(move || {

@@ -1,4 +1,4 @@
-//! The tables of the state.
+//! The tables in the state database.
 
 use std::io;
 
@@ -12,21 +12,24 @@ use redb::{
 use crate::proto;
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
-/// All tables have bytes as keys and values, so that a snapshot can carry them without knowing what is in them.
+/// A table with byte keys and values. Every replicated table has this type, so that snapshots can copy rows
+/// without interpreting them.
 pub(crate) type Rows = TableDefinition<'static, &'static [u8], &'static [u8]>;
 pub(crate) type RowsOf<'t> = Table<'t, &'static [u8], &'static [u8]>;
 
-/// Values, each after its revision (8 bytes).
+/// The key-value store. Each value is prefixed with its 8-byte revision.
 pub(crate) const STORE: Rows = TableDefinition::new("store");
-/// Sessions by their client (8 bytes).
+/// Session records, keyed by their 8-byte client id.
 pub(crate) const SESSIONS: Rows = TableDefinition::new("sessions");
-/// The clients by the index at which they last used their session (8 bytes each).
+/// Sessions in order of last use. Each key is the log index of that use followed by the client id, 8 bytes
+/// each.
 pub(crate) const SESSIONS_BY_USE: Rows = TableDefinition::new("sessions_by_use");
 pub(crate) const APPLICATION: Rows = TableDefinition::new("application");
-/// Numbers by their names.
+/// Counters, keyed by name.
 pub(crate) const COUNTERS: Rows = TableDefinition::new("counters");
 
-/// The tables that a snapshot consists of, by their numbers in it; and beside each the one in which it is received.
+/// The tables in a snapshot, each paired with the staging table that receives it. Snapshot records refer to a
+/// table by its index here.
 pub(crate) const TABLES: [(Rows, Rows); 5] = [
     (STORE, TableDefinition::new("staged_store")),
     (SESSIONS, TableDefinition::new("staged_sessions")),
@@ -35,25 +38,28 @@ pub(crate) const TABLES: [(Rows, Rows); 5] = [
     (COUNTERS, TableDefinition::new("staged_counters")),
 ];
 
-/// What was applied last, and the membership then.
+/// The state's metadata, including the last applied entry and the membership at that point.
 pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 const APPLIED: &str = "applied";
 const IDENTITY: &str = "identity";
 const ORIGIN: &str = "origin";
 
-/// The format in which the data of a node began. It says which release accepted the entries whose sessions were never
-/// opened (`opened` is 0), and so by which rule they replay. Later releases propose no such entries.
+/// The format in which a node's data was first created.
+///
+/// This identifies the release that accepted entries from sessions that were never opened (`opened` is 0),
+/// and therefore the rule for replaying them. Later releases do not propose such entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// The first write of such a session is always executed.
+    /// The first write of an unopened session is always executed.
     Format1 = 1,
-    /// It is refused once any session was forgotten.
+    /// The first write of an unopened session is rejected once any session has expired.
     Format2 = 2,
-    /// The node has joined a cluster of either kind. The write is refused once an opened session was forgotten.
+    /// The node may have joined a cluster of either earlier format. The first write of an unopened session is
+    /// rejected once an opened session has expired.
     Format3 = 3,
 }
 
-/// The tables in one transaction.
+/// The state's tables, opened in one write transaction.
 pub(crate) struct StateTables<'t> {
     pub(crate) store: RowsOf<'t>,
     pub(crate) sessions: RowsOf<'t>,
@@ -77,7 +83,7 @@ impl<'t> StateTables<'t> {
     }
 }
 
-/// Changes the state in one transaction, which is on disk when this returns if `durable` says so.
+/// Runs `work` in a write transaction. If `durable` is set, the changes are on disk when this returns.
 pub(crate) fn write<T>(
     database: &Database,
     durable: bool,
@@ -87,12 +93,13 @@ pub(crate) fn write<T>(
     if !durable {
         transaction.set_durability(Durability::None).map_err(io::Error::other)?;
     }
+
     let result = work(&transaction)?;
     transaction.commit().map_err(io::Error::other)?;
     Ok(result)
 }
 
-/// Makes all tables if they are not there, and notes whose they are.
+/// Creates any missing tables, and records the node's identity and the data's origin.
 pub(crate) fn create(transaction: &WriteTransaction, identity: u64, origin: Origin) -> io::Result<()> {
     drop(StateTables::open(transaction, origin)?);
     let mut meta = transaction.open_table(META).map_err(io::Error::other)?;
@@ -113,26 +120,27 @@ pub(crate) fn origin(read: &redb::ReadTransaction) -> io::Result<Origin> {
     }
 }
 
-/// The value of a key in one of the tables.
+/// Reads the value of `key` in `table`.
 pub(crate) fn row(database: &Database, table: Rows, key: &[u8]) -> io::Result<Option<Bytes>> {
     let read = database.begin_read().map_err(io::Error::other)?;
     let value = read.open_table(table).map_err(io::Error::other)?.get(key).map_err(io::Error::other)?;
     Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
 }
 
-/// What the state is of, as a transaction sees it.
+/// Reads the last applied entry and membership.
 pub(crate) fn meta(read: &redb::ReadTransaction) -> io::Result<SnapshotMeta> {
     let table = match read.open_table(META) {
         Ok(table) => table,
         Err(TableError::TableDoesNotExist(_)) => return Ok(empty()),
         Err(error) => return Err(io::Error::other(error)),
     };
+
     let Some(meta) = table.get(APPLIED).map_err(io::Error::other)? else { return Ok(empty()) };
     let meta = proto::SnapshotMeta::decode(meta.value()).map_err(io::Error::other)?;
     meta.try_into().map_err(io::Error::other)
 }
 
-/// The number that the state shares with the log of its node.
+/// Reads the random number that pairs the state with its node's log.
 pub(crate) fn identity(database: &Database) -> io::Result<Option<u64>> {
     let read = database.begin_read().map_err(io::Error::other)?;
     let table = read.open_table(META).map_err(io::Error::other)?;
@@ -147,14 +155,14 @@ fn empty() -> SnapshotMeta {
     SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() }
 }
 
-/// Notes what the state is of.
+/// Stores the last applied entry and membership.
 pub(crate) fn put_meta(transaction: &WriteTransaction, meta: &SnapshotMeta) -> io::Result<()> {
     let mut table = transaction.open_table(META).map_err(io::Error::other)?;
     let meta = proto::SnapshotMeta::from(meta).encode_to_vec();
     table.insert(APPLIED, meta.as_slice()).map(drop).map_err(io::Error::other)
 }
 
-/// The meta data after another entry was applied.
+/// Returns `meta`, updated for a newly applied entry.
 pub(crate) fn after(
     mut meta: SnapshotMeta,
     entry: LogId,

@@ -1,4 +1,4 @@
-//! The last entries of the log, in memory: all that are not on disk yet, and some that are.
+//! The in-memory tail of the log, which holds all unsynced entries and the most recent synced ones.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -8,9 +8,9 @@ use prost::Message;
 use crate::proto;
 use crate::types::{Entry, LogId};
 
-/// Synced entries that are kept for peers that are not far behind.
+/// The number of entries to keep in memory for peers that are slightly behind.
 const KEPT_ENTRIES: usize = 1024;
-/// Their size, at most, unless they are not synced.
+/// The maximum size of the tail in bytes. Unsynced entries are kept even if they exceed it.
 const KEPT_BYTES: usize = 8 << 20;
 
 /// The end of the log. Its entries are consecutive.
@@ -18,17 +18,18 @@ const KEPT_BYTES: usize = 8 << 20;
 pub(crate) struct Tail {
     entries: VecDeque<Kept>,
     bytes: usize,
-    /// The number of the last append of which all is on disk.
+    /// The number of the last append that is fully on disk.
     synced: u64,
     /// The number of the last append.
     appends: u64,
     pub(crate) last: Option<LogId>,
     pub(crate) purged: Option<LogId>,
-    /// The last committed entry, until the next append takes it to the disk.
+    /// The last committed entry, held here until the next append saves it to disk.
     pub(crate) unsaved_commit: Option<LogId>,
-    /// No later entry is a write. Entries from before the start, and those in a snapshot, all count as writes.
+    /// The last entry that counts as a write. Entries from before startup and entries in a snapshot all count
+    /// as writes.
     pub(crate) last_write: Option<LogId>,
-    /// How often the log was truncated.
+    /// How many times the log has been truncated.
     pub(crate) truncations: u64,
 }
 
@@ -44,7 +45,8 @@ impl Tail {
         Self { last, purged, last_write: last, ..Self::default() }
     }
 
-    /// Takes the entries of one append, and gives its number and what is to be written.
+    /// Adds the entries of one append. Returns the append's number, and the encoded entries with their
+    /// indices.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> (u64, Vec<(u64, Vec<u8>)>) {
         self.appends += 1;
         let mut encoded = Vec::new();
@@ -58,7 +60,7 @@ impl Tail {
         (self.appends, encoded)
     }
 
-    /// An append is on disk, and all before it.
+    /// Records that this append and all earlier ones are on disk, and evicts excess entries.
     pub(crate) fn synced(&mut self, append: u64) {
         self.synced = self.synced.max(append);
         while let Some(first) = self.entries.front() {
@@ -70,7 +72,7 @@ impl Tail {
         }
     }
 
-    /// Drops the entries after one, or all.
+    /// Drops the entries after `last`, or all entries if it is `None`.
     pub(crate) fn truncate_after(&mut self, last: Option<LogId>) {
         while self
             .entries
@@ -79,15 +81,17 @@ impl Tail {
         {
             self.bytes -= self.entries.pop_back().map_or(0, |kept| kept.bytes);
         }
+
         self.last = last;
         self.truncations += 1;
     }
 
-    /// Drops the entries up to one, which may be after the last.
+    /// Drops the entries up to and including `upto`, which may be beyond the end of the log.
     pub(crate) fn purge(&mut self, upto: LogId) {
         while self.entries.front().is_some_and(|kept| kept.entry.log_id.index() <= upto.index()) {
             self.drop_first();
         }
+
         self.purged = Some(upto);
         if self.last.is_none_or(|last| last.index() < upto.index()) {
             (self.last, self.last_write) = (Some(upto), Some(upto));
@@ -98,23 +102,25 @@ impl Tail {
         self.bytes -= self.entries.pop_front().map_or(0, |kept| kept.bytes);
     }
 
-    /// The entries with these indices, as far as there are any, or the first ones of so many bytes; and the part of the range
-    /// before them, which is only on disk.
+    /// Returns the part of `range` that is only on disk, and the in-memory entries that follow it, up to
+    /// `limit` bytes.
     pub(crate) fn entries(&self, range: Range<u64>, limit: usize) -> (Range<u64>, Vec<Entry>) {
         let next = self.last.map_or(0, |id| id.index() + 1);
         let (start, end) = (range.start.max(self.purged.map_or(0, |id| id.index() + 1)), range.end.min(next));
+
         let first = self.entries.front().map_or(next, |kept| kept.entry.log_id.index());
         let in_memory = start.max(first)..end.max(start.max(first));
         let skip = (in_memory.start - first) as usize;
         let take = (in_memory.end - in_memory.start) as usize;
         let mut fits = part(limit);
         let entries = self.entries.iter().skip(skip).take(take).take_while(|kept| fits(kept.bytes));
+
         (start..end.min(first).max(start), entries.map(|kept| kept.entry.clone()).collect())
     }
 }
 
-/// Says of one entry after the other, by its size, whether it belongs to a part of the log of so many bytes. The first one
-/// always does.
+/// Returns a predicate that takes the size of each successive entry, and says whether it still fits within
+/// `limit` bytes in total. The first entry always fits.
 pub(crate) fn part(limit: usize) -> impl FnMut(usize) -> bool {
     let mut bytes = 0_usize;
     move |entry| {
@@ -145,8 +151,10 @@ mod tests {
         let count = 3 * KEPT_ENTRIES as u64;
         let (first, encoded) = tail.append((0..count).map(|index| entry(1, index)));
         assert_eq!((first, encoded.len()), (1, count as usize));
+
         let (second, _) = tail.append([entry(1, count)]);
         assert_eq!(tail.entries(0..count + 1, usize::MAX).1.len(), count as usize + 1);
+
         tail.synced(first);
         let (on_disk, in_memory) = tail.entries(0..count + 5, usize::MAX);
         assert_eq!(on_disk, 0..count + 1 - KEPT_ENTRIES as u64);
@@ -160,6 +168,7 @@ mod tests {
             let mut fits = part(limit);
             sizes.iter().take_while(|size| fits(**size)).count()
         };
+
         assert_eq!(count(10, &[20, 1]), 1);
         assert_eq!(count(10, &[4, 6, 1]), 2);
         assert_eq!(count(usize::MAX, &[usize::MAX, usize::MAX]), 2);
@@ -171,20 +180,23 @@ mod tests {
         let (old, _) = tail.append((0..5_000).map(|index| entry(1, index)));
         tail.truncate_after(Some(log_id(1, 9)));
         tail.append((10..5_000).map(|index| entry(2, index)));
+
         tail.synced(old);
+
         let (on_disk, in_memory) = tail.entries(0..5_000, usize::MAX);
         assert_eq!(on_disk, 0..10);
         assert_eq!(in_memory.len(), 4_990);
     }
 
     proptest! {
-        /// Whatever happens, disk and memory together are the log.
+        /// After any sequence of operations, the entries on disk and in memory add up to the whole log.
         #[test]
         fn disk_and_memory_are_the_log(steps in prop::collection::vec((0u8..4, 0u64..40), 1..60)) {
             let mut tail = Tail::new(None, None);
             let mut log: Vec<(u64, u64)> = Vec::new();
             let mut disk: std::collections::BTreeMap<u64, (u64, u64)> = std::collections::BTreeMap::new();
             let (mut purged, mut term, mut number) = (0, 1, 0);
+
             for (step, argument) in steps {
                 let next = log.last().map_or(purged, |(_, index)| index + 1);
                 match step {
@@ -210,6 +222,7 @@ mod tests {
                     }
                     _ => {}
                 }
+
                 let (on_disk, in_memory) = tail.entries(0..10_000, usize::MAX);
                 let mut whole: Vec<_> = on_disk.map(|index| disk[&index]).collect();
                 whole.extend(ids(&in_memory));

@@ -1,4 +1,4 @@
-//! A thread that does what waits for the disk, one job after the other.
+//! A worker that runs blocking disk jobs one at a time.
 
 use std::io;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use std::thread;
 use common::monitor::Activity;
 use tokio::sync::{mpsc, oneshot};
 
-/// Jobs that wait; whoever brings more waits too.
+/// The capacity of the job queue. Submitters wait while it is full.
 const QUEUE: usize = 64;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Runs jobs in order: in a thread, or in the task that brings them.
+/// Runs jobs in order, either on a dedicated thread or in the task that submits them.
 ///
-/// The thread ends when the last handle is gone and its jobs are done.
+/// The thread exits once the last handle is dropped and the queued jobs have finished.
 #[derive(Clone, Debug)]
 pub(crate) enum Worker {
     Inline(Arc<Activity>),
@@ -36,7 +36,7 @@ impl Worker {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the job is either not started or done in full.
+    /// If the future is dropped, the job either never starts or runs to completion.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -48,8 +48,9 @@ impl Worker {
                 return job();
             }
         };
+
         let (done, result) = oneshot::channel();
-        // Nobody may wait for the result any more.
+        // The caller may have stopped waiting for the result.
         let job: Job = Box::new(move || drop(done.send(job())));
         let ended = || io::Error::other("the thread of the storage has ended");
         jobs.send(job).await.map_err(|_| ended())?;
