@@ -129,7 +129,8 @@ impl Storage {
         node: u32,
         application: Arc<dyn Application>,
     ) -> io::Result<(LogStore, StateMachine)> {
-        let (log_file, state_file) = (self.log.activity(), self.state.activity());
+        let log_file = self.log.activity();
+        let state_file = self.state.activity();
         let (_, log, state) = format::open(self.log, self.state, Some(node), application.data_format())?;
 
         let worker = if self.inline { Worker::Inline(state_file) } else { Worker::thread("state")? };

@@ -284,13 +284,13 @@ mod tests {
     }
 
     /// Returns the result of a write that took effect at `revision`.
-    #[allow(clippy::unnecessary_wraps)] // As the machine answers.
+    #[allow(clippy::unnecessary_wraps)] // Matches the return type of `Machine::execute`.
     fn done(revision: u64) -> Option<Written> {
         Some(Written { revision, done: true, found: None })
     }
 
     #[test]
-    fn each_operation_does_what_it_says() {
+    fn put_delete_and_swap_update_value_and_revision() {
         let mut machine = Machine::new();
         let refused = |revision, found: Option<&'static str>| {
             Some(Written { revision, done: false, found: found.map(Bytes::from) })
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_cluster_id_wins_and_watchers_see_none() {
+    fn first_cluster_id_wins_and_is_hidden_from_watchers() {
         for takes_revision in [false, true] {
             let mut machine = Machine::new();
             let swap = |expected, value| {
@@ -325,26 +325,27 @@ mod tests {
             }
 
             let read = machine.execute(None, swap(None, None)).unwrap();
-            assert_eq!((read.found.as_ref(), read.revision), (Some(&values[0]), takes_revision.into()));
+            assert_eq!(read.found.as_ref(), Some(&values[0]));
+            assert_eq!(read.revision, u64::from(takes_revision));
             assert_eq!(machine.changes, []);
         }
     }
 
     #[test]
-    fn what_is_sent_again_is_executed_once() {
+    fn resent_write_is_executed_once() {
         let mut machine = Machine::new();
         assert_eq!(machine.execute(Some((7, 1)), put("k", "a")), done(1));
         assert_eq!(machine.execute(Some((7, 1)), put("k", "a")), done(1));
         assert_eq!(machine.execute(Some((7, 2)), swap("k", Some("a"), Some("b"))), done(2));
         assert_eq!(machine.execute(Some((7, 2)), swap("k", Some("a"), Some("b"))), done(2));
 
-        assert_eq!(machine.execute(Some((7, 1)), put("k", "late")), None, "an old one");
-        assert_eq!(machine.execute(Some((8, 2)), put("k", "forgotten")), None, "not its first one");
+        assert_eq!(machine.execute(Some((7, 1)), put("k", "late")), None, "stale sequence number");
+        assert_eq!(machine.execute(Some((8, 2)), put("k", "forgotten")), None, "unknown session");
         assert_eq!(machine.changes.len(), 2);
     }
 
     #[test]
-    fn sessions_that_are_not_used_are_forgotten() {
+    fn least_recently_used_session_expires() {
         let mut machine = Machine::new();
         machine.execute(Some((1, 1)), put("k", "a"));
         machine.execute(Some((2, 1)), put("k", "b"));
@@ -352,15 +353,15 @@ mod tests {
             machine.execute(Some((client, 1)), put("k", "c"));
         }
 
-        assert!(machine.execute(Some((1, 2)), put("k", "d")).is_some(), "all are remembered");
+        assert!(machine.execute(Some((1, 2)), put("k", "d")).is_some(), "no session should have expired yet");
 
         machine.execute(Some((99_999, 1)), put("k", "e"));
-        assert_eq!(machine.execute(Some((2, 2)), put("k", "f")), None, "the least recently used one");
+        assert_eq!(machine.execute(Some((2, 2)), put("k", "f")), None, "session 2 should have expired");
         assert!(machine.execute(Some((1, 3)), put("k", "g")).is_some());
     }
 
     #[test]
-    fn sessions_that_were_never_opened_replay_as_their_release_answered() {
+    fn unopened_sessions_replay_by_rules_of_original_format() {
         for (origin, forgotten, executed) in [
             (Origin::Format1, 0, true),
             (Origin::Format1, 1, true),
@@ -392,7 +393,7 @@ mod tests {
     /// A session's first write is resent after the session has expired. For a program that writes only once,
     /// this is its only write.
     #[test]
-    fn the_first_write_of_a_forgotten_session_is_refused() {
+    fn rejects_first_write_of_expired_session() {
         let mut machine = Machine::new();
         assert_eq!(machine.execute(Some((1, 1)), put("k", "old")), done(1));
         for client in 10..10 + MAX_SESSIONS {
@@ -400,9 +401,12 @@ mod tests {
         }
 
         assert_eq!(machine.execute(Some((1, 1)), put("k", "old")), None);
-        assert!(machine.execute(Some((2, 1)), put("k", "newer")).is_some(), "one that was opened just now");
+        assert!(
+            machine.execute(Some((2, 1)), put("k", "newer")).is_some(),
+            "a new session should be accepted"
+        );
 
         machine.opened.insert(3, u64::MAX);
-        assert_eq!(machine.execute(Some((3, 1)), put("k", "k")), None, "nobody has opened it");
+        assert_eq!(machine.execute(Some((3, 1)), put("k", "k")), None, "no leader opened this session");
     }
 }

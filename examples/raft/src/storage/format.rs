@@ -75,7 +75,8 @@ fn check(
     node: Option<Id>,
     application: Option<&str>,
 ) -> io::Result<Checked> {
-    let (name, (log_tables, state_tables)) = (application.unwrap_or(RAFT), table_names());
+    let name = application.unwrap_or(RAFT);
+    let (log_tables, state_tables) = table_names();
     let found = |file: &Unchecked, tables| file.check(&Format { name, version: VERSION, tables });
     let in_log = found(log, &log_tables).map_err(refused(LOG_FILE))?;
     let in_state = found(state, &state_tables).map_err(refused(STATE_FILE))?;

@@ -80,29 +80,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_has_lost_its_log_or_its_state_does_not_start() {
+    async fn open_fails_if_log_or_state_is_lost() {
         use openraft::storage::RaftLogStorage;
 
-        let (log, state) = (Disk::new(), Disk::new());
+        let log = Disk::new();
+        let state = Disk::new();
         drop(open(&log, &state).unwrap());
-        drop(open(&log, &Disk::new()).expect("nothing was written yet: its first start has not ended"));
-        let (log, state) = (Disk::new(), Disk::new());
+        drop(open(&log, &Disk::new()).expect("an unused log should open without its state"));
+
+        // Once the node has voted, it needs both of its files.
+        let log = Disk::new();
+        let state = Disk::new();
         let mut store = open(&log, &state).unwrap();
         store.save_vote(&crate::types::Vote::new(1, 1)).await.unwrap();
         drop(store);
         drop(open(&log, &state).unwrap());
 
-        let other = (Disk::new(), Disk::new());
-        drop(open(&other.0, &other.1).unwrap());
-        for (log, state, what) in [
+        let other_log = Disk::new();
+        let other_state = Disk::new();
+        drop(open(&other_log, &other_state).unwrap());
+
+        for (log, state, expected) in [
             (&Disk::new(), &state, "the log (log.redb) is missing"),
             (&log, &Disk::new(), "the state (state.redb) is missing"),
-            (&log, &other.1, "not of the same node"),
+            (&log, &other_state, "not of the same node"),
         ] {
             let error = open(log, state).map(drop).unwrap_err().to_string();
-            assert!(error.contains(what) && error.contains("member replace"), "{error}");
+            assert!(error.contains(expected), "{error}");
+            assert!(error.contains("member replace"), "{error}");
         }
 
-        drop(open(&log, &state).expect("nothing was changed"));
+        drop(open(&log, &state).expect("the failed attempts should not modify the files"));
     }
 }

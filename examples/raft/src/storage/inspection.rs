@@ -62,7 +62,8 @@ impl Inspection {
         check_files_exist(directory)?;
         let open =
             |name| Unchecked::open_read_only(&directory.join(name)).map_err(|error| open_error(name, error));
-        let (log_file, state) = (open(LOG_FILE)?, open(STATE_FILE)?);
+        let log_file = open(LOG_FILE)?;
+        let state = open(STATE_FILE)?;
         let node = format::owner(&log_file, &state, application.data_format())?;
 
         let log = log_file.database();

@@ -134,7 +134,8 @@ impl LogStore {
         let truncations = self.shared.tail().truncations;
         let end = end.min(self.last().map_or(0, |last| last.index()));
 
-        let (mut sample, mut bytes) = (Vec::new(), 0);
+        let mut sample = Vec::new();
+        let mut bytes = 0;
 
         // Skip entry 0, which each initial member writes itself, possibly spelling the addresses differently.
         for index in (1..=end).rev().take(SAMPLED) {
@@ -207,7 +208,8 @@ impl Shared {
 
     /// Runs jobs in order, writing consecutive appends in one transaction.
     fn perform(&self, jobs: Vec<Job>) {
-        let (mut entries, mut waiting) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut waiting = Vec::new();
         let mut bytes = 0;
 
         for job in jobs {
@@ -245,8 +247,8 @@ impl Shared {
             if written.is_ok() {
                 self.tail().synced(number);
             }
-            flushed
-                .io_completed(written.as_ref().copied().map_err(|error| io::Error::other(error.to_string())));
+            let result = written.as_ref().copied().map_err(|error| io::Error::other(error.to_string()));
+            flushed.io_completed(result);
         }
     }
 }

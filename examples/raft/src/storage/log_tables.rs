@@ -11,7 +11,7 @@ use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinitio
 
 use crate::cluster_id::Assignment;
 use crate::storage::Flaw;
-use crate::storage::tail::part;
+use crate::storage::tail::size_limit;
 use crate::types::{Entry, LogId, Vote};
 use crate::{convert, proto};
 
@@ -84,7 +84,8 @@ impl LogTables {
 
     /// Reads the entries in `range`, up to `limit` bytes. The first entry is always included.
     pub(crate) fn entries(&self, range: Range<u64>, limit: usize) -> io::Result<Vec<Entry>> {
-        let (mut entries, mut fits) = (Vec::new(), part(limit));
+        let mut entries = Vec::new();
+        let mut fits = size_limit(limit);
         if range.is_empty() {
             return Ok(entries);
         }
@@ -296,7 +297,8 @@ pub(crate) fn find<T>(
     let read = database.begin_read().map_err(io::Error::other)?;
     let log = read.open_table(LOG).map_err(io::Error::other)?;
     for row in log.iter().map_err(io::Error::other)? {
-        if let Some(found) = select(&decode(row.map_err(io::Error::other)?.1.value())?) {
+        let (_, entry) = row.map_err(io::Error::other)?;
+        if let Some(found) = select(&decode(entry.value())?) {
             return Ok(Some(found));
         }
     }

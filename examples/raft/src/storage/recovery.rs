@@ -88,10 +88,11 @@ impl Storage {
     }
 
     fn recover_with(self, address: String, application: Arc<dyn Application>) -> io::Result<Recovered> {
-        let (program, worker) = (application.data_format(), Worker::Inline(self.state.activity()));
+        let program = application.data_format();
+        let worker = Worker::Inline(self.state.activity());
         let (node, log, state) = format::open(self.log, self.state, None, program)?;
-        let (log, state) =
-            (LogTables::new(log, true), StateMachine::open(state, worker, self.monitor, application)?);
+        let log = LogTables::new(log, true);
+        let state = StateMachine::open(state, worker, self.monitor, application)?;
         check_same_copy(state.meta().last_log_id, log.bounds()?.1)?;
 
         log.save_flaw(Flaw::HalfRecovered)?;
@@ -120,7 +121,8 @@ impl Storage {
         state.begin_cluster(cluster_id, &meta)?;
         log.begin_cluster(first, &Vote::new_committed(term, node))?;
 
-        let (last_index, program) = (last.index().unwrap_or(0), program.unwrap_or(RAFT));
+        let last_index = last.index().unwrap_or(0);
+        let program = program.unwrap_or(RAFT);
         Ok(Recovered { cluster_id, node, address, last_index, last_term, program })
     }
 }

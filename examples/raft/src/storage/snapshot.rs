@@ -21,6 +21,7 @@ const ASIDE: &str = "aside_";
 /// The approximate number of bytes that one job deletes.
 const DELETED_AT_ONCE: usize = 1 << 20;
 /// The extra bytes charged for each deleted row, because even small rows take time to delete.
+const ROW_OVERHEAD: usize = 256;
 /// Every 64th chunk is synced, so that little remains to be synced before replying to the last one.
 const SYNCED_EVERY: u64 = 64;
 
@@ -70,7 +71,8 @@ impl View {
     }
 
     fn read(&self, mut position: Position, limit: usize) -> io::Result<(Vec<Record>, Option<Position>)> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
 
         while let Some((table, _)) = TABLES.get(position.table) {
             let rows = self.transaction.open_table(*table).map_err(io::Error::other)?;
@@ -79,13 +81,15 @@ impl View {
 
             for row in range {
                 let (key, value) = row.map_err(io::Error::other)?;
-                let (key, value) = (key.value(), value.value());
+                let key = key.value();
+                let value = value.value();
                 if bytes + key.len() + value.len() > limit && !records.is_empty() {
                     return Ok((records, Some(position)));
                 }
 
                 bytes += key.len() + value.len();
-                let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+                let key = Bytes::copy_from_slice(key);
+                let value = Bytes::copy_from_slice(value);
                 position.key = Some(key.clone());
                 records.push(Record { table: position.table as u32, key, value });
             }
@@ -258,7 +262,7 @@ fn delete_some(database: &Database) -> io::Result<bool> {
         while bytes < DELETED_AT_ONCE
             && let Some((key, value)) = rows.pop_first().map_err(io::Error::other)?
         {
-            bytes += 256 + key.value().len() + value.value().len();
+            bytes += ROW_OVERHEAD + key.value().len() + value.value().len();
         }
 
         let is_empty = rows.is_empty().map_err(io::Error::other)?;
@@ -272,11 +276,11 @@ fn delete_some(database: &Database) -> io::Result<bool> {
 
 fn put(database: &Database, records: &[Record], durable: bool) -> io::Result<()> {
     state_tables::write(database, durable, |transaction| {
-        for of_one_table in records.chunk_by(|a, b| a.table == b.table) {
-            let number = of_one_table[0].table as usize;
+        for group in records.chunk_by(|a, b| a.table == b.table) {
+            let number = group[0].table as usize;
             let (_, staged) = TABLES.get(number).ok_or_else(|| io::Error::other("there is no such table"))?;
             let mut table = transaction.open_table(*staged).map_err(io::Error::other)?;
-            for record in of_one_table {
+            for record in group {
                 table.insert(&record.key[..], &record.value[..]).map_err(io::Error::other)?;
             }
         }
@@ -319,8 +323,8 @@ mod tests {
             .unwrap();
         let stage = Stage::new(database.clone(), Worker::Inline(Arc::default()));
 
-        assert!(!stage.put(7, 1, record("early")).await.unwrap(), "the first one is missing");
-        for (transfer, sequence, key, taken) in [
+        assert!(!stage.put(7, 1, record("early")).await.unwrap(), "chunk 0 is missing");
+        for (transfer, sequence, key, is_accepted) in [
             (7, 0, "a", true),
             (7, 1, "b", true),
             (8, 0, "x", true),
@@ -331,7 +335,7 @@ mod tests {
         ] {
             assert_eq!(
                 stage.put(transfer, sequence, record(key)).await.unwrap(),
-                taken,
+                is_accepted,
                 "{transfer}: {sequence}"
             );
         }
@@ -339,10 +343,10 @@ mod tests {
         let meta =
             SnapshotMeta { last_log_id: Some(log_id(1, 9)), last_membership: StoredMembership::default() };
         assert!(stage.keep(7).is_none());
-        assert!(stage.install(8, &meta).is_err(), "nobody has said that it is whole");
+        assert!(stage.install(8, &meta).is_err(), "the transfer is not marked as complete yet");
 
         let kept = stage.keep(8).unwrap();
-        assert!(!stage.put(9, 0, record("q")).await.unwrap(), "it is kept until it is installed");
+        assert!(!stage.put(9, 0, record("q")).await.unwrap(), "a complete snapshot cannot be replaced");
         stage.install(8, &meta).unwrap();
         drop(kept);
 
@@ -356,12 +360,12 @@ mod tests {
         assert!(!stage.put(8, 2, record("late")).await.unwrap());
         assert!(stage.put(9, 0, record("q")).await.unwrap());
         drop(stage.keep(9).unwrap());
-        assert!(stage.put(10, 0, record("r")).await.unwrap(), "nobody wanted the other one");
+        assert!(stage.put(10, 0, record("r")).await.unwrap(), "a released snapshot can be replaced");
     }
 
     /// Deleting a large state inline would exceed the snapshot sender's timeout.
     #[tokio::test(start_paused = true)]
-    async fn the_old_state_is_deleted_after_the_new_one_is_in_place() {
+    async fn old_state_is_deleted_in_background_after_install() {
         let database = Arc::new(Database::builder().create_with_backend(InMemoryBackend::new()).unwrap());
         state_tables::write(&database, true, |write| state_tables::create(write, 1, Origin::Format3))
             .unwrap();
@@ -390,12 +394,12 @@ mod tests {
             let aside: u64 = aside.map(|table| read.open_untyped_table(table).unwrap().len().unwrap()).sum();
             (read.open_table(STORE).unwrap().len().unwrap(), aside)
         };
-        assert_eq!(rows(), (2_000, 2_000), "no row is deleted before the sender has its answer");
+        assert_eq!(rows(), (2_000, 2_000), "installing should not delete any rows");
 
         while rows().1 == 2_000 {
             assert!(delete_some(&database).unwrap());
         }
-        assert!(rows().1 > 0, "one part after the other");
+        assert!(rows().1 > 0, "rows should be deleted in batches");
 
         // Simulate a restart before all rows have been deleted.
         let restarted = Stage::new(database.clone(), Worker::Inline(Arc::default()));

@@ -54,7 +54,8 @@ impl StateMachine {
         let origin = state_tables::origin(&read)?;
         drop(read);
 
-        let (database, meta) = (Arc::new(database), Arc::new(Mutex::new(meta)));
+        let database = Arc::new(database);
+        let meta = Arc::new(Mutex::new(meta));
         let stage = Stage::new(database.clone(), worker.clone());
         let knowledge = SharedKnowledge::new(Knowledge::new());
         let this = Self { database, worker, monitor, stage, feed, origin, knowledge, application, meta };
@@ -103,14 +104,14 @@ impl StateMachine {
         // Sync a cluster id immediately, because a restarted node must know its cluster before any leader
         // contacts it.
         let assigns = entries.iter().any(|entry| Assignment::of_entry(entry).is_some());
-        let durable = assigns
-            || first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY
-            || !self.monitor.has_room_for_cache();
+        let is_sync_due = first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY;
+        let durable = assigns || is_sync_due || !self.monitor.has_room_for_cache();
 
         let (applied, changes, meta) = state_tables::write(&self.database, durable, |transaction| {
             let mut tables = StateTables::open(transaction, self.origin)?;
-            let (mut applied, mut changes, mut meta) =
-                (Vec::with_capacity(entries.len()), Vec::new(), before);
+            let mut applied = Vec::with_capacity(entries.len());
+            let mut changes = Vec::new();
+            let mut meta = before;
 
             for Entry { log_id, payload } in entries {
                 let mut membership = None;
@@ -206,7 +207,8 @@ impl RaftStateMachine<Types> for StateMachine {
             return Err(io::Error::other("a view of the own state needs not be installed"));
         };
 
-        let (this, meta) = (self.clone(), meta.clone());
+        let this = self.clone();
+        let meta = meta.clone();
         let install = move || {
             this.stage.install(transfer, &meta)?;
             let applied = meta.last_log_id.map_or(0, |id| id.index());

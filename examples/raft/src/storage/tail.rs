@@ -94,7 +94,8 @@ impl Tail {
 
         self.purged = Some(upto);
         if self.last.is_none_or(|last| last.index() < upto.index()) {
-            (self.last, self.last_write) = (Some(upto), Some(upto));
+            self.last = Some(upto);
+            self.last_write = Some(upto);
         }
     }
 
@@ -106,22 +107,24 @@ impl Tail {
     /// `limit` bytes.
     pub(crate) fn entries(&self, range: Range<u64>, limit: usize) -> (Range<u64>, Vec<Entry>) {
         let next = self.last.map_or(0, |id| id.index() + 1);
-        let (start, end) = (range.start.max(self.purged.map_or(0, |id| id.index() + 1)), range.end.min(next));
+        let start = range.start.max(self.purged.map_or(0, |id| id.index() + 1));
+        let end = range.end.min(next);
 
         let first = self.entries.front().map_or(next, |kept| kept.entry.log_id.index());
         let in_memory = start.max(first)..end.max(start.max(first));
         let skip = (in_memory.start - first) as usize;
         let take = (in_memory.end - in_memory.start) as usize;
-        let mut fits = part(limit);
+        let mut fits = size_limit(limit);
         let entries = self.entries.iter().skip(skip).take(take).take_while(|kept| fits(kept.bytes));
 
-        (start..end.min(first).max(start), entries.map(|kept| kept.entry.clone()).collect())
+        let on_disk = start..end.min(first).max(start);
+        (on_disk, entries.map(|kept| kept.entry.clone()).collect())
     }
 }
 
 /// Returns a predicate that takes the size of each successive entry, and says whether it still fits within
 /// `limit` bytes in total. The first entry always fits.
-pub(crate) fn part(limit: usize) -> impl FnMut(usize) -> bool {
+pub(crate) fn size_limit(limit: usize) -> impl FnMut(usize) -> bool {
     let mut bytes = 0_usize;
     move |entry| {
         let is_first = bytes == 0;
@@ -146,11 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_synced_stays() {
+    fn unsynced_entries_stay_in_memory() {
         let mut tail = Tail::new(None, None);
         let count = 3 * KEPT_ENTRIES as u64;
         let (first, encoded) = tail.append((0..count).map(|index| entry(1, index)));
-        assert_eq!((first, encoded.len()), (1, count as usize));
+        assert_eq!(first, 1);
+        assert_eq!(encoded.len(), count as usize);
 
         let (second, _) = tail.append([entry(1, count)]);
         assert_eq!(tail.entries(0..count + 1, usize::MAX).1.len(), count as usize + 1);
@@ -163,9 +167,9 @@ mod tests {
     }
 
     #[test]
-    fn a_part_has_one_entry_at_least_and_no_more_than_fit() {
+    fn size_limit_accepts_first_entry_and_then_only_entries_that_fit() {
         let count = |limit, sizes: &[usize]| {
-            let mut fits = part(limit);
+            let mut fits = size_limit(limit);
             sizes.iter().take_while(|size| fits(**size)).count()
         };
 
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_append_that_is_synced_says_nothing_of_what_replaced_it() {
+    fn syncing_truncated_append_does_not_evict_its_replacement() {
         let mut tail = Tail::new(None, None);
         let (old, _) = tail.append((0..5_000).map(|index| entry(1, index)));
         tail.truncate_after(Some(log_id(1, 9)));
@@ -191,11 +195,13 @@ mod tests {
     proptest! {
         /// After any sequence of operations, the entries on disk and in memory add up to the whole log.
         #[test]
-        fn disk_and_memory_are_the_log(steps in prop::collection::vec((0u8..4, 0u64..40), 1..60)) {
+        fn disk_and_memory_together_hold_whole_log(steps in prop::collection::vec((0u8..4, 0u64..40), 1..60)) {
             let mut tail = Tail::new(None, None);
             let mut log: Vec<(u64, u64)> = Vec::new();
             let mut disk: std::collections::BTreeMap<u64, (u64, u64)> = std::collections::BTreeMap::new();
-            let (mut purged, mut term, mut number) = (0, 1, 0);
+            let mut purged = 0;
+            let mut term = 1;
+            let mut number = 0;
 
             for (step, argument) in steps {
                 let next = log.last().map_or(purged, |(_, index)| index + 1);
