@@ -1,4 +1,4 @@
-//! A client of the store, which finds the leader, and tries again as long as that may help.
+//! A client for the store, which finds the leader and retries failed calls.
 
 mod attempts;
 mod binding;
@@ -30,21 +30,24 @@ use crate::proto::{
 };
 use crate::sessions::Sessions;
 
-/// How long a call may take, with all its attempts, unless the builder says otherwise.
+/// The default timeout for a call, including all of its attempts.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client of the store. Clones share their connections and sessions.
+/// A client for the store. Clones share their connections and sessions.
 ///
-/// A call goes to the leader, as far as the client knows it, and is made again, here or there, until it has succeeded, its
-/// time is over, or trying again does not help. Writes take effect once, however often they were sent: each is a numbered
-/// operation of a session. A client keeps as many sessions as it has writes at once; the leader opens each of them before
-/// its first write, which takes one more call and writes nothing.
+/// Each call goes to the last known leader. It is retried, on other nodes if necessary, until it succeeds,
+/// times out or fails permanently.
 ///
-/// Before its first call, the client asks all its nodes for their [cluster](Self::cluster_id), and then stays with it.
+/// A write takes effect only once, no matter how often it is sent, because it is numbered within a session.
+/// The client keeps one session per concurrent write. The leader opens each session before its first write,
+/// which costs one extra round trip but writes nothing.
+///
+/// Before its first call, the client asks all of its nodes for their [cluster id](Self::cluster_id). From
+/// then on, it uses only that cluster.
 ///
 /// # Cancel safety
 ///
-/// The futures of all calls may be dropped. A write that was given up may take effect or not.
+/// You can drop the future of any call. A cancelled write may or may not take effect.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -57,7 +60,7 @@ struct Inner {
     timeout: Duration,
 }
 
-/// Describes a [`Client`].
+/// A builder for a [`Client`].
 #[must_use]
 pub struct ClientBuilder {
     nodes: Vec<(u32, String)>,
@@ -67,36 +70,37 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds nodes by their ids and addresses. Some are enough: the leader is found by what they say.
+    /// Adds nodes by id and address. A subset of the cluster is enough, because the nodes redirect the client
+    /// to the leader.
     pub fn nodes<A: Into<String>>(mut self, nodes: impl IntoIterator<Item = (u32, A)>) -> Self {
         self.nodes.extend(nodes.into_iter().map(|(id, address)| (id, address.into())));
         self
     }
 
-    /// How long a call may take, with all its attempts; 5 s by default.
+    /// Sets the timeout for a call, including all of its attempts. Defaults to 5 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// What sessions and pauses are drawn from; by default another one for each client. Two clients with the same seed would
-    /// take each other's writes for their own.
+    /// Sets the seed for session ids and retry jitter. Defaults to a random value. Two clients with the same
+    /// seed would have their writes mistaken for each other's.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// The options of the connections, such as TLS or the id of the cluster. They are to have no nodes.
+    /// Sets the connection options, such as TLS or the cluster id. Do not add nodes to `options`.
     pub fn connections(mut self, options: ConfigurationBuilder) -> Self {
         self.options = options;
         self
     }
 
-    /// Makes the client. Nodes are dialled when they are called.
+    /// Builds the client. It connects to each node on first use.
     ///
     /// # Errors
     ///
-    /// Tells what is wrong with the nodes.
+    /// Fails if the node list is invalid.
     pub fn build(self) -> Result<Client, ConfigError> {
         let configuration = self.options.node_map(self.nodes).connect_lazy()?;
         let inner = Inner {
@@ -109,7 +113,7 @@ impl ClientBuilder {
 }
 
 impl Client {
-    /// A client that is still to be described.
+    /// Returns a builder with the default options.
     pub fn builder() -> ClientBuilder {
         ClientBuilder {
             nodes: Vec::new(),
@@ -119,7 +123,7 @@ impl Client {
         }
     }
 
-    /// Gives a key a value.
+    /// Sets the value of a key.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<Written, Error> {
         let put = Put { key: key.into(), value: value.into() };
         self.write(|node, session, routing, time| {
@@ -130,7 +134,7 @@ impl Client {
         .await
     }
 
-    /// Takes the value of a key away. [`Written::done`] tells whether it had one.
+    /// Deletes a key. [`Written::done`] reports whether the key existed.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<Written, Error> {
         let delete = Delete { key: key.into() };
         self.write(|node, session, routing, time| {
@@ -141,7 +145,8 @@ impl Client {
         .await
     }
 
-    /// Gives a key a value, or takes it away, if it has the value that is expected. [`Written::done`] tells whether it had.
+    /// Sets a key, or deletes it if `value` is `None`, provided that its current value is `expected`.
+    /// [`Written::done`] reports whether the value matched.
     pub async fn compare_and_swap(
         &self,
         key: impl Into<Bytes>,
@@ -157,7 +162,7 @@ impl Client {
         .await
     }
 
-    /// Reads a key, as fresh as asked.
+    /// Reads a key with the requested consistency.
     pub async fn get(&self, key: impl Into<Bytes>, consistency: Consistency) -> Result<GetReply, Error> {
         let key = key.into();
         let attempts = self.attempts(Kind::Read, self.deadline());
@@ -169,14 +174,15 @@ impl Client {
             .await
     }
 
-    /// The changes under a prefix from now on, as one of the nodes applies them.
+    /// Watches for future changes to keys with this prefix, as one of the nodes applies them.
     ///
     /// # Errors
     ///
-    /// Those of the last node, if each one is down or cut off.
+    /// Returns the last node's error if every node is down or cut off.
     pub async fn watch(&self, prefix: impl Into<Bytes>) -> Result<Watch, Error> {
         self.cluster_id().await?;
         let (prefix, deadline) = (prefix.into(), self.deadline());
+
         let mut failure = Error::NotLeader { leader: None };
         for node in self.inner.directory.each().take_while(|_| Instant::now() < deadline) {
             match Watch::begin(node, prefix.clone(), deadline - Instant::now()).await {
@@ -187,33 +193,35 @@ impl Client {
         Err(failure)
     }
 
-    /// The id of the cluster; `None` if it has none yet.
+    /// Returns the cluster id, or `None` if the cluster does not have one yet.
     ///
     /// # Errors
     ///
-    /// Those of [`ClusterBinding::bind`].
+    /// Fails in the same cases as [`ClusterBinding::bind`].
     pub async fn cluster_id(&self) -> Result<Option<ClusterId>, Error> {
         self.inner.directory.binding.bind(self.deadline()).await
     }
 
-    /// How a node is.
+    /// Asks a node for its status.
     ///
     /// # Errors
     ///
-    /// Why it did not say; [`Error::Invalid`] if the client does not know it.
+    /// Fails if the call fails, or with [`Error::Invalid`] if the client does not know the node.
     pub async fn status(&self, node: u32) -> Result<NodeStatus, Error> {
         let node = self.inner.directory.node(node);
         let node = node.ok_or_else(|| Error::Invalid("there is no such node".into()))?;
         node.get_status(StatusRequest {}).timeout(self.inner.timeout).await.map_err(Error::of_call)
     }
 
-    /// The ids and addresses of the nodes that the client knows.
+    /// Returns the ids and addresses of the nodes that the client knows.
     pub fn nodes(&self) -> Vec<(u32, String)> {
         self.inner.directory.nodes()
     }
 
-    /// A clone whose changes of the members are made even if they cost the quorum. Otherwise, the leader refuses a change unless a
-    /// majority of the resulting voters answer. After such a change, the cluster is down until they do.
+    /// Returns a clone that forces its membership changes.
+    ///
+    /// The leader normally rejects a change unless a majority of the resulting voters responds. If you force
+    /// such a change, the cluster is unavailable until they do.
     #[must_use]
     pub fn with_force(&self) -> Self {
         Self { is_forcing: true, ..self.clone() }
@@ -227,7 +235,7 @@ impl Client {
         metadata
     }
 
-    /// Adds a node that does not vote yet, and waits until it has caught up.
+    /// Adds a node as a non-voting learner, and waits until it has caught up.
     pub async fn add_learner(&self, node: u32, address: impl Into<String>) -> Result<Option<LogId>, Error> {
         let member = Member { address: address.into() };
         self.change(|leader, time| {
@@ -236,7 +244,7 @@ impl Client {
         .await
     }
 
-    /// Lets exactly these nodes vote.
+    /// Makes exactly these nodes the voters.
     pub async fn set_voters(&self, nodes: Vec<u32>) -> Result<Option<LogId>, Error> {
         self.change(|leader, time| {
             leader
@@ -248,7 +256,7 @@ impl Client {
         .await
     }
 
-    /// Takes a node out of the cluster.
+    /// Removes a node from the cluster.
     pub async fn remove(&self, node: u32) -> Result<Option<LogId>, Error> {
         self.change(|leader, time| {
             leader.remove_node(RemoveRequest { node }).metadata(self.change_metadata()).timeout(time).send()
@@ -256,7 +264,7 @@ impl Client {
         .await
     }
 
-    /// Lets a learner vote too.
+    /// Promotes a learner to voter.
     pub async fn promote(&self, node: u32) -> Result<(), Error> {
         self.change_voter(node, None).await
     }
@@ -270,12 +278,12 @@ impl Client {
         .map(drop)
     }
 
-    /// Hands leadership over to a voter.
+    /// Transfers leadership to a voter.
     pub async fn transfer(&self, node: u32) -> Result<(), Error> {
         self.change(|leader, time| leader.transfer(TransferTo { node }).timeout(time).send()).await.map(drop)
     }
 
-    /// Lets the leader cut its log.
+    /// Asks the leader to compact its log.
     pub async fn compact(&self) -> Result<(), Error> {
         self.change(|leader, time| leader.compact(CompactRequest {}).timeout(time).send()).await.map(drop)
     }
@@ -284,7 +292,7 @@ impl Client {
         &self,
         make: impl Fn(&gorums::Node, Duration) -> RpcFuture<ChangeReply>,
     ) -> Result<Option<LogId>, Error> {
-        // Changes are not forwarded: the leader has to be asked itself.
+        // Nodes do not forward these calls, so they must go directly to the leader.
         let attempts = self.attempts(Kind::Change, self.deadline());
         attempts.run(|node, _, time| make(node, time)).await.map(|reply| reply.id)
     }
@@ -295,16 +303,19 @@ impl Client {
     ) -> Result<Written, Error> {
         let deadline = self.deadline();
         let make = &make;
+
         let open = || async move {
             let open = |node: &gorums::Node, routing: Routing, time| {
                 node.open_session(OpenSessionRequest { routing: routing.into() }).timeout(time).send()
             };
             Ok(self.attempts(Kind::Read, deadline).run(open).await?.index)
         };
+
         let write = |session| {
             self.attempts(Kind::Write, deadline)
                 .run(move |node, routing, time| make(node, session, routing, time))
         };
+
         self.inner.sessions.write(open, write).await
     }
 
@@ -316,10 +327,10 @@ impl Client {
         Attempts::new(&self.inner.directory, kind, deadline)
     }
 
-    /// Closes the connections, after what is queued was written.
+    /// Flushes queued requests and closes the connections.
     pub async fn close(&self) {
         let deadline = self.deadline();
-        // What has not been written by then is lost.
+        // Anything that is still unsent at the deadline is lost.
         let _ = timeout_at(deadline, self.inner.directory.close()).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The messages between the nodes: those of `peer.proto`, on the lanes of [`gorums_openraft`].
+//! Communication between nodes, using the messages in `peer.proto` and the lanes of [`gorums_openraft`].
 
 mod acknowledgements;
 mod admission;
@@ -17,5 +17,5 @@ pub(crate) use self::peers::{Connect, Peers, Release};
 pub(crate) use self::promises::Promises;
 pub(crate) use self::standing::{FIRST_START, Standing};
 
-/// The order key of calls that are forwarded to the leader. No lane uses it.
+/// The order key for calls forwarded to the leader. No lane uses this key.
 pub(crate) const FORWARDED: u8 = 3;

@@ -1,4 +1,4 @@
-//! The attempts of one call.
+//! The retry loop for a client call.
 
 use std::time::Duration;
 
@@ -9,36 +9,38 @@ use crate::client::directory::Directory;
 use crate::error::Error;
 use crate::proto::Routing;
 
-/// The pause before the second attempt at most, which doubles; half of it is jitter.
+/// The maximum delay before the first retry. It doubles with each retry, and jitter shortens it by up to
+/// half.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-/// The least time for one attempt, if there is as much: a node that does not answer is not to use all of it up.
+/// The minimum timeout for one attempt, if that much time remains. An attempt otherwise gets half of the
+/// remaining time, so that an unresponsive node cannot use it all.
 const LEAST_TIME: Duration = Duration::from_millis(500);
 
-/// What the attempts are for.
+/// The kind of call being attempted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It changes nothing, whatever becomes of it.
+    /// A call without side effects, whatever its outcome.
     Read,
     Write,
-    /// A change of the cluster, which no node forwards.
+    /// An administrative change, which nodes do not forward.
     Change,
 }
 
-/// Makes a call until it has succeeded, or trying again does not help, or the time is over.
+/// Retries a call until it succeeds, fails permanently or reaches its deadline.
 #[derive(Debug)]
 pub(crate) struct Attempts<'d> {
     directory: &'d Directory,
     kind: Kind,
     deadline: Instant,
     pause: Duration,
-    /// Whether one of the attempts may have taken effect.
+    /// Whether any attempt so far may have taken effect.
     ambiguous: bool,
-    /// Whether the node that is asked may ask the leader.
+    /// Whether the next attempt asks its node to forward the call to the leader.
     forward: bool,
-    /// The node that has named the leader: it may reach one that does not answer here.
+    /// The node that named the leader. It may be able to reach that leader even if this client cannot.
     informant: Option<Node>,
-    /// The node that has forwarded an earlier call. It is tried once, before the others.
+    /// The node that forwarded an earlier call. It is tried once, before the others.
     relay: Option<Node>,
 }
 
@@ -63,17 +65,18 @@ impl<'d> Attempts<'d> {
         self.run_with_node(make).await.map(|(_, reply)| reply)
     }
 
-    /// Also returns the node that has replied.
+    /// Like [`run`](Self::run), but also returns the node that replied.
     pub(crate) async fn run_with_node<T>(
         mut self,
         make: impl Fn(&Node, Routing, Duration) -> RpcFuture<T>,
     ) -> Result<(Node, T), Error> {
         loop {
             if let Err(error) = self.directory.binding.bind(self.deadline).await {
-                // A question that went unanswered has changed nothing.
+                // Binding has no side effects, so its failure must not make a write look ambiguous.
                 let misleads = self.kind != Kind::Read && error.is_ambiguous();
                 return Err(self.verdict(if misleads { Error::Unconfirmed } else { error }));
             }
+
             let (node, routing) = self.target();
             let left = self.deadline.saturating_duration_since(Instant::now());
             let time = if self.kind == Kind::Change { left } else { (left / 2).max(LEAST_TIME).min(left) };
@@ -86,14 +89,16 @@ impl<'d> Attempts<'d> {
                 }
                 Err(error) => Error::of_call(error),
             };
+
             self.ambiguous |= self.kind != Kind::Read && error.is_ambiguous();
             if !self.goes_on(&node, &error) {
                 return Err(self.verdict(error));
             }
+
             let mut followed = false;
             if let Error::NotLeader { leader: Some(hint) } = &error {
                 followed = !self.forward && self.directory.learn(hint);
-                // If it was to forward, it has tried.
+                // If the node was asked to forward the call, it has already failed to reach the leader.
                 self.informant = (routing == Routing::Redirect).then_some(node);
             }
             if !followed && !self.rest().await {
@@ -102,7 +107,8 @@ impl<'d> Attempts<'d> {
         }
     }
 
-    /// The leader if it is known; else, or if it did not answer, any node.
+    /// Chooses the node for the next attempt: the leader if it is known and responsive, and otherwise any
+    /// node.
     fn target(&mut self) -> (Node, Routing) {
         let (node, routing) = if self.forward {
             (self.informant.take(), Routing::Forward)
@@ -112,10 +118,10 @@ impl<'d> Attempts<'d> {
         (node.or_else(|| self.relay.take()).unwrap_or_else(|| self.directory.next()), routing)
     }
 
-    /// Whether another attempt may help, and what was learnt for it.
+    /// Updates the routing after a failed attempt, and returns whether a retry could succeed.
     fn goes_on(&mut self, node: &Node, error: &Error) -> bool {
         match error {
-            // The node knows no leader, but may wait for one.
+            // The node knows no leader, but a forwarded call can wait for one to be elected.
             Error::NotLeader { leader: None } => {
                 self.directory.forget(node);
                 self.forward = self.kind != Kind::Change;
@@ -123,8 +129,8 @@ impl<'d> Attempts<'d> {
             Error::NotLeader { leader: Some(hint) } => {
                 self.forward = self.kind != Kind::Change && self.directory.is_silent(hint);
             }
-            // Another node may still be well, and may reach the leader. A leader that is cut off from the other nodes never
-            // hears of the next one: it only says that it has no quorum.
+            // Another node may be healthy and able to reach the leader. A leader that is cut off from its
+            // peers never learns of its successor, and reports only that it has no quorum.
             Error::Call(_)
             | Error::Stopped(_)
             | Error::Unreachable { .. }
@@ -135,21 +141,23 @@ impl<'d> Attempts<'d> {
             }
             _ => {}
         }
+
         matches!(error, Error::Stopped(_)) || error.class() != ErrorClass::Permanent
     }
 
-    /// Pauses, and tells whether there is time for another attempt.
+    /// Sleeps before the next attempt. Returns false if there is no time left for one.
     async fn rest(&mut self) -> bool {
         let pause = self.directory.jitter(self.pause);
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
         if Instant::now() + pause >= self.deadline {
             return false;
         }
+
         sleep(pause).await;
         true
     }
 
-    /// What is said of the whole call: that an earlier attempt may have taken effect, if the last one does not say so.
+    /// Returns the error for the whole call, which must be ambiguous if any attempt may have taken effect.
     fn verdict(&self, last: Error) -> Error {
         if self.ambiguous && !last.is_ambiguous() { Error::OutcomeUnknown } else { last }
     }

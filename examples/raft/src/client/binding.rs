@@ -11,16 +11,18 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::client::survey::{Finding, survey};
 use crate::error::Error;
 
-/// How long the first survey waits for the other nodes after a majority.
+/// How long the first survey waits for the remaining nodes once a majority has answered.
 const GRACE: Duration = Duration::from_millis(250);
-/// The pause after a survey without a result.
+/// The delay before repeating an inconclusive survey.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How often a cluster of an earlier release is asked whether it has got an id.
+/// How often to check whether a cluster running an older release has been assigned an id.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// Binds a configuration to the cluster of its nodes, so that nodes of other clusters refuse its calls.
+/// Binds a configuration to the cluster that its nodes belong to, so that nodes in other clusters reject its
+/// calls.
 ///
-/// [`Client`](crate::Client) has one. The client of an application calls [`bind`](Self::bind) before each attempt.
+/// [`Client`](crate::Client) does this automatically. If you write your own client, call [`bind`](Self::bind)
+/// before each attempt.
 #[derive(Debug)]
 pub struct ClusterBinding {
     nodes: Configuration,
@@ -31,28 +33,31 @@ pub struct ClusterBinding {
 
 #[derive(Debug, Default)]
 struct Unbound {
-    /// Concurrent calls share it.
+    /// The latest survey, which concurrent calls share.
     survey: Option<Shared<BoxFuture<'static, Finding>>>,
-    /// The last survey has found no id, and holds until then.
+    /// Set if the last survey found no id. That result is cached until this time.
     no_id_until: Option<Instant>,
 }
 
 impl ClusterBinding {
-    /// For a client whose calls take up to `timeout`. If `nodes` has a cluster id, it is bound already.
+    /// Creates a binding for a client whose calls take up to `timeout`. If `nodes` has a cluster id, it is
+    /// already bound.
     pub fn new(nodes: Configuration, timeout: Duration) -> Self {
         let id = nodes.cluster_id().map(OnceLock::from).unwrap_or_default();
         Self { nodes, timeout, id, unbound: Mutex::default() }
     }
 
-    /// Asks all nodes for their cluster, unless it is known. Returns `None` if the cluster has no id yet.
+    /// Returns the cluster id, asking all nodes if it is not known yet. Returns `None` if the cluster does
+    /// not have an id yet.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if the nodes are of different clusters, or may be. Otherwise, why no node has answered in time.
+    /// Returns [`Error::Invalid`] if the nodes belong, or may belong, to different clusters. Also fails if no
+    /// node answers before the deadline.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped and called again.
+    /// This method is cancel safe.
     pub async fn bind(&self, deadline: Instant) -> Result<Option<ClusterId>, Error> {
         let mut last = None;
         while self.id.get().is_none() {
@@ -60,12 +65,14 @@ impl ClusterBinding {
             let Ok(finding) = timeout_at(deadline, survey).await else {
                 return Err(last.unwrap_or_else(|| self.silence()));
             };
+
             self.unbound().no_id_until = match finding {
                 Finding::NoId { may_last } => {
                     Some(Instant::now() + if may_last { REFRESH } else { Duration::ZERO })
                 }
                 _ => None,
             };
+
             match finding {
                 Finding::Cluster(id) => {
                     self.id.get_or_init(|| {
@@ -81,6 +88,7 @@ impl ClusterBinding {
                 Finding::Undecided(error) | Finding::Failed(error) => return Err(error),
             }
         }
+
         Ok(self.id.get().copied())
     }
 
@@ -92,15 +100,16 @@ impl ClusterBinding {
             .map_or(Error::Unconfirmed, |node| NodeError::from_status(node, status).into())
     }
 
-    /// The survey in progress, or a new one; `None` if none is due.
+    /// Returns the survey in progress or starts a new one. Returns `None` if no survey is due.
     fn survey(&self) -> Option<Shared<BoxFuture<'static, Finding>>> {
         let mut unbound = self.unbound();
         let grace = match unbound.no_id_until {
             Some(until) if Instant::now() < until => return None,
-            // A hung node must not delay calls again and again.
+            // Skip the grace period on repeat surveys, so that a hung node does not keep delaying calls.
             Some(_) => Duration::ZERO,
             None => GRACE.min(self.timeout / 4),
         };
+
         if unbound.survey.as_ref().is_none_or(|survey| survey.peek().is_some()) {
             unbound.survey = Some(survey(self.nodes.clone(), self.timeout, grace).boxed().shared());
         }

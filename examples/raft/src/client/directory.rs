@@ -1,4 +1,4 @@
-//! The nodes that a client knows, and who of them leads.
+//! Tracks the nodes that a client knows, and which of them is the leader.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,11 +13,12 @@ use crate::chance::Chance;
 use crate::client::binding::ClusterBinding;
 use crate::proto::LeaderHint;
 
-/// For how long a leader that did not answer is asked through other nodes: they may reach it.
+/// How long calls to an unresponsive leader are routed through other nodes, which may still be able to reach
+/// it.
 const DETOUR: Duration = Duration::from_secs(5);
 
-/// What a client knows of the cluster. All connections have the options that the client was made with: a hint cannot lead
-/// from TLS to none.
+/// A client's view of the cluster. All connections use the client's original options, so a leader hint cannot
+/// downgrade TLS to plaintext.
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(crate) binding: ClusterBinding,
@@ -30,11 +31,12 @@ pub(crate) struct Directory {
 struct Known {
     configuration: Configuration,
     leader: Option<Node>,
-    /// Hints of earlier terms are not followed any more.
+    /// The highest term seen in a hint. Hints from earlier terms are ignored.
     term: u64,
-    /// The last leader that did not answer, and when that was.
+    /// The last leader that failed to answer, and the time of that failure.
     silent: Option<(Node, Instant)>,
-    /// The last node that has forwarded a call. In a partition, it may be the only one that reaches the leader.
+    /// The last node that forwarded a call. During a partition, it may be the only node that can reach the
+    /// leader.
     relay: Option<Node>,
 }
 
@@ -55,31 +57,33 @@ impl Directory {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who leads, as far as is known.
+    /// Returns the last known leader.
     pub(crate) fn leader(&self) -> Option<Node> {
         self.known().leader.clone()
     }
 
-    /// Follows a hint. False if it says nothing new.
+    /// Updates the leader from a hint. Returns false if the hint does not identify a new leader.
     pub(crate) fn learn(&self, hint: &LeaderHint) -> bool {
         let mut known = self.known();
         if hint.term < known.term {
             return false;
         }
+
         let is_new = known.leader.as_ref().is_none_or(|leader| leader.address() != hint.address);
         let at_address = known.configuration.iter().find(|node| node.address() == hint.address).cloned();
         let node = at_address.filter(|_| known.configuration.node(hint.node).is_some()).or_else(|| {
-            // One that joined later.
+            // The leader is not in the client's list, for example because it joined later.
             let extended = with_member(&known.configuration, hint.node, &hint.address);
             known.configuration = extended.ok()?;
             known.configuration.node(hint.node).cloned()
         });
+
         known.leader = node;
         known.term = hint.term;
         is_new && known.leader.is_some()
     }
 
-    /// The last node that has forwarded a call, unless it has failed since.
+    /// Returns the last node that forwarded a call, unless it has failed since.
     pub(crate) fn relay(&self) -> Option<Node> {
         self.known().relay.clone()
     }
@@ -88,7 +92,7 @@ impl Directory {
         self.known().relay = Some(node);
     }
 
-    /// Does not go to this node as the leader or the relay any more, until a hint or a success says so again.
+    /// Stops using this node as the leader or relay, until a hint or a successful call selects it again.
     pub(crate) fn forget(&self, node: &Node) {
         let mut known = self.known();
         known.relay.take_if(|relay| relay == node);
@@ -97,7 +101,7 @@ impl Directory {
         }
     }
 
-    /// Whether the leader that a hint names did not answer a moment ago.
+    /// Returns whether the leader in `hint` recently failed to answer.
     pub(crate) fn is_silent(&self, hint: &LeaderHint) -> bool {
         let known = self.known();
         known
@@ -106,19 +110,19 @@ impl Directory {
             .is_some_and(|(leader, since)| leader.address() == hint.address && since.elapsed() < DETOUR)
     }
 
-    /// A duration between half of this and this.
+    /// Returns a random duration between half of `longest` and `longest`.
     pub(crate) fn jitter(&self, longest: Duration) -> Duration {
         longest.mul_f64(self.chance.rng().random_range(0.5..1.0))
     }
 
-    /// One node after the other.
+    /// Returns the next node in round-robin order.
     pub(crate) fn next(&self) -> Node {
         let known = self.known();
         let nodes = known.configuration.nodes();
         nodes[self.next.fetch_add(1, Relaxed) % nodes.len()].clone()
     }
 
-    /// A configuration of each node alone, beginning with the next one.
+    /// Returns a single-node configuration for each node, in round-robin order.
     pub(crate) fn each(&self) -> impl Iterator<Item = Configuration> + use<> {
         let all = self.known().configuration.clone();
         let first = self.next.fetch_add(1, Relaxed) % all.len();

@@ -1,4 +1,4 @@
-//! Replaces a member, and tells the operator how far a change of the members has come.
+//! Replaces members, and reports the progress of membership changes to the operator.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,46 +16,50 @@ use crate::proto::{
 };
 use crate::types::Id;
 
-/// The result of [`Client::replace_and_report`]. It displays as a line for the operator.
+/// The result of [`Client::replace_and_report`]. Its `Display` output is a one-line summary for the operator.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Replacement {
-    /// The node that was to leave.
+    /// The node being replaced.
     pub old: Id,
-    /// The node that was to take its place.
+    /// The replacement node.
     pub new: Id,
     /// Whether the old node was a member.
     pub was_member: bool,
     /// The voters before the change.
     pub former_voters: BTreeSet<Id>,
-    /// The voters after it.
+    /// The voters after the change.
     pub voters: BTreeSet<Id>,
 }
 
-/// A change of the voters that has taken only the first of its two steps. It displays as a line for the operator.
+/// A voter change that has completed only the first of its two steps. Its `Display` output is a one-line
+/// summary for the operator.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct UnfinishedChange {
-    /// The node that has reported it.
+    /// The node that reported the change.
     pub node: Id,
     /// The voters before the change.
     pub from: BTreeSet<Id>,
-    /// The voters after it.
+    /// The voters after the change.
     pub to: BTreeSet<Id>,
 }
 
 impl Client {
-    /// Puts a new node in the place of another one: it learns first, and votes when the old one is taken out. If the second
-    /// step fails, the error is [`Error::Incomplete`]. Then call this again: it repeats both steps.
+    /// Replaces a node in two steps: first adds `new` as a learner, and then promotes it while removing
+    /// `old`. If the second step fails, this returns [`Error::Incomplete`]; call it again to repeat both
+    /// steps.
     ///
-    /// So the old node need not be a member. Equal ids are refused as [`Error::Invalid`], before anything changes.
+    /// To make such retries possible, `old` does not have to be a member. Equal ids fail with
+    /// [`Error::Invalid`] before anything changes.
     pub async fn replace(&self, old: u32, new: u32, address: impl Into<String>) -> Result<(), Error> {
         check_replacement(old, new)?;
         self.add_learner(new, address).await?;
         self.change_voter(new, Some(old)).await.map_err(|error| incomplete(old, new, error))
     }
 
-    /// Like [`replace`](Self::replace), but asks the leader for the members between the two steps, and tells what has changed.
+    /// Like [`replace`](Self::replace), but also queries the membership between the two steps, and reports
+    /// what changed.
     pub async fn replace_and_report(
         &self,
         old: u32,
@@ -63,16 +67,20 @@ impl Client {
         address: impl Into<String>,
     ) -> Result<Replacement, Error> {
         check_replacement(old, new)?;
+
         let request = AddRequest { node: new, member: Some(Member { address: address.into() }) };
         let add = |leader: &Node, _, time| leader.add_learner(request.clone()).timeout(time).send();
         let (leader, _) = self.attempts(Kind::Change, self.deadline()).run_with_node(add).await?;
+
         let before = match self.ask_members(&leader).await {
             Ok(known) => known,
-            // The leader may have died just now, and its successor can finish the change.
+            // The leader may have just died, in which case its successor can finish the change.
             Err(error) => (self.ask_all_for_members().await.into_iter().max_by_key(|known| known.progress))
                 .ok_or_else(|| incomplete(old, new, Error::of_call(error)))?,
         };
+
         self.change_voter(new, Some(old)).await.map_err(|error| incomplete(old, new, error))?;
+
         let voters = before.voters.iter().copied().filter(|id| *id != old).chain([new]).collect();
         Ok(Replacement {
             old,
@@ -83,8 +91,8 @@ impl Client {
         })
     }
 
-    /// Asks all nodes that the client knows whether a change of the voters is unfinished. Nodes that fail to answer are left
-    /// out. Nodes of 0.1.5 and earlier cannot tell, so at least one has to be newer.
+    /// Asks all known nodes whether a voter change is unfinished, ignoring those that do not answer. Releases
+    /// up to 0.1.5 cannot report this, so at least one node must be newer.
     pub async fn unfinished_change(&self) -> Option<UnfinishedChange> {
         judge(&self.ask_all_for_members().await)
     }
@@ -98,6 +106,7 @@ impl Client {
 
     async fn ask_members(&self, node: &Node) -> Result<KnownMembers, NodeError> {
         let (id, timeout) = (node.id().get(), self.inner.timeout);
+
         match node.get_member_list(MemberListRequest {}).timeout(timeout).await {
             Ok(reply) => {
                 let membership = reply.membership.unwrap_or_default();
@@ -127,20 +136,22 @@ impl Client {
     }
 }
 
-/// The members as one node knows them.
+/// One node's view of the membership.
 struct KnownMembers {
     node: Id,
-    /// The indices of its last committed entry and of its last entry.
+    /// The node's commit index and last log index.
     progress: (u64, u64),
     members: BTreeSet<Id>,
-    /// During a change, both the old and the new ones.
+    /// All voters, including both the old and the new ones during a change.
     voters: BTreeSet<Id>,
-    /// One set of voters, or two during a change. Earlier releases do not tell.
+    /// One set of voters, or two during a change. `None` for older releases, which do not report this.
     sets: Option<Vec<BTreeSet<Id>>>,
 }
 
-/// Believes the node that has come furthest, because a node that was removed may never hear of the second step. If that node
-/// is of an earlier release, believes the next one that has the same voters.
+/// Decides from the nodes' answers whether a change is unfinished.
+///
+/// This trusts the most up-to-date node, because a removed node may never learn of the second step. If that
+/// node runs an older release, it trusts the most up-to-date newer node that has the same voters.
 fn judge(answers: &[KnownMembers]) -> Option<UnfinishedChange> {
     let newest = answers.iter().max_by_key(|known| known.progress)?;
     let agreeing = answers.iter().filter(|known| known.sets.is_some() && known.voters == newest.voters);
@@ -161,6 +172,7 @@ impl fmt::Display for Replacement {
         if old_voted && !new_voted {
             return write!(f, "node {new} is in the place of node {old}");
         }
+
         let removal = match (was_member, old_voted) {
             (false, _) => "is not a member, so no node was removed",
             (true, false) => "is out, but it was only a learner",
@@ -197,6 +209,7 @@ mod tests {
         };
         let old = |index, voters: &[Id]| KnownMembers { sets: None, ..new(index, &[voters]) };
         let joint = |index| new(index, &[&[1, 2, 3], &[1, 2]]);
+
         for (answers, is_unfinished) in [
             ([joint(5), new(4, &[&[1, 2, 3]])], true),
             ([joint(5), new(6, &[&[1, 2]])], false),

@@ -1,4 +1,4 @@
-//! Which cluster a list of nodes stands for.
+//! Determines which cluster a list of nodes belongs to.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,11 +19,12 @@ const ADVICE: &str = "Correct the list, or name the cluster (--cluster-id)";
 #[derive(Clone, Debug)]
 pub(super) enum Finding {
     Cluster(ClusterId),
-    /// No node that answered has an id. With a node of an earlier release among them, this may last.
+    /// None of the nodes that answered has a cluster id. `may_last` is set if one of them runs an older
+    /// release, in which case this may not change soon.
     NoId {
         may_last: bool,
     },
-    /// Another survey may tell.
+    /// The survey was inconclusive, but a retry may succeed.
     Undecided(Error),
     Failed(Error),
 }
@@ -31,15 +32,17 @@ pub(super) enum Finding {
 struct Answer {
     node: Node,
     cluster: Option<ClusterId>,
-    /// `None` from an earlier release.
+    /// `None` if the node runs an older release.
     members: Option<HashMap<u32, Member>>,
 }
 
-/// Asks all nodes, for a call that may take `timeout`. After the first answer, the others may use half of that time; after a
-/// majority, only `grace`.
+/// Asks all nodes for their cluster id, on behalf of a call that may take up to `timeout`. Once any node has
+/// answered, the survey lasts at most half of that time. Once a majority has answered, it waits only for
+/// `grace`.
 pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Duration) -> Finding {
     let (deadline, mut end) = (Instant::now() + timeout, Instant::now() + timeout / 2);
     let mut asked: FuturesUnordered<_> = nodes.iter().cloned().map(|node| ask(node, deadline)).collect();
+
     let (mut answers, mut failure) = (Vec::new(), None);
     loop {
         let next = if answers.is_empty() {
@@ -56,6 +59,7 @@ pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Durat
             end = end.min(Instant::now() + grace);
         }
     }
+
     if let Some(error) = mixed(&nodes, &answers) {
         return Finding::Failed(error);
     }
@@ -69,6 +73,7 @@ pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Durat
 async fn ask(node: Node, deadline: Instant) -> Result<Answer, NodeError> {
     let left = || deadline.saturating_duration_since(Instant::now());
     let is_unserved = |error: &NodeError| error.status().is_some() && error.class() == ErrorClass::Permanent;
+
     match node.identify_cluster(IdentifyRequest {}).timeout(left()).await {
         Ok(said) => {
             return Ok(Answer {
@@ -80,7 +85,8 @@ async fn ask(node: Node, deadline: Instant) -> Result<Answer, NodeError> {
         Err(error) if is_unserved(&error) => {}
         Err(error) => return Err(error),
     }
-    // An earlier release has the id as an ordinary key, if a newer leader has assigned one.
+
+    // An older release stores the id as an ordinary key, if a newer leader has assigned one.
     let (key, consistency) = (Bytes::from_static(&cluster_id::KEY), Consistency::Stale.into());
     let value = match node.get(GetRequest { key, consistency, ..GetRequest::default() }).timeout(left()).await
     {
@@ -98,9 +104,11 @@ fn name(node: &Node) -> String {
 fn mixed(nodes: &Configuration, answers: &[Answer]) -> Option<Error> {
     let mut clusters = nodes.iter().filter_map(|node| {
         let answered = answers.iter().find(|answer| answer.node == *node).and_then(|answer| answer.cluster);
-        // gorums sends nothing to a node whose handshake has shown a second cluster.
+        // Fall back to the handshake, because gorums sends nothing to a node whose handshake reveals a second
+        // cluster.
         Some((name(node), answered.or_else(|| node.identity()?.cluster_id())?))
     });
+
     let (first, id) = clusters.next()?;
     let (other, other_id) = clusters.find(|(_, other)| *other != id)?;
     Some(Error::Invalid(format!(
@@ -108,25 +116,30 @@ fn mixed(nodes: &Configuration, answers: &[Answer]) -> Option<Error> {
     )))
 }
 
-/// Decides on answers that name one cluster at most.
+/// Draws a conclusion from answers that name at most one cluster.
 fn judge(nodes: &Configuration, answers: &[Answer]) -> Finding {
     let identified = || answers.iter().filter_map(|answer| Some((answer, answer.cluster?)));
     let Some((first, id)) = identified().next() else {
         return Finding::NoId { may_last: answers.iter().any(|answer| answer.members.is_none()) };
     };
-    // The nodes that have answered may be the strangers. Then their cluster does not know the rest of the list.
+
+    // The nodes that answered may be the ones from the wrong cluster, so check that their cluster knows the
+    // rest of the list.
     let Some(members) = identified().find_map(|(answer, _)| answer.members.as_ref()) else {
         return Finding::Cluster(id);
     };
+
     let is_stranger = |node: &&Node| {
         let answer = answers.iter().find(|answer| answer.node == **node);
         match members.get(&node.id().get()) {
             _ if answer.is_some_and(|answer| answer.cluster.is_some()) => false,
             Some(member) => member.address != node.address(),
-            // A silent node may have left the cluster, and one without members may be about to join.
+            // A node that did not answer may have left the cluster, and a node with no members may be about
+            // to join it.
             None => answer.is_some_and(|answer| !answer.members.as_ref().is_some_and(HashMap::is_empty)),
         }
     };
+
     let strangers: Vec<_> = nodes.iter().filter(is_stranger).map(name).collect();
     if 2 * strangers.len() < nodes.len() {
         return Finding::Cluster(id);

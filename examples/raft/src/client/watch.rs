@@ -1,4 +1,4 @@
-//! Changes as they happen.
+//! Watches the store for changes.
 
 use std::time::Duration;
 
@@ -9,21 +9,22 @@ use tokio::time::timeout;
 use crate::error::Error;
 use crate::proto::{KvClient, WatchEvent, WatchRequest};
 
-/// The changes under a prefix, in order and without gaps, until it fails or is dropped.
+/// A stream of changes to keys with a given prefix. It delivers them in order and without gaps, until it
+/// fails or is dropped.
 #[derive(Debug)]
 pub struct Watch {
     replies: Replies<WatchEvent>,
     revision: u64,
 }
 
-/// A change of the store.
+/// A change to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchedChange {
-    /// The revision of the store that it made.
+    /// The store's revision after this change.
     pub revision: u64,
-    /// The key.
+    /// The key that changed.
     pub key: Bytes,
-    /// Its new value; `None` if it was deleted.
+    /// The new value, or `None` if the key was deleted.
     pub value: Option<Bytes>,
 }
 
@@ -34,7 +35,7 @@ impl Watch {
         Ok(Self { revision: first?.revision, replies })
     }
 
-    /// The revision after which the changes begin.
+    /// Returns the revision after which the changes begin.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -43,12 +44,13 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// [`Error::Lagged`] if changes were missed, [`Error::NotLeader`] if the node is removed or cut off, and others when it
-    /// goes away. Nothing comes after an error: read again, and watch again.
+    /// Returns [`Error::Lagged`] if changes were missed, [`Error::NotLeader`] if the node is removed or cut
+    /// off, and other errors if it becomes unreachable. Any error ends the watch, so reread the keys and
+    /// start a new one.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped and called again.
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Result<WatchedChange, Error> {
         loop {
             let WatchEvent { revision, key, value } = next(&mut self.replies).await?;

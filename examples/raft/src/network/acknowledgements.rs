@@ -1,12 +1,14 @@
-//! The last committed entry, and the last write, that each voter has acknowledged.
+//! Tracks the last committed entry and the last write that each voter has acknowledged.
 //!
-//! A log knows how far it has ever reached. If that is before the node's own acknowledgement, the node runs on an old copy of its
-//! directory. The leader sends the table with its heartbeats, so that every member can tell, even about the leader.
+//! Each log records the highest entry that it has ever contained. If the node has acknowledged a later entry,
+//! it is running on an old copy of its directory. The leader sends the table with its heartbeats, so that any
+//! member can detect an old copy, even the leader's.
 //!
-//! A copy that lacks a write is refused. A copy that lacks only other entries, such as the first one of a term, may catch up. Until
-//! then, the node acts as if it still had them: it helps no candidate or leader that lacks them, and does not stand for election.
+//! A copy that lacks a write is rejected. A copy that lacks only other entries, such as the first entry of a
+//! term, may catch up. Until then, the node acts as if it still had them: it does not campaign, and supports
+//! no candidate or leader that lacks them.
 //!
-//! The table is only in memory, so it knows nothing after all nodes were stopped.
+//! The table is kept only in memory, so it is lost if all nodes are down at the same time.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +20,10 @@ use crate::proto::{Acknowledged, Acknowledgement, Progress, VoterProgress};
 use crate::storage::Flaw;
 use crate::types::{Id, LogId, log_id};
 
-/// The metadata with the table of the caller.
+/// The metadata key that carries the caller's table.
 const ACKNOWLEDGED: &str = "raft-acknowledged-bin";
 
-/// The table of this node. Only the discovery of a flaw notifies the channel's receivers.
+/// This node's table of acknowledgements. The channel notifies its receivers only once a flaw is detected.
 #[derive(Debug)]
 pub(crate) struct Acknowledgements {
     id: Id,
@@ -31,12 +33,12 @@ pub(crate) struct Acknowledgements {
 #[derive(Debug, Default)]
 struct Table {
     voters: BTreeMap<Id, Voter>,
-    /// The last entry that this process has found on disk or acknowledged. `None` if it started with an empty log: then
-    /// [`Standing`](super::Standing) judges the node.
+    /// The last entry that this process has found on disk or acknowledged. `None` if it started with an empty
+    /// log, in which case [`Standing`](super::Standing) decides whether the node may participate.
     reached: Option<LogId>,
     /// The last entry that the application has counted as a write after it was committed.
     counted: Option<LogId>,
-    /// The reason why this node's directory must not take part, if one is known.
+    /// The reason that this node's directory is unusable, if one is known.
     flaw: Option<Flaw>,
 }
 
@@ -44,7 +46,7 @@ struct Table {
 #[derive(Clone, Copy, Debug)]
 struct Voter {
     last: LogId,
-    /// The entries after this one, up to `last`, are no writes.
+    /// The last write. None of the later entries up to `last` is a write.
     last_write: LogId,
 }
 
@@ -53,20 +55,22 @@ impl Acknowledgements {
         Self { id, table: watch::Sender::default() }
     }
 
-    /// Sets how far the log had reached before the start.
+    /// Sets the highest entry that the log had reached before startup.
     pub(crate) fn start_at(&self, last: Option<LogId>) {
         self.update(|table| table.reached = last);
     }
 
-    /// Records that this node has an entry. Call it before any peer can learn that.
+    /// Records that this node has stored `entry`. Call this before acknowledging the entry to any peer.
     pub(crate) fn record_own(&self, entry: Option<LogId>) {
         self.update(|table| table.reached = table.reached.and(table.reached.max(entry)));
     }
 
-    /// Records that a node has had a committed entry on its disk. `last_write` is that of the leader's log.
+    /// Records that `node` has stored the committed entry `last`. `last_write` is the last write in the
+    /// leader's log.
     pub(crate) fn record(&self, node: Id, last: LogId, last_write: Option<LogId>) {
         self.update(|table| {
-            // Writes say nothing about a node that has stopped answering before them.
+            // Skip a node that has made no progress, so that it is not held responsible for writes made after
+            // it stopped answering.
             if table.voters.get(&node).is_none_or(|known| known.last < last) {
                 let last_write = last_write.max(table.counted).unwrap_or(log_id(0, 0)).min(last);
                 self.add(table, node, Voter { last, last_write });
@@ -74,11 +78,12 @@ impl Acknowledgements {
         });
     }
 
-    /// Counts a committed entry as a write, also for the voters that have acknowledged it already.
+    /// Counts a committed entry as a write, including for voters that have already acknowledged it.
     pub(crate) fn count_as_write(&self, entry: LogId) {
         if self.table.borrow().counted >= Some(entry) {
             return;
         }
+
         self.update(|table| {
             table.counted = table.counted.max(Some(entry));
             for voter in table.voters.values_mut().filter(|voter| voter.last >= entry) {
@@ -90,17 +95,18 @@ impl Acknowledgements {
     fn add(&self, table: &mut Table, node: Id, new: Voter) {
         let known = table.voters.entry(node).or_insert(new);
         (known.last, known.last_write) = (known.last.max(new.last), known.last_write.max(new.last_write));
+
         if node == self.id && table.reached.is_some_and(|reached| reached < new.last_write) {
             table.flaw.get_or_insert(Flaw::OldCopy(new.last_write));
         }
     }
 
-    /// Forgets former voters, whose ids may come back with other directories.
+    /// Forgets former voters, because their ids may be reused with other directories.
     pub(crate) fn retain(&self, is_voter: impl Fn(Id) -> bool) {
         self.update(|table| table.voters.retain(|id, _| is_voter(*id)));
     }
 
-    /// Adds the table of a peer.
+    /// Merges a peer's table into this one.
     pub(crate) fn merge(&self, theirs: &Progress) {
         self.update(|table| {
             for (voter, last) in theirs.voters.iter().filter_map(|voter| Some((voter, voter.last?))) {
@@ -131,19 +137,19 @@ impl Acknowledgements {
         }
     }
 
-    /// The last entry that this node has acknowledged, if its log lacks it.
+    /// Returns the last entry that this node has acknowledged, if that entry is missing from its log.
     pub(super) fn missing_entry(&self) -> Option<LogId> {
         let table = self.table.borrow();
         let last = table.voters.get(&self.id)?.last;
         (table.reached? < last).then_some(last)
     }
 
-    /// Records that this node has an entry which the history of its cluster lacks.
+    /// Records that this node has an entry that is not in its cluster's history.
     pub(crate) fn record_divergence(&self, entry: LogId) {
         self.update(|table| _ = table.flaw.get_or_insert(Flaw::Diverged(entry)));
     }
 
-    /// The reason why this node's directory must not take part, if one is known.
+    /// Returns the reason that this node's directory is unusable, if one is known.
     pub(crate) fn flaw(&self) -> Option<Flaw> {
         self.table.borrow().flaw
     }
@@ -155,7 +161,7 @@ impl Acknowledgements {
             if let Some(flaw) = self.flaw() {
                 return flaw;
             }
-            // This has the sender.
+            // This cannot fail, because `self` owns the sender.
             let _ = changes.changed().await;
         }
     }

@@ -1,7 +1,8 @@
-//! Which peers a node listens to before it has the id of its cluster.
+//! Decides which peers a node accepts before it knows its cluster id.
 //!
-//! Such a node passes the checks of gorums. If it runs at an address of another cluster, that cluster would take it over. So
-//! it follows a peer with an id only after one of its own members has shown the same id.
+//! Until then, gorums' own cluster id check accepts every caller. If the node ran at an address that belongs
+//! to another cluster, that cluster could take it over. It therefore follows a peer that has a cluster id
+//! only after one of its own members has reported the same id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +19,10 @@ use crate::proto::{IdentifyRequest, IdentityNodeClient};
 use crate::storage::Raft;
 use crate::types::Id;
 
-/// The metadata of a call with the id that its sender has applied.
+/// The metadata key that carries the sender's applied cluster id.
 const CLUSTER: &str = "raft-cluster";
 
-/// The metadata for a call to a peer.
+/// Builds the metadata that tells a peer which cluster this node belongs to.
 pub(crate) fn introduction(knowledge: &SharedKnowledge) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     if let Some(Ok(id)) = knowledge.borrow().applied.map(|id| id.to_string().parse()) {
@@ -30,12 +31,12 @@ pub(crate) fn introduction(knowledge: &SharedKnowledge) -> MetadataMap {
     metadata
 }
 
-/// Checks the calls of peers.
+/// Checks that calls from peers come from this node's cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
     raft: Raft,
     peers: Arc<Peers>,
-    /// The cluster of the last peer that was refused.
+    /// The cluster id of the last peer that was rejected.
     doubted: watch::Sender<Option<ClusterId>>,
 }
 
@@ -48,6 +49,7 @@ impl Admission {
         let Some(theirs) = ctx.metadata().get(CLUSTER).and_then(|id| id.to_str().ok()?.parse().ok()) else {
             return Ok(());
         };
+
         let (expected, is_certain) = {
             let known = self.peers.knowledge.borrow();
             (known.expected(), known.applied.or(known.learned).is_some())
@@ -60,17 +62,20 @@ impl Admission {
                 "this node is of cluster {expected}, not of {theirs}"
             )));
         }
+
         if self.must_trust(sender) {
             self.learn(theirs);
             return Ok(());
         }
+
         self.doubted.send_replace(Some(theirs));
         Err(Status::failed_precondition(format!(
             "this node has no cluster id yet, and none of its members has confirmed cluster {theirs}"
         )))
     }
 
-    /// Whether there may be no member to ask: the node is joining, or has missed changes of the members.
+    /// Returns whether there may be no member to ask, because this node is joining or has missed membership
+    /// changes.
     fn must_trust(&self, sender: Id) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -82,13 +87,14 @@ impl Admission {
         self.peers.knowledge.send_modify(|known| _ = known.learned.get_or_insert(id));
     }
 
-    /// Asks the members whenever a peer was refused, until it is dropped.
+    /// Asks the members to confirm the cluster id of each rejected peer. Runs until the future is dropped.
     pub(crate) async fn ask_members(self, timeout: Duration) {
         let mut doubted = self.doubted.subscribe();
         while doubted.changed().await.is_ok() {
             let Some(theirs) = *doubted.borrow_and_update() else { continue };
             let membership = self.raft.metrics().borrow_watched().membership_config.clone();
             let Ok(members) = self.peers.of_any_cluster(membership.nodes()) else { continue };
+
             let mut answers: FuturesUnordered<_> = members
                 .iter()
                 .map(|node| node.identify_cluster(IdentifyRequest {}).timeout(timeout).send())

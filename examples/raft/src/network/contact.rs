@@ -1,4 +1,5 @@
-//! Which leader calls this node, and when it last took part. The engine remembers its leader for ever, even if it hears nothing more.
+//! Tracks which leader is contacting this node, and when the node last accepted an append. The engine is no
+//! help here, because it remembers a leader even after that leader goes silent.
 
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use tokio::time::Instant;
 use crate::proto::Ballot;
 use crate::types::{Types, term_of};
 
-/// The metadata of a call from a leader that has lost its quorum. Its followers are cut off with it.
+/// The metadata key that marks a call from a leader that has lost its quorum. That leader's followers count
+/// as cut off too.
 const UNCONFIRMED: &str = "raft-unconfirmed";
-/// The metadata of an append in the log lane. Unlike a heartbeat, it may have waited out a restart of its receiver. Releases up to
-/// 0.1.6 do not set it.
+/// The metadata key that marks an append on the log lane. Unlike a heartbeat, such an append may have been
+/// queued while its receiver restarted. Releases up to 0.1.6 do not set this key.
 const PIPELINED: &str = "raft-pipelined";
 
 pub(super) fn mark_unconfirmed(metadata: &mut MetadataMap) {
@@ -24,14 +26,15 @@ pub(super) fn mark_pipelined(metadata: &mut MetadataMap) {
     metadata.insert(PIPELINED, MetadataValue::from_static("1"));
 }
 
-/// The latest leader that has contacted this node, and the time of the last accepted append. Clones share it.
+/// The latest leader to contact this node, and the time of the last accepted append. Clones share their
+/// state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderContact {
     /// The time of the last accepted append from a confirmed leader.
     accepted: watch::Sender<Option<Instant>>,
-    /// The leader with the latest term that has sent an append, accepted or not.
+    /// The highest-term leader that has sent an append, whether or not it was accepted.
     caller: watch::Sender<Option<Ballot>>,
-    /// The cluster's commit index, according to the last heartbeat that could tell.
+    /// The cluster's commit index, from the last heartbeat that reported it reliably.
     committed: watch::Sender<u64>,
 }
 
@@ -47,7 +50,7 @@ impl LeaderContact {
         });
     }
 
-    /// The latest leader that has called, now and from now on.
+    /// Returns a receiver that tracks the latest leader to contact this node.
     pub(crate) fn callers(&self) -> watch::Receiver<Option<Ballot>> {
         self.caller.subscribe()
     }
@@ -55,7 +58,8 @@ impl LeaderContact {
     /// Records the commit index of an append, unless it may be out of date.
     pub(super) fn record_commit(&self, request: &AppendEntriesRequest<Types>, metadata: &MetadataMap) {
         let is_heartbeat = request.entries.is_empty() && !metadata.contains_key(PIPELINED);
-        // A new leader knows what is committed only once it has committed an entry of its own.
+
+        // A new leader's commit index is reliable only once it has committed an entry in its own term.
         let commit = request.leader_commit.filter(|entry| term_of(*entry) == request.vote.leader_id.term);
         if let Some(commit) = commit.filter(|_| is_heartbeat && !metadata.contains_key(UNCONFIRMED)) {
             self.committed.send_replace(commit.index());
@@ -64,7 +68,7 @@ impl LeaderContact {
 
     /// Waits for the next heartbeat that reports the cluster's commit index, and returns that index.
     pub(crate) async fn next_commit(&self) -> u64 {
-        // This has the sender.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.committed.subscribe().changed().await;
         *self.committed.borrow()
     }

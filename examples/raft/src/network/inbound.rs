@@ -1,4 +1,4 @@
-//! What a node does with the messages of its peers.
+//! Handles RPCs from peers.
 
 use std::io;
 use std::sync::Arc;
@@ -26,13 +26,14 @@ use crate::proto::{
 use crate::storage::{Flaw, Raft, Snapshot, SnapshotData, Stage};
 use crate::types::{LogId, SnapshotMeta, Types, Vote, term_of};
 
-/// The free bytes that a follower reports if its files are gone, so that leaders of all releases refuse new values.
+/// The free space that a follower reports when its files are missing, so that leaders of every release reject
+/// new values.
 pub(crate) const FILES_ARE_GONE: u64 = 0;
 
-/// The reason why a node stays out of elections for a while after its start.
+/// The error message for a node that is staying out of elections after a restart.
 pub(super) const RESTARTED: &str = "this node has restarted, and a leader may still rely on its last answer";
 
-/// Serves the peers.
+/// Implements the `Peer` service.
 #[derive(Debug)]
 pub(crate) struct PeerService {
     pub(crate) raft: Raft,
@@ -43,22 +44,23 @@ pub(crate) struct PeerService {
     pub(crate) contact: LeaderContact,
     pub(crate) monitor: Monitor,
     pub(crate) election_timeout: Duration,
-    /// Before this, the node votes only if the leader itself has asked for the election.
+    /// Before this time, the node votes only in a leadership transfer.
     pub(crate) votes_from: Instant,
-    /// Until this is cancelled, the node compares its log with that of the leader, and takes no entries.
+    /// Cancelled once the node has compared its log with the leader's. Appends and snapshots wait until then.
     pub(crate) first_audit: CancellationToken,
-    /// Whether peers have to show by their certificates that they are nodes.
+    /// Whether peers must present a node certificate.
     pub(crate) certified: bool,
 }
 
 impl PeerService {
-    /// Admits only nodes of this cluster, and only while this node may take part.
+    /// Accepts a call only if it comes from a node in this cluster, and this node is allowed to participate.
     fn check(&self, ctx: &ServerContext, sender: Option<Ballot>, needs_log: bool) -> Result<(), Status> {
         let sender = sender.unwrap_or_default();
         check_certificate(ctx, self.certified)?;
         self.standing.check(ctx, needs_log)?;
         self.admission.check(ctx, sender.node)?;
         self.standing.join();
+
         self.peers.acknowledgements.merge_attached(ctx.metadata());
         self.check_directory()?;
         if self.peers.acknowledgements.missing_entry().is_some_and(|entry| sender.term < term_of(entry)) {
@@ -77,8 +79,8 @@ impl PeerService {
         }
     }
 
-    /// Stops this node if a leader's log contradicts what it has committed. The engine takes that for granted: it would accept
-    /// any entry at a committed index as its own.
+    /// Stops this node if the leader's log contradicts an entry that this node has committed. The engine does
+    /// not check this: it assumes that any entry at a committed index matches its own.
     fn check_leader(
         &self,
         leader: &Vote,
@@ -86,6 +88,7 @@ impl PeerService {
         logged: impl Iterator<Item = LogId>,
     ) -> Result<(), Status> {
         let (term, Some(own)) = self.term_and_committed() else { return Ok(()) };
+
         // A deposed leader may have entries that were never committed.
         let logged = logged.filter(|_| leader.leader_id.term >= term);
         if logged.chain(committed).any(|theirs| exclude_each_other(own, theirs)) {
@@ -94,7 +97,8 @@ impl PeerService {
         self.check_directory()
     }
 
-    /// Refuses a candidate that lacks a committed entry, where the engine would take its log for good enough.
+    /// Rejects a candidate that lacks a committed entry, in the cases where the engine would consider its log
+    /// up to date.
     fn check_candidate(&self, last: Option<LogId>) -> Result<(), Status> {
         let both = last.zip(self.term_and_committed().1);
         let has_diverged = both.is_some_and(|(last, own)| last > own && exclude_each_other(last, own));
@@ -111,7 +115,8 @@ impl PeerService {
     }
 }
 
-/// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer.
+/// Requires a node certificate if `certified` is set. Any certificate signed by the CA is enough for a
+/// client, but not for a peer.
 pub(crate) fn check_certificate(ctx: &ServerContext, certified: bool) -> Result<(), Status> {
     let is_node = || ctx.peer_certificates().is_some_and(|shown| !shown.node_ids().is_empty());
     if certified && !is_node() {
@@ -140,11 +145,14 @@ impl Peer for PeerService {
     async fn append(&self, ctx: &ServerContext, request: AppendRequest) -> Result<AppendReply, Status> {
         self.first_audit.cancelled().await;
         self.check(ctx, request.leader, false)?;
+
         let request: AppendEntriesRequest<Types> = request.try_into().map_err(malformed)?;
         let logged = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
         self.check_leader(&request.vote, request.leader_commit, logged)?;
+
         self.contact.record_caller((&request.vote).into());
         self.contact.record_commit(&request, ctx.metadata());
+
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let response = in_turn(ctx, self.raft.append_entries(request)).await;
         let response = response.map_err(|error| stopped(&error))?;
@@ -152,6 +160,7 @@ impl Peer for PeerService {
             self.peers.acknowledgements.record_own(last);
             self.contact.record(ctx.metadata());
         }
+
         let free_bytes = match self.monitor.check_present() {
             Ok(()) => self.monitor.free().map(|free| free.max(FILES_ARE_GONE + 1)),
             Err(_) => Some(FILES_ARE_GONE),
@@ -163,16 +172,21 @@ impl Peer for PeerService {
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {
         self.check(ctx, request.candidate, request.last.is_some_and(|last| last.index > 0))?;
         ctx.release();
+
         if !request.transfer {
-            // A handler outlives its call, so those of a long wait would pile up.
+            // Fail immediately if the call would expire first. Handlers outlive their calls, so they would
+            // pile up during a long wait.
             if ctx.deadline().is_some_and(|deadline| deadline < self.votes_from) {
                 return Err(Status::unavailable(RESTARTED));
             }
-            // If it were refused, the candidate would wait for another election timeout before it asks again.
+
+            // Delay the vote instead of rejecting it, or the candidate would wait another election timeout
+            // before asking again.
             sleep_until(self.votes_from).await;
             self.check_directory()?;
         }
         self.check_candidate(request.last.map(Into::into))?;
+
         let trial = request.trial;
         let request = request.try_into().map_err(malformed)?;
         let response = if trial { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
@@ -187,23 +201,29 @@ impl Peer for PeerService {
         self.first_audit.cancelled().await;
         self.check(ctx, chunk.leader, false)?;
         ctx.release();
+
         let SnapshotChunk { leader, transfer, sequence, records, meta } = chunk;
         let leader = convert::vote(leader).map_err(malformed)?;
         let own = self.raft.metrics().borrow_watched().vote;
         if own > leader {
             return Ok(SnapshotReply { vote: Some((&own).into()) });
         }
+
         if !self.stage.put(transfer, sequence, records).await.map_err(|error| disk(&error))? {
             return Err(out_of_turn());
         }
+
+        // Only the last chunk carries the snapshot's metadata.
         let Some(meta) = meta else { return Ok(SnapshotReply { vote: Some((&own).into()) }) };
         let meta: SnapshotMeta = meta.try_into().map_err(malformed)?;
         self.check_leader(&leader, meta.last_log_id, std::iter::empty())?;
+
         let _kept = self.stage.keep(transfer).ok_or_else(out_of_turn)?;
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Staged(transfer) };
         let last = snapshot.meta.last_log_id;
         let response = self.raft.install_full_snapshot(leader, snapshot).await;
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+
         if response.vote == leader {
             self.peers.acknowledgements.record_own(last);
         }
@@ -217,6 +237,7 @@ impl Peer for PeerService {
     ) -> Result<TransferReply, Status> {
         self.check(ctx, request.from, true)?;
         ctx.release();
+
         let request = request.try_into().map_err(malformed)?;
         let response = self.raft.handle_transfer_leader(request).await;
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;

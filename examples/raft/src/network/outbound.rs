@@ -1,4 +1,4 @@
-//! The calls of the engine to one peer.
+//! Sends the engine's RPCs to a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +27,12 @@ use crate::role::Leadership;
 use crate::storage::{Position, Snapshot, SnapshotData};
 use crate::types::{Entry, Id, Payload, Types, Vote};
 
-/// How long calls may take with the defect of serial sends.
+/// The call timeout when [`Defect::SerialSends`] is injected.
 const WITHOUT_LIMITS: Duration = Duration::from_secs(5);
 
 type RpcError = RPCError<Types>;
 
-/// The network of the engine.
+/// Builds the engine's network layer.
 pub(crate) fn network(
     peers: Arc<Peers>,
     leadership: watch::Receiver<Leadership>,
@@ -41,6 +41,7 @@ pub(crate) fn network(
 ) -> Network<Types, PeerTransport> {
     let turn = options.has(Defect::SerialSends).then(|| Arc::new(Semaphore::new(1)));
     let (snapshot_chunk, has_one_order) = (options.snapshot_chunk, options.has(Defect::OneOrder));
+
     let network = Network::new(move |&target, member| {
         let node =
             peers.node(target, member).ok_or_else(|| Unreachable::from_string("its address is not one"))?;
@@ -55,20 +56,21 @@ pub(crate) fn network(
             has_one_order,
         })
     });
+
     network.append_timeout(options.snapshot_timeout)
 }
 
-/// Calls the service `Peer` of one node.
+/// A client for one node's `Peer` service.
 #[derive(Debug)]
 pub(crate) struct PeerTransport {
     target: Id,
     node: Node,
     peers: Arc<Peers>,
     leadership: watch::Receiver<Leadership>,
-    /// Before this, the node campaigns only if the leader itself has asked for the election.
+    /// Before this time, the node campaigns only for a leadership transfer.
     votes_from: Instant,
     snapshot_chunk: usize,
-    /// With the defect of serial sends, only its holder may send.
+    /// A single permit that serializes all sends when [`Defect::SerialSends`] is injected.
     turn: Option<Arc<Semaphore>>,
     has_one_order: bool,
 }
@@ -79,10 +81,12 @@ impl PeerTransport {
         if self.has_one_order {
             call.lane = Lane::Log;
         }
+
         let mut _turn = None;
         if let Some(turn) = &self.turn {
             (_turn, call.timeout) = (turn.acquire().await.ok(), WITHOUT_LIMITS);
         }
+
         let mut metadata = introduction(&self.peers.knowledge);
         if self.peers.veterans.borrow().contains(&self.target) {
             mark_veteran(&mut metadata);
@@ -95,29 +99,34 @@ impl PeerTransport {
         if !self.leadership.borrow().is_leading() {
             mark_unconfirmed(&mut metadata);
         }
+
         let rpc = rpc.options(call.options()).metadata(metadata);
         rpc.await.map_err(|error| rpc_error(&error))
     }
 
-    /// Keeps a node from being elected while it lacks an entry that it has acknowledged, or while a promise from before its
-    /// restart may still be in force. A sole voter calls nobody, so it is never held up.
+    /// Prevents this node from campaigning while it lacks an entry that it has acknowledged, or while a
+    /// promise from before its restart may still be in force. A sole voter sends no vote requests, so this
+    /// never delays it.
     fn check_candidacy(&self, request: &VoteRequest<Types>) -> Result<(), RpcError> {
         if !request.leadership_transfer && Instant::now() < self.votes_from {
             return Err(Unreachable::from_string(RESTARTED).into());
         }
+
         match self.peers.acknowledgements.missing_entry() {
             Some(_) => Err(Unreachable::from_string("this node has to catch up first").into()),
             None => Ok(()),
         }
     }
 
-    /// Keeps an [`Assignment`] without a revision from a peer that may count one for it.
+    /// Withholds an [`Assignment`] that takes no revision from older peers, which would increment the
+    /// revision anyway.
     fn check_release(&self, entries: &[Entry]) -> Result<(), RpcError> {
         let uncounted = entries.iter().find(|entry| {
             let Payload::Normal(command) = &entry.payload else { return false };
             Assignment::of_command(command).is_some_and(|assignment| !assignment.takes_revision)
         });
         let Some(entry) = uncounted else { return Ok(()) };
+
         match self.peers.release(self.target) {
             Release::Current => Ok(()),
             Release::Unknown => Err(Unreachable::from_string("it is not connected").into()),
@@ -146,8 +155,10 @@ impl Transport<Types> for PeerTransport {
         call: Call,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
         self.check_release(&request.entries)?;
+
         let (term, sent) = (request.vote.leader_id.term, Instant::now());
         let reply = self.send(self.node.append(request.into()), call).await?;
+
         self.peers.record_free_bytes(self.target, reply.free_bytes);
         let timeout = reply.election_timeout_ms.map(Duration::from_millis);
         let response = reply.try_into().map_err(malformed)?;
@@ -186,12 +197,13 @@ impl Transport<Types> for PeerTransport {
         if reply.refusal.is_empty() {
             return Ok(Ok(()));
         }
+
         tracing::info!("node {} does not take leadership over: {}", self.target, reply.refusal);
         let expected = *request.from_leader();
         Ok(Err(TransferLeaderError::VoteChanged { expected, actual: expected }))
     }
 
-    /// One rpc for each chunk, because earlier releases have no uploads.
+    /// Sends each chunk in a separate RPC, because older releases do not support uploads.
     async fn snapshot(
         &self,
         vote: Vote,
@@ -201,6 +213,7 @@ impl Transport<Types> for PeerTransport {
         let SnapshotData::View(view) = snapshot.snapshot else {
             return Err(NetworkError::from_string("a snapshot that was just received is not sent on").into());
         };
+
         let (transfer, mut sequence, mut position) = (common::unique_number(), 0, Position::default());
         loop {
             let chunk = view.chunk(position, self.snapshot_chunk).await;
@@ -208,6 +221,7 @@ impl Transport<Types> for PeerTransport {
             let meta = next.is_none().then(|| (&snapshot.meta).into());
             let chunk = SnapshotChunk { leader: Some((&vote).into()), transfer, sequence, records, meta };
             let reply = self.send(self.node.install_snapshot(chunk), call).await?;
+
             let seen = convert::vote(reply.vote).map_err(malformed)?;
             let is_deposed = seen > vote;
             let Some(next) = next.filter(|_| !is_deposed) else { return Ok(SnapshotResponse::new(seen)) };

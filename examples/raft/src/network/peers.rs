@@ -1,4 +1,5 @@
-//! The connections to the other nodes: one to each, on which what is for different purposes does not wait for one another.
+//! Connections to the other nodes. Each peer has one connection, on which different kinds of traffic do not
+//! block each other.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -15,28 +16,28 @@ use crate::options::Options;
 use crate::proto::Member;
 use crate::types::Id;
 
-/// Whether a peer knows of cluster ids.
+/// Whether a peer's release supports cluster ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
     Current,
     Old,
-    /// It is not connected.
+    /// The peer is not connected.
     Unknown,
 }
 
-/// How to connect: the options of all connections, such as TLS or the connector of a test.
+/// Applies the options that all connections share, such as TLS or a test connector.
 pub(crate) type Connect = Arc<dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync>;
 
-/// The connections to other nodes. Each is made when it is first used, kept while the node is a member at this address, and
-/// made anew at another address.
+/// The connections to other nodes. Each is created on first use, replaced if the node's address changes, and
+/// closed when the node leaves the cluster.
 pub(crate) struct Peers {
     links: Mutex<HashMap<Id, Link>>,
     connect: Connect,
     heartbeat_interval: Duration,
     pub(crate) knowledge: SharedKnowledge,
-    /// The index of the last entry that was kept from a peer of an old release.
+    /// The index of the last entry that was withheld from a peer running an old release.
     pub(crate) withheld: watch::Sender<u64>,
-    /// The voters that are known to have taken part, and so must have a log.
+    /// The voters that are known to have participated, and must therefore have a log.
     pub(crate) veterans: watch::Sender<BTreeSet<Id>>,
     pub(crate) acknowledgements: Acknowledgements,
     pub(crate) promises: Promises,
@@ -45,7 +46,7 @@ pub(crate) struct Peers {
 struct Link {
     address: String,
     configuration: Configuration,
-    /// The free space that the peer reported last.
+    /// The free disk space that the peer last reported.
     free_bytes: Option<u64>,
 }
 
@@ -63,23 +64,25 @@ impl Peers {
         }
     }
 
-    /// The node with this id and address. `None` if the address is not one.
+    /// Returns the node with this id and address, or `None` if the address is invalid.
     pub(crate) fn node(&self, id: Id, member: &Member) -> Option<Node> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let known = links.get(&id).filter(|link| link.address == member.address);
         if let Some(node) = known.and_then(|link| link.configuration.node(id)) {
             return Some(node.clone());
         }
+
         let configuration = (self.connect)(self.builder().node(id, member.address.clone()));
         let configuration = configuration.cluster_id(self.knowledge.borrow().expected()).connect_lazy();
         let configuration =
             configuration.inspect_err(|error| tracing::warn!("node {id} cannot be called: {error}")).ok()?;
+
         let node = configuration.node(id).cloned();
         links.insert(id, Link { address: member.address.clone(), configuration, free_bytes: None });
         node
     }
 
-    /// Makes all connections expect the cluster id that is known now.
+    /// Updates every connection to expect the current cluster id.
     pub(crate) fn update_cluster_id(&self) {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let id = self.knowledge.borrow().expected();
@@ -88,7 +91,7 @@ impl Peers {
         }
     }
 
-    /// Separate connections to members, which expect no cluster id.
+    /// Opens separate connections to `members` that do not check the cluster id.
     pub(crate) fn of_any_cluster<'m>(
         &self,
         members: impl Iterator<Item = (&'m Id, &'m Member)>,
@@ -108,10 +111,10 @@ impl Peers {
     }
 
     fn builder(&self) -> ConfigurationBuilder {
-        // A peer that is back is to hear of the leader before it stands for election.
+        // Reconnect quickly, so that a restarted peer hears from the leader before it campaigns.
         let backoff = Backoff { initial: self.heartbeat_interval, max: self.heartbeat_interval * 10 };
         Configuration::builder()
-            // It could refuse heartbeats. Appends and forwarded calls have limits of their own.
+            // Admission control could reject heartbeats. Appends and forwarded calls have their own limits.
             .admission_control(false)
             .backoff(backoff)
             .connect_timeout(self.heartbeat_interval * 10)
@@ -119,13 +122,13 @@ impl Peers {
             .drain_timeout(self.heartbeat_interval)
     }
 
-    /// Forgets nodes that are members no more.
+    /// Drops the connections to nodes that are no longer members.
     pub(crate) fn retain(&self, is_member: impl Fn(Id) -> bool) {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|id, _| is_member(*id));
     }
 
-    /// A node, if it was called so far.
+    /// Returns the node with this id, if it has been called before.
     pub(crate) fn known(&self, id: Id) -> Option<Node> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.get(&id)?.configuration.node(id).cloned()
@@ -137,7 +140,7 @@ impl Peers {
         }
     }
 
-    /// The free space of a connected peer; `u64::MAX` if it does not tell.
+    /// Returns a connected peer's free disk space, or `u64::MAX` if the peer has not reported it.
     pub(crate) fn free_bytes(&self, id: Id) -> Option<u64> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let link = links.get(&id)?;

@@ -1,4 +1,4 @@
-//! The promises on which a leader's lease rests.
+//! The follower promises that back a leader's lease.
 //!
 //! A follower that answers an append promises to neither vote nor campaign for one election timeout. That is the follower's own
 //! timeout, which may be shorter than the leader's, so each reply reports it.
@@ -29,7 +29,8 @@ pub(crate) struct Promises {
 
 #[derive(Debug, Default)]
 struct Table {
-    /// A transfer of leadership cancels promises, so they count only in the term in which they were made.
+    /// The term in which the promises were made. They count only in that term, because a leadership transfer
+    /// cancels them.
     term: u64,
     expiries: BTreeMap<Id, Instant>,
 }
@@ -45,10 +46,11 @@ impl Promises {
         }
     }
 
-    /// Records that a follower has answered an append that was `sent` in `term`. Releases up to 0.1.6 report no `timeout`, and
-    /// are assumed to use the leader's.
+    /// Records a follower's reply to an append that was `sent` in `term`. Releases up to 0.1.6 report no
+    /// `timeout`, and are assumed to use the leader's.
     pub(super) fn record(&self, follower: Id, term: u64, sent: Instant, timeout: Option<Duration>) {
         let length = timeout.map_or(self.election_timeout, |timeout| timeout.min(self.election_timeout));
+
         let mut table = self.table();
         if term > table.term {
             *table = Table { term, expiries: BTreeMap::new() };
@@ -66,13 +68,15 @@ impl Promises {
         }
     }
 
-    /// The time until which the promises of `term` rule out another leader. `configs` holds one set of voters, or two during a
-    /// change. Returns `None` if no majority has made a promise, or if there is only one voter.
+    /// Returns the time until which the promises made in `term` rule out another leader, or `None` if no
+    /// majority has made a promise or there is only one voter. `configs` holds one set of voters, or two
+    /// during a membership change.
     pub(crate) fn expiry(&self, term: u64, configs: &[BTreeSet<Id>]) -> Option<Instant> {
         // A sole voter promises nothing: it elects itself without waiting for a timeout.
         if matches!(configs, [voters] if voters.len() == 1) {
             return None;
         }
+
         let table = self.table();
         let expiry_of = |id: &Id| table.expiries.get(id).copied().filter(|_| table.term == term);
         let majority_expiry = |voters: &BTreeSet<Id>| {
@@ -82,6 +86,7 @@ impl Promises {
             };
             voters.iter().filter_map(expiry_of).filter(is_backed).max()
         };
+
         let with_followers = configs.iter().filter(|voters| voters.iter().any(|id| *id != self.leader));
         with_followers.map(majority_expiry).min().flatten()
     }
@@ -90,7 +95,7 @@ impl Promises {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped and called again.
+    /// This method is cancel safe.
     pub(crate) async fn renewal_due(&self) {
         let mut changes = self.renewal.subscribe();
         loop {
@@ -98,10 +103,11 @@ impl Promises {
             tokio::select! {
                 biased;
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => break,
-                // This has the sender.
+                // This cannot fail, because `self` owns the sender.
                 _ = changes.changed() => {}
             }
         }
+
         self.renewal.send_replace(None);
     }
 
@@ -115,7 +121,7 @@ mod tests {
     use super::*;
     use common::testing::{MS, SECOND};
 
-    /// The promises to node 1, whose timeout is 1 s.
+    /// Creates an empty promise table for node 1, whose election timeout is 1 s.
     fn promises() -> Promises {
         Promises::new(&Options::new(1, "node1:1"))
     }
@@ -126,6 +132,7 @@ mod tests {
         for id in 2..=5 {
             promises.record(id, 1, sent, Some(id * 100 * MS));
         }
+
         for (configs, expected) in [
             (&[&[1, 2, 3][..]][..], Some(300)),
             (&[&[1, 2, 3, 4]], Some(300)),
@@ -146,6 +153,7 @@ mod tests {
     fn the_leaders_timeout_is_the_default_and_the_limit() {
         for reported in [None, Some(Duration::MAX)] {
             let (promises, sent) = (promises(), Instant::now());
+
             promises.record(2, 1, sent, reported);
             assert_eq!(promises.expiry(1, &[[1, 2].into()]), Some(sent + SECOND));
         }
@@ -154,8 +162,10 @@ mod tests {
     #[test]
     fn a_promise_counts_only_in_its_term() {
         let (promises, sent, configs) = (promises(), Instant::now(), [[1, 2, 3].into()]);
+
         promises.record(2, 1, sent, None);
         assert_eq!(promises.expiry(3, &configs), None);
+
         promises.record(3, 3, sent, Some(300 * MS));
         promises.record(2, 1, sent, None);
         assert_eq!(promises.expiry(3, &configs), Some(sent + 300 * MS));

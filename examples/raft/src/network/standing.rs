@@ -1,8 +1,9 @@
-//! Whether a node may take part: one that has lost its directory must not.
+//! Keeps a node that has lost its directory from participating in the cluster.
 //!
-//! Such a node has forgotten its votes and the writes that it has acknowledged, but looks like a new one. Only its peers can tell
-//! the difference. A founder [asks them](crate::node::roster) before it takes part. A node that waits to join knows nobody to
-//! ask, so its callers say whether they know it as a voter.
+//! Such a node has forgotten its votes and the writes that it acknowledged, but looks like a new node. Only
+//! its peers can tell the difference. An initial member [asks them](crate::node::roster) before it
+//! participates. A node that is waiting to join has no peers to ask, so its callers indicate whether they
+//! already know it as a voter.
 
 use gorums::{MetadataMap, MetadataValue, ServerContext, Status};
 use tokio::sync::watch;
@@ -10,29 +11,29 @@ use tokio::sync::watch;
 use crate::storage::REPLACE;
 use crate::types::Id;
 
-/// The metadata of a call to a voter that has taken part before.
+/// The metadata key that marks a call to a voter that has participated before.
 const VETERAN: &str = "raft-veteran";
 
-/// What to do about a founder that is new, if its peers cannot confirm that.
+/// The advice for an initial member whose peers cannot confirm that it is new.
 pub(crate) const FIRST_START: &str = "If this node has never run with another directory, start it once with `--first-start`, \
      with the current members in `--nodes`, and without `--join`";
 
-/// Marks a call to a peer that must have a log.
+/// Marks a call as addressed to a peer that should already have a log.
 pub(crate) fn mark_veteran(metadata: &mut MetadataMap) {
     metadata.insert(VETERAN, MetadataValue::from_static("1"));
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// The directory is empty, and the node waits for a cluster to call it.
+    /// The directory is empty, and the node is waiting for a cluster to contact it.
     Waiting,
-    /// The directory is empty, and the node asks the other founders about itself.
+    /// The directory is empty, and the node is asking the other initial members whether it has run before.
     Enrolling,
     TakesPart,
     Lost,
 }
 
-/// The state of this node. Clones share it.
+/// Whether this node may participate in the cluster. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Standing {
     id: Id,
@@ -44,11 +45,13 @@ impl Standing {
         Self { id, state: watch::Sender::new(if is_empty { State::Waiting } else { State::TakesPart }) }
     }
 
-    /// Checks a call of a peer. `needs_log` says that it asks for a vote in a cluster that has had a leader.
+    /// Checks whether this node may handle a peer's call. `needs_log` is set for election calls in a cluster
+    /// that has already had a leader.
     pub(crate) fn check(&self, ctx: &ServerContext, needs_log: bool) -> Result<(), Status> {
         if ctx.metadata().contains_key(VETERAN) {
             self.change(State::Waiting, State::Lost);
         }
+
         match *self.state.borrow() {
             State::Waiting if needs_log => {
                 Err(Status::unavailable("this node has no log, so it does not vote"))
@@ -61,12 +64,13 @@ impl Standing {
         }
     }
 
-    /// Notes that a waiting node has accepted a call of a peer.
+    /// Records that a waiting node has accepted a call from a peer.
     pub(crate) fn join(&self) {
         self.change(State::Waiting, State::TakesPart);
     }
 
-    /// Makes a waiting node refuse its peers until it has enrolled. Returns whether it was waiting.
+    /// Makes a waiting node reject calls from its peers until it has enrolled. Returns whether the node was
+    /// waiting.
     pub(crate) fn begin_enrolling(&self) -> bool {
         self.change(State::Waiting, State::Enrolling)
     }
@@ -83,9 +87,9 @@ impl Standing {
         *self.state.borrow() == State::TakesPart
     }
 
-    /// Waits until the node turns out to have lost its directory, and says what to do.
+    /// Waits until the node is found to have lost its directory, and returns advice for the operator.
     pub(crate) async fn lost(&self) -> String {
-        // This has the sender.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.state.subscribe().wait_for(|state| *state == State::Lost).await;
         self.loss()
     }
