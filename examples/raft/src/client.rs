@@ -168,7 +168,8 @@ impl Client {
         let attempts = self.attempts(Kind::Read, self.deadline());
         attempts
             .run(|node, routing, time| {
-                let (consistency, routing) = (consistency.into(), routing.into());
+                let consistency = consistency.into();
+                let routing = routing.into();
                 node.get(GetRequest { key: key.clone(), consistency, routing }).timeout(time).send()
             })
             .await
@@ -181,7 +182,8 @@ impl Client {
     /// Returns the last node's error if every node is down or cut off.
     pub async fn watch(&self, prefix: impl Into<Bytes>) -> Result<Watch, Error> {
         self.cluster_id().await?;
-        let (prefix, deadline) = (prefix.into(), self.deadline());
+        let prefix = prefix.into();
+        let deadline = self.deadline();
 
         let mut failure = Error::NotLeader { leader: None };
         for node in self.inner.directory.each().take_while(|_| Instant::now() < deadline) {

@@ -73,8 +73,8 @@ impl<'d> Attempts<'d> {
         loop {
             if let Err(error) = self.directory.binding.bind(self.deadline).await {
                 // Binding has no side effects, so its failure must not make a write look ambiguous.
-                let misleads = self.kind != Kind::Read && error.is_ambiguous();
-                return Err(self.verdict(if misleads { Error::Unconfirmed } else { error }));
+                let is_misleading = self.kind != Kind::Read && error.is_ambiguous();
+                return Err(self.final_error(if is_misleading { Error::Unconfirmed } else { error }));
             }
 
             let (node, routing) = self.target();
@@ -91,8 +91,8 @@ impl<'d> Attempts<'d> {
             };
 
             self.ambiguous |= self.kind != Kind::Read && error.is_ambiguous();
-            if !self.goes_on(&node, &error) {
-                return Err(self.verdict(error));
+            if !self.prepare_retry(&node, &error) {
+                return Err(self.final_error(error));
             }
 
             let mut followed = false;
@@ -101,8 +101,8 @@ impl<'d> Attempts<'d> {
                 // If the node was asked to forward the call, it has already failed to reach the leader.
                 self.informant = (routing == Routing::Redirect).then_some(node);
             }
-            if !followed && !self.rest().await {
-                return Err(self.verdict(error));
+            if !followed && !self.back_off().await {
+                return Err(self.final_error(error));
             }
         }
     }
@@ -119,7 +119,7 @@ impl<'d> Attempts<'d> {
     }
 
     /// Updates the routing after a failed attempt, and returns whether a retry could succeed.
-    fn goes_on(&mut self, node: &Node, error: &Error) -> bool {
+    fn prepare_retry(&mut self, node: &Node, error: &Error) -> bool {
         match error {
             // The node knows no leader, but a forwarded call can wait for one to be elected.
             Error::NotLeader { leader: None } => {
@@ -146,7 +146,7 @@ impl<'d> Attempts<'d> {
     }
 
     /// Sleeps before the next attempt. Returns false if there is no time left for one.
-    async fn rest(&mut self) -> bool {
+    async fn back_off(&mut self) -> bool {
         let pause = self.directory.jitter(self.pause);
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
         if Instant::now() + pause >= self.deadline {
@@ -158,7 +158,7 @@ impl<'d> Attempts<'d> {
     }
 
     /// Returns the error for the whole call, which must be ambiguous if any attempt may have taken effect.
-    fn verdict(&self, last: Error) -> Error {
+    fn final_error(&self, last: Error) -> Error {
         if self.ambiguous && !last.is_ambiguous() { Error::OutcomeUnknown } else { last }
     }
 }

@@ -75,8 +75,11 @@ impl Client {
         let before = match self.ask_members(&leader).await {
             Ok(known) => known,
             // The leader may have just died, in which case its successor can finish the change.
-            Err(error) => (self.ask_all_for_members().await.into_iter().max_by_key(|known| known.progress))
-                .ok_or_else(|| incomplete(old, new, Error::of_call(error)))?,
+            Err(error) => {
+                let answers = self.ask_all_for_members().await;
+                let newest = answers.into_iter().max_by_key(|known| known.progress);
+                newest.ok_or_else(|| incomplete(old, new, Error::of_call(error)))?
+            }
         };
 
         self.change_voter(new, Some(old)).await.map_err(|error| incomplete(old, new, error))?;
@@ -105,7 +108,8 @@ impl Client {
     }
 
     async fn ask_members(&self, node: &Node) -> Result<KnownMembers, NodeError> {
-        let (id, timeout) = (node.id().get(), self.inner.timeout);
+        let id = node.id().get();
+        let timeout = self.inner.timeout;
 
         match node.get_member_list(MemberListRequest {}).timeout(timeout).await {
             Ok(reply) => {
@@ -168,7 +172,8 @@ fn incomplete(old: Id, new: Id, error: Error) -> Error {
 impl fmt::Display for Replacement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { old, new, was_member, former_voters, voters } = self;
-        let (old_voted, new_voted) = (former_voters.contains(old), former_voters.contains(new));
+        let old_voted = former_voters.contains(old);
+        let new_voted = former_voters.contains(new);
         if old_voted && !new_voted {
             return write!(f, "node {new} is in the place of node {old}");
         }
@@ -199,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_that_has_come_furthest_tells_whether_a_change_is_unfinished() {
+    fn most_up_to_date_node_decides_whether_change_is_unfinished() {
         let new = |index, sets: &[&[Id]]| KnownMembers {
             node: 1,
             progress: (index, index),
@@ -217,7 +222,12 @@ mod tests {
             ([joint(5), old(6, &[1, 2, 3])], true),
             ([joint(5), old(6, &[1, 2])], false),
         ] {
-            assert_eq!(judge(&answers).is_some(), is_unfinished, "beside {:?}", answers[1].voters);
+            assert_eq!(
+                judge(&answers).is_some(),
+                is_unfinished,
+                "other node's voters: {:?}",
+                answers[1].voters
+            );
         }
     }
 }

@@ -40,10 +40,12 @@ struct Answer {
 /// answered, the survey lasts at most half of that time. Once a majority has answered, it waits only for
 /// `grace`.
 pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Duration) -> Finding {
-    let (deadline, mut end) = (Instant::now() + timeout, Instant::now() + timeout / 2);
+    let deadline = Instant::now() + timeout;
+    let mut end = Instant::now() + timeout / 2;
     let mut asked: FuturesUnordered<_> = nodes.iter().cloned().map(|node| ask(node, deadline)).collect();
 
-    let (mut answers, mut failure) = (Vec::new(), None);
+    let mut answers = Vec::new();
+    let mut failure = None;
     loop {
         let next = if answers.is_empty() {
             asked.next().await
@@ -75,11 +77,11 @@ async fn ask(node: Node, deadline: Instant) -> Result<Answer, NodeError> {
     let is_unserved = |error: &NodeError| error.status().is_some() && error.class() == ErrorClass::Permanent;
 
     match node.identify_cluster(IdentifyRequest {}).timeout(left()).await {
-        Ok(said) => {
+        Ok(reply) => {
             return Ok(Answer {
                 node,
-                cluster: cluster_id::decode(&said.cluster),
-                members: Some(said.members),
+                cluster: cluster_id::decode(&reply.cluster),
+                members: Some(reply.members),
             });
         }
         Err(error) if is_unserved(&error) => {}
@@ -87,9 +89,9 @@ async fn ask(node: Node, deadline: Instant) -> Result<Answer, NodeError> {
     }
 
     // An older release stores the id as an ordinary key, if a newer leader has assigned one.
-    let (key, consistency) = (Bytes::from_static(&cluster_id::KEY), Consistency::Stale.into());
-    let value = match node.get(GetRequest { key, consistency, ..GetRequest::default() }).timeout(left()).await
-    {
+    let key = Bytes::from_static(&cluster_id::KEY);
+    let request = GetRequest { key, consistency: Consistency::Stale.into(), ..GetRequest::default() };
+    let value = match node.get(request).timeout(left()).await {
         Ok(found) => found.value,
         Err(error) if is_unserved(&error) => None,
         Err(error) => return Err(error),

@@ -94,7 +94,8 @@ impl Acknowledgements {
 
     fn add(&self, table: &mut Table, node: Id, new: Voter) {
         let known = table.voters.entry(node).or_insert(new);
-        (known.last, known.last_write) = (known.last.max(new.last), known.last_write.max(new.last_write));
+        known.last = known.last.max(new.last);
+        known.last_write = known.last_write.max(new.last_write);
 
         if node == self.id && table.reached.is_some_and(|reached| reached < new.last_write) {
             table.flaw.get_or_insert(Flaw::OldCopy(new.last_write));

@@ -118,7 +118,7 @@ impl PeerService {
 /// Requires a node certificate if `certified` is set. Any certificate signed by the CA is enough for a
 /// client, but not for a peer.
 pub(crate) fn check_certificate(ctx: &ServerContext, certified: bool) -> Result<(), Status> {
-    let is_node = || ctx.peer_certificates().is_some_and(|shown| !shown.node_ids().is_empty());
+    let is_node = || ctx.peer_certificates().is_some_and(|chain| !chain.node_ids().is_empty());
     if certified && !is_node() {
         return Err(Status::permission_denied("only nodes may call this: the certificate names none"));
     }
@@ -144,7 +144,8 @@ fn disk(error: &io::Error) -> Status {
 impl Peer for PeerService {
     async fn append(&self, ctx: &ServerContext, request: AppendRequest) -> Result<AppendReply, Status> {
         self.first_audit.cancelled().await;
-        self.check(ctx, request.leader, false)?;
+        let needs_log = false;
+        self.check(ctx, request.leader, needs_log)?;
 
         let request: AppendEntriesRequest<Types> = request.try_into().map_err(malformed)?;
         let logged = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
@@ -170,7 +171,8 @@ impl Peer for PeerService {
     }
 
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {
-        self.check(ctx, request.candidate, request.last.is_some_and(|last| last.index > 0))?;
+        let needs_log = request.last.is_some_and(|last| last.index > 0);
+        self.check(ctx, request.candidate, needs_log)?;
         ctx.release();
 
         if !request.transfer {
@@ -199,7 +201,8 @@ impl Peer for PeerService {
         chunk: SnapshotChunk,
     ) -> Result<SnapshotReply, Status> {
         self.first_audit.cancelled().await;
-        self.check(ctx, chunk.leader, false)?;
+        let needs_log = false;
+        self.check(ctx, chunk.leader, needs_log)?;
         ctx.release();
 
         let SnapshotChunk { leader, transfer, sequence, records, meta } = chunk;
@@ -235,7 +238,8 @@ impl Peer for PeerService {
         ctx: &ServerContext,
         request: TransferRequest,
     ) -> Result<TransferReply, Status> {
-        self.check(ctx, request.from, true)?;
+        let needs_log = true;
+        self.check(ctx, request.from, needs_log)?;
         ctx.release();
 
         let request = request.try_into().map_err(malformed)?;

@@ -28,7 +28,7 @@ use crate::storage::{Position, Snapshot, SnapshotData};
 use crate::types::{Entry, Id, Payload, Types, Vote};
 
 /// The call timeout when [`Defect::SerialSends`] is injected.
-const WITHOUT_LIMITS: Duration = Duration::from_secs(5);
+const SERIAL_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 type RpcError = RPCError<Types>;
 
@@ -40,7 +40,8 @@ pub(crate) fn network(
     options: &Options,
 ) -> Network<Types, PeerTransport> {
     let turn = options.has(Defect::SerialSends).then(|| Arc::new(Semaphore::new(1)));
-    let (snapshot_chunk, has_one_order) = (options.snapshot_chunk, options.has(Defect::OneOrder));
+    let snapshot_chunk = options.snapshot_chunk;
+    let has_one_order = options.has(Defect::OneOrder);
 
     let network = Network::new(move |&target, member| {
         let node =
@@ -84,7 +85,8 @@ impl PeerTransport {
 
         let mut _turn = None;
         if let Some(turn) = &self.turn {
-            (_turn, call.timeout) = (turn.acquire().await.ok(), WITHOUT_LIMITS);
+            _turn = turn.acquire().await.ok();
+            call.timeout = SERIAL_SEND_TIMEOUT;
         }
 
         let mut metadata = introduction(&self.peers.knowledge);
@@ -156,7 +158,8 @@ impl Transport<Types> for PeerTransport {
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
         self.check_release(&request.entries)?;
 
-        let (term, sent) = (request.vote.leader_id.term, Instant::now());
+        let term = request.vote.leader_id.term;
+        let sent = Instant::now();
         let reply = self.send(self.node.append(request.into()), call).await?;
 
         self.peers.record_free_bytes(self.target, reply.free_bytes);
@@ -170,10 +173,9 @@ impl Transport<Types> for PeerTransport {
 
     async fn vote(&self, request: VoteRequest<Types>, call: Call) -> Result<VoteResponse<Types>, RpcError> {
         self.check_candidacy(&request)?;
-        self.send(self.node.request_vote(vote_request(&request, false)), call)
-            .await?
-            .try_into()
-            .map_err(malformed)
+        let is_pre_vote = false;
+        let reply = self.send(self.node.request_vote(vote_request(&request, is_pre_vote)), call).await?;
+        reply.try_into().map_err(malformed)
     }
 
     async fn pre_vote(
@@ -182,10 +184,9 @@ impl Transport<Types> for PeerTransport {
         call: Call,
     ) -> Result<VoteResponse<Types>, RpcError> {
         self.check_candidacy(&request)?;
-        self.send(self.node.request_vote(vote_request(&request, true)), call)
-            .await?
-            .try_into()
-            .map_err(malformed)
+        let is_pre_vote = true;
+        let reply = self.send(self.node.request_vote(vote_request(&request, is_pre_vote)), call).await?;
+        reply.try_into().map_err(malformed)
     }
 
     async fn transfer_leader(
@@ -214,7 +215,9 @@ impl Transport<Types> for PeerTransport {
             return Err(NetworkError::from_string("a snapshot that was just received is not sent on").into());
         };
 
-        let (transfer, mut sequence, mut position) = (common::unique_number(), 0, Position::default());
+        let transfer = common::unique_number();
+        let mut sequence = 0;
+        let mut position = Position::default();
         loop {
             let chunk = view.chunk(position, self.snapshot_chunk).await;
             let (records, next) = chunk.map_err(|error| NetworkError::new(&error))?;
@@ -222,10 +225,13 @@ impl Transport<Types> for PeerTransport {
             let chunk = SnapshotChunk { leader: Some((&vote).into()), transfer, sequence, records, meta };
             let reply = self.send(self.node.install_snapshot(chunk), call).await?;
 
-            let seen = convert::vote(reply.vote).map_err(malformed)?;
-            let is_deposed = seen > vote;
-            let Some(next) = next.filter(|_| !is_deposed) else { return Ok(SnapshotResponse::new(seen)) };
-            (position, sequence) = (next, sequence + 1);
+            let peer_vote = convert::vote(reply.vote).map_err(malformed)?;
+            let is_deposed = peer_vote > vote;
+            let Some(next) = next.filter(|_| !is_deposed) else {
+                return Ok(SnapshotResponse::new(peer_vote));
+            };
+            position = next;
+            sequence += 1;
         }
     }
 }

@@ -96,8 +96,8 @@ impl Peers {
         &self,
         members: impl Iterator<Item = (&'m Id, &'m Member)>,
     ) -> Result<Configuration, ConfigError> {
-        (self.connect)(self.builder().node_map(members.map(|(id, member)| (*id, member.address.clone()))))
-            .connect_lazy()
+        let addresses = members.map(|(id, member)| (*id, member.address.clone()));
+        (self.connect)(self.builder().node_map(addresses)).connect_lazy()
     }
 
     pub(crate) fn release(&self, id: Id) -> Release {

@@ -127,8 +127,9 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_each_set_of_voters_backs_the_lease() {
-        let (promises, sent) = (promises(), Instant::now());
+    fn lease_needs_majority_of_each_voter_set() {
+        let promises = promises();
+        let sent = Instant::now();
         for id in 2..=5 {
             promises.record(id, 1, sent, Some(id * 100 * MS));
         }
@@ -150,9 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_timeout_is_the_default_and_the_limit() {
+    fn promise_defaults_to_and_is_capped_at_leader_timeout() {
         for reported in [None, Some(Duration::MAX)] {
-            let (promises, sent) = (promises(), Instant::now());
+            let promises = promises();
+            let sent = Instant::now();
 
             promises.record(2, 1, sent, reported);
             assert_eq!(promises.expiry(1, &[[1, 2].into()]), Some(sent + SECOND));
@@ -160,8 +162,10 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_counts_only_in_its_term() {
-        let (promises, sent, configs) = (promises(), Instant::now(), [[1, 2, 3].into()]);
+    fn promise_counts_only_in_its_term() {
+        let promises = promises();
+        let sent = Instant::now();
+        let configs = [[1, 2, 3].into()];
 
         promises.record(2, 1, sent, None);
         assert_eq!(promises.expiry(3, &configs), None);
