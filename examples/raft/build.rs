@@ -1,8 +1,9 @@
-//! Generates the messages and the services from the proto files. No `protoc` is needed.
+//! Generates the messages and services from the proto files, without requiring `protoc`.
 
 fn main() -> Result<(), gorums_gen::Error> {
     let files = ["log", "peer", "kv", "admin", "identity", "roster", "history", "members"]
         .map(|name| format!("proto/{name}.proto"));
-    // Values are shared, not copied, on their way from the network to the log and to the peers.
+
+    // Use `Bytes` so that the network, the log and replication share a value instead of copying it.
     gorums_gen::configure().bytes(".").compile_protos(&files, &["proto"])
 }

@@ -1,4 +1,5 @@
-//! serde for protobuf messages. openraft requires it as soon as any crate of the build enables its feature `serde`.
+//! Implements serde for protobuf messages. openraft requires this if any crate in the build enables its
+//! `serde` feature.
 
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};

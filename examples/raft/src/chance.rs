@@ -1,11 +1,11 @@
-//! Chance, which a simulation can repeat.
+//! Seeded randomness, so that simulations are reproducible.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-/// A source of chance that is shared.
+/// A random number generator that can be shared between tasks.
 #[derive(Debug)]
 pub(crate) struct Chance(Mutex<SmallRng>);
 

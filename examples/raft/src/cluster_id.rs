@@ -1,7 +1,8 @@
-//! The id of the cluster, in the log and in the state.
+//! How the cluster id is stored in the log and in the state machine.
 //!
-//! The id is the value of a reserved key, set by a compare-and-swap, so the first one wins. Nodes of earlier releases apply
-//! that, keep it in their snapshots, and find it after their upgrade. They would drop a new kind of entry.
+//! The id is stored under a reserved key with a compare-and-swap, so the first assignment wins. Nodes running
+//! older releases apply that write, keep it in their snapshots, and find the id once they are upgraded. They
+//! would have dropped a new kind of entry.
 
 use bytes::Bytes;
 use gorums::ClusterId;
@@ -9,25 +10,25 @@ use gorums::ClusterId;
 use crate::proto::{Batch, Command, CompareAndSwap, Operation, command, operation};
 use crate::types::{Entry, Payload};
 
-/// One byte longer than the keys that clients may write.
+/// The reserved key, which is one byte longer than the longest key that clients may write.
 pub(crate) static KEY: [u8; 4097] = [0xff; 4097];
 
-/// The id at the start of a value.
+/// Decodes the cluster id at the start of `value`.
 pub(crate) fn decode(value: &[u8]) -> Option<ClusterId> {
     value.first_chunk().copied().map(ClusterId::from_bytes)
 }
 
-/// The operation that gives a cluster its id, unless it has one.
+/// The operation that assigns the cluster id, unless the cluster already has one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Assignment {
     pub(crate) id: ClusterId,
-    /// Whether it takes a revision, like any write. Earlier releases always count it, so they must not get an entry that
-    /// takes none: they get a snapshot instead.
+    /// Whether the assignment increments the revision, like any other write. Older releases always increment
+    /// it, so if this is false they must be sent a snapshot instead of the entry.
     pub(crate) takes_revision: bool,
 }
 
 impl Assignment {
-    /// The value of the key.
+    /// Encodes the value to store under the reserved key.
     pub(crate) fn value(self) -> Bytes {
         [&self.id.to_bytes()[..], &[self.takes_revision.into()]].concat().into()
     }
@@ -44,6 +45,7 @@ impl Assignment {
         else {
             return None;
         };
+
         let value = swap.value.as_ref().filter(|_| swap.key == KEY[..])?;
         Some(Self { id: decode(value)?, takes_revision: value.last() == Some(&1) })
     }
@@ -59,14 +61,14 @@ impl Assignment {
     }
 }
 
-/// What a node knows of the id of its cluster.
+/// What a node knows about its cluster's id.
 #[derive(Debug)]
 pub(crate) struct Knowledge {
-    /// The id in the state.
+    /// The id in the local state machine.
     pub(crate) applied: Option<ClusterId>,
     /// The id that another member has applied.
     pub(crate) learned: Option<ClusterId>,
-    /// The assignments in the log, with their indices. They may not be committed.
+    /// The assignments in the log, with their indices. Some may be uncommitted.
     pub(crate) logged: Vec<(u64, ClusterId)>,
     /// The id that this node would assign.
     proposal: ClusterId,
@@ -77,14 +79,15 @@ impl Knowledge {
         Self { applied: None, learned: None, logged: Vec::new(), proposal: ClusterId::random() }
     }
 
-    /// The id that the node expects of the peers that it calls.
+    /// Returns the cluster id that this node expects its peers to have.
     ///
-    /// There always is one, so that a cluster without an id cannot write to a node of another cluster. This costs no
-    /// election: once a peer has applied an id, only candidates with that id in their log can win.
+    /// A node always expects some id, so that a cluster without one cannot write to another cluster's node.
+    /// This never prevents an election: once a peer has applied an id, only candidates with that id in their
+    /// log can win.
     pub(crate) fn expected(&self) -> ClusterId {
         self.applied.or(self.learned).or(self.logged.first().map(|(_, id)| *id)).unwrap_or(self.proposal)
     }
 }
 
-/// Shared by the log, the state and the network of a node.
+/// The [`Knowledge`] shared by a node's log, state machine and network layer.
 pub(crate) type SharedKnowledge = tokio::sync::watch::Sender<Knowledge>;

@@ -1,4 +1,4 @@
-//! Between the engine's types and what is on the wire and on disk.
+//! Conversions between openraft's types and the protobuf messages used on the wire and on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use openraft::vote::RaftVote;
 use crate::proto::{self, append_reply, entry};
 use crate::types::{Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 
-/// A message that says nothing sensible: a part is missing.
+/// The error for a message with a missing or invalid field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed: {0}")]
 pub struct Malformed(&'static str);
@@ -31,7 +31,7 @@ impl From<proto::LogId> for LogId {
     }
 }
 
-/// The id of an entry there may not be.
+/// Converts an optional log id to its protobuf form.
 pub(crate) fn to_proto(id: Option<&LogId>) -> Option<proto::LogId> {
     id.map(proto::LogId::from)
 }
@@ -70,6 +70,7 @@ impl TryFrom<proto::Membership> for Membership {
         let voters: Vec<BTreeSet<_>> =
             membership.voters.into_iter().map(|set| set.nodes.into_iter().collect()).collect();
         let members: BTreeMap<_, _> = membership.members.into_iter().collect();
+
         if voters.is_empty() && members.is_empty() {
             return Ok(Self::default());
         }
@@ -88,7 +89,7 @@ impl From<&Entry> for proto::Entry {
     }
 }
 
-/// An entry of the log.
+/// Converts a protobuf entry to a log entry.
 pub(crate) fn entry(entry: proto::Entry) -> Result<Entry, Malformed> {
     let payload = match entry.payload {
         None => Payload::Blank,
@@ -150,7 +151,7 @@ impl TryFrom<proto::AppendReply> for AppendEntriesResponse<Types> {
     }
 }
 
-/// A request for a vote, or on trial.
+/// Builds a vote request, or a pre-vote request if `trial` is set.
 pub(crate) fn vote_request(request: &VoteRequest<Types>, trial: bool) -> proto::VoteRequest {
     proto::VoteRequest {
         candidate: Some((&request.vote).into()),
@@ -231,7 +232,7 @@ impl TryFrom<proto::SnapshotMeta> for SnapshotMeta {
     }
 }
 
-/// The vote of a message that has to have one.
+/// Converts a message's required ballot to a vote.
 pub(crate) fn vote(ballot: Option<proto::Ballot>) -> Result<Vote, Malformed> {
     required(ballot, "the vote").map(Into::into)
 }

@@ -1,4 +1,4 @@
-//! Why a call did not do what it was to do, on the wire and off it.
+//! The error type for calls, and its wire encoding.
 
 use std::io;
 
@@ -7,55 +7,55 @@ use gorums::{Code, ErrorClass, NodeError, Status};
 use crate::details;
 use crate::proto::{Failure, LeaderHint, Reason};
 
-/// Why a call failed. Every variant has a [class](Self::class), which says what to do about it, and tells whether a write
-/// [may have taken effect](Self::is_ambiguous) all the same.
+/// The reason that a call failed. Every error has a [class](Self::class), which says whether to retry, and
+/// reports whether a write [may have taken effect](Self::is_ambiguous) despite the failure.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The node does not lead.
+    /// The node is not the leader.
     #[error("{}", not_leader(.leader.as_ref()))]
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if the node knows it.
         leader: Option<LeaderHint>,
     },
-    /// Too many calls are in progress. Nothing was done.
+    /// Too many calls are in progress. The call had no effect.
     #[error("too many calls are in progress on this node")]
     Overloaded,
-    /// No quorum has confirmed in time that the node leads. Nothing was done.
+    /// No quorum confirmed the leader in time. The call had no effect.
     #[error("no quorum has confirmed in time that this node leads")]
     Unconfirmed,
-    /// The leader could not be reached. Nothing was done.
+    /// The leader could not be reached. The call had no effect.
     #[error("{} cannot be reached", leader_text(.leader))]
     Unreachable {
         /// The leader that was tried.
         leader: LeaderHint,
     },
-    /// The write was on its way when the time was over, or when leadership changed: it may take effect or not. Sent again
-    /// in the same session, it takes effect once.
+    /// The write was in flight when the deadline passed or the leader changed, so it may or may not take
+    /// effect. If it is resent in the same session, it takes effect exactly once.
     #[error("it is not known whether the write takes effect")]
     OutcomeUnknown,
-    /// The session of a write was forgotten, or has gone on. Nothing was written now. If the same write was sent before, it is
-    /// not known whether that took effect.
+    /// The write's session has expired, or has moved on to a later write. This attempt wrote nothing, but an
+    /// earlier attempt at the same write may have taken effect.
     #[error("the session of the write has expired")]
     SessionExpired,
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The first step of a change of the members took effect, and the next one failed.
+    /// The first step of a membership change took effect, but the second one failed.
     #[error("{done}: {error}")]
     Incomplete {
-        /// What was done, and what was not.
+        /// A description of how far the change got.
         done: String,
-        /// Why.
+        /// The error from the step that failed.
         error: Box<Self>,
     },
-    /// The node has stopped for good.
+    /// The node has stopped permanently.
     #[error("the node has stopped: {0}")]
     Stopped(String),
-    /// A watch fell behind and missed changes: read again, and watch again.
+    /// A watch fell behind and missed changes. Reread the keys and start a new watch.
     #[error("the watch has missed changes")]
     Lagged,
-    /// The call between the processes failed.
+    /// The underlying RPC failed.
     #[error(transparent)]
     Call(#[from] NodeError),
 }
@@ -72,7 +72,8 @@ fn not_leader(leader: Option<&LeaderHint>) -> String {
 }
 
 impl Error {
-    /// What this means for the next attempt. This is the one place that says so.
+    /// Returns the error's class, which says whether to retry. This is the only place where errors are
+    /// classified.
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::NotLeader { .. } => ErrorClass::SteppedDown,
@@ -87,7 +88,7 @@ impl Error {
         }
     }
 
-    /// Whether a write may have taken effect although it failed so.
+    /// Returns whether a write may have taken effect despite this error.
     pub fn is_ambiguous(&self) -> bool {
         match self {
             Self::OutcomeUnknown | Self::Incomplete { .. } | Self::Stopped(_) => true,
@@ -96,7 +97,7 @@ impl Error {
         }
     }
 
-    /// Who leads, if the error says so.
+    /// Returns the leader, if the error names one.
     pub fn leader(&self) -> Option<&LeaderHint> {
         match self {
             Self::NotLeader { leader } => leader.as_ref(),
@@ -105,8 +106,10 @@ impl Error {
         }
     }
 
-    /// What a call between processes failed with: what the other one said, if it said something. It speaks of the last request
-    /// that it got; an earlier one of the same call, which was lost with its connection, may have taken effect all the same.
+    /// Converts an RPC error, preferring the error that the server reported, if any.
+    ///
+    /// The server's error covers only the last request that it received. An earlier request for the same call
+    /// may have taken effect before its connection broke.
     pub(crate) fn of_call(error: NodeError) -> Self {
         match error.status().and_then(Self::of_status) {
             Some(said) if error.is_ambiguous() && !said.is_ambiguous() => Self::OutcomeUnknown,
@@ -115,10 +118,11 @@ impl Error {
         }
     }
 
-    /// What a status says; `None` if it is not one of this service's.
+    /// Decodes the error in a status. Returns `None` if the status did not come from this service.
     pub fn of_status(status: &Status) -> Option<Self> {
         let failure: Failure = details::find(status, TYPE_URL)?;
         let text = || status.message().to_owned();
+
         Some(match failure.reason() {
             Reason::NotLeader => Self::NotLeader { leader: failure.leader },
             Reason::Overloaded => Self::Overloaded,
@@ -134,7 +138,7 @@ impl Error {
     }
 }
 
-/// The name of [`Failure`] among the details of a status.
+/// The type URL that identifies a [`Failure`] in a status's details.
 const TYPE_URL: &str = "type.googleapis.com/raft.Failure";
 
 impl From<Error> for Status {
@@ -144,7 +148,7 @@ impl From<Error> for Status {
             Error::Overloaded => (Code::ResourceExhausted, Reason::Overloaded),
             Error::Unconfirmed => (Code::Unavailable, Reason::Unconfirmed),
             Error::Unreachable { .. } => (Code::Unavailable, Reason::Unreachable),
-            // Only clients make `Incomplete`; it is never sent.
+            // `Incomplete` is created only by clients, so it is never sent.
             Error::OutcomeUnknown | Error::Incomplete { .. } => {
                 (Code::DeadlineExceeded, Reason::OutcomeUnknown)
             }
@@ -152,9 +156,11 @@ impl From<Error> for Status {
             Error::Invalid(_) => (Code::InvalidArgument, Reason::Invalid),
             Error::Stopped(_) => (Code::Internal, Reason::Stopped),
             Error::Lagged => (Code::OutOfRange, Reason::Lagged),
-            // Only the library's status says that a forwarded write may have taken effect: its code does not.
+            // Use gorums' own conversion, because a status code alone cannot say that a forwarded write may
+            // have taken effect.
             Error::Call(error) => return error.clone().into(),
         };
+
         let message = match &error {
             Error::Stopped(text) => text.clone(),
             error => format!("{error:#}"),
@@ -165,7 +171,7 @@ impl From<Error> for Status {
 }
 
 impl From<io::Error> for Error {
-    /// The state cannot be read.
+    /// Converts a storage error, which is fatal to the node.
     fn from(error: io::Error) -> Self {
         Self::Stopped(error.to_string())
     }
@@ -181,6 +187,7 @@ mod tests {
     #[test]
     fn what_is_said_on_the_wire_is_what_is_heard() {
         use ErrorClass::{Permanent, SteppedDown, Transient};
+
         let leader = LeaderHint { node: 2, address: "b:1".into(), term: 7 };
         for (error, class, ambiguous) in [
             (Error::NotLeader { leader: Some(leader.clone()) }, SteppedDown, false),
@@ -195,15 +202,18 @@ mod tests {
             (Error::Lagged, Permanent, false),
         ] {
             assert_eq!((error.class(), error.is_ambiguous()), (class, ambiguous), "{error}");
+
             let status = Status::from(error.clone());
             assert_eq!(
                 ErrorClass::of(&status),
                 class,
                 "{error}: the code says the same to whoever knows no details"
             );
+
             let heard = Error::of_status(&status).unwrap();
             assert_eq!(format!("{heard:?}"), format!("{error:?}"));
         }
+
         assert!(Error::of_status(&Status::unavailable("of something else")).is_none());
     }
 
@@ -228,7 +238,7 @@ mod tests {
         }
     }
 
-    /// The request is sent again when its connection breaks, and by then the node does not lead any more.
+    /// The request is resent after its connection breaks, and by then the node is no longer the leader.
     #[tokio::test(start_paused = true)]
     async fn a_refusal_says_nothing_of_a_request_that_was_lost_before() {
         let nodes = MockNodes::<Leader>::new(1);
@@ -236,25 +246,29 @@ mod tests {
         nodes[0].write.fails(Error::NotLeader { leader: None }.into());
         let node = nodes.configuration().nodes()[0].clone();
         let write = || NodeTarget::rpc(&node, &WRITE, "x".to_owned()).send();
+
         let first = write();
         lost.request().await;
         nodes.faults(1).reset();
         let error = Error::of_call(first.await.unwrap_err());
         assert!(matches!(error, Error::OutcomeUnknown), "{error}");
+
         let error = Error::of_call(write().await.unwrap_err());
         assert!(matches!(error, Error::NotLeader { .. }), "{error}");
     }
 
-    /// A follower forwards a write, loses the leader, and answers its client with that error.
+    /// A follower forwards a write, loses its connection to the leader, and returns that error to its client.
     #[tokio::test(start_paused = true)]
     async fn a_forwarded_write_that_was_lost_stays_ambiguous() {
         static ONCE: Method<String, ()> = Method::prost("raft.Test.Write", CallType::Rpc);
         let nodes = MockNodes::<Leader>::new(1);
         let mut held = nodes[0].write.hold();
         let node = nodes.configuration().nodes()[0].clone();
+
         let forwarded = NodeTarget::rpc(&node, &ONCE, "x".to_owned()).send();
         held.request().await;
         nodes.faults(1).reset();
+
         let lost = Error::of_call(forwarded.await.unwrap_err());
         assert!(matches!(lost, Error::Call(_)) && lost.is_ambiguous(), "{lost}");
         let heard = Error::of_call(NodeError::from_status(&node, lost.into()));

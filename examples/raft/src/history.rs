@@ -1,23 +1,27 @@
-//! Tells whether two logs belong to the same history.
+//! Checks whether two logs belong to the same history.
 //!
-//! Raft guarantees that they do. That ends when a majority is restored from copies: it forgets committed entries, and writes others
-//! in their place. It may even use a forgotten term again, so that different entries get the same id.
+//! Raft normally guarantees that they do, but not if a majority is restored from old copies. That majority
+//! forgets committed entries and writes others in their place. It may even reuse a forgotten term, so that
+//! different entries get the same id.
 
 use crate::proto::{Fingerprint, command};
 use crate::types::{Entry, LogId, Payload, term_of};
 
-/// The parameters of the hash FNV-1a with 64 bits. Unlike the hash of the standard library, it never changes.
+/// The parameters of 64-bit FNV-1a. Unlike the standard library's hash, it is stable across releases.
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
-/// Whether no log can have both entries. A log has one entry at each index, and its terms never fall.
+/// Returns whether the two entries cannot be in the same log. A log has one entry per index, and its terms
+/// never decrease.
 pub(crate) fn exclude_each_other(one: LogId, other: LogId) -> bool {
     let by_term = term_of(one).cmp(&term_of(other));
     by_term.is_ne() && by_term != one.index().cmp(&other.index())
 }
 
-/// An entry of `own` that has to be the same in both logs, and is not. Raft guarantees that logs are equal up to an entry with the
-/// same id, and up to the index that both have `committed`. Both samples are consecutive, with their last entry first.
+/// Finds an entry in `own` that should be identical in both logs, but is not.
+///
+/// Raft guarantees that two logs match up to any entry with the same id, and up to the index that both have
+/// `committed`. Each sample consists of consecutive entries, newest first.
 pub(crate) fn find_mismatch(own: &[Fingerprint], theirs: &[Fingerprint], committed: u64) -> Option<LogId> {
     let index = |entry: &Fingerprint| entry.id.map(|id| id.index);
     let pairs = own.iter().filter_map(|own| Some((own, theirs.iter().find(|it| index(it) == index(own))?)));
@@ -25,7 +29,7 @@ pub(crate) fn find_mismatch(own: &[Fingerprint], theirs: &[Fingerprint], committ
     settled.find(|(own, theirs)| own != theirs)?.0.id.map(Into::into)
 }
 
-/// The fingerprint of an entry, and the number of bytes that were hashed.
+/// Returns an entry's fingerprint and the number of bytes hashed.
 pub(crate) fn fingerprint(entry: &Entry) -> (Fingerprint, usize) {
     let content = content(&entry.payload);
     let hash =
@@ -33,7 +37,8 @@ pub(crate) fn fingerprint(entry: &Entry) -> (Fingerprint, usize) {
     (Fingerprint { id: Some((&entry.log_id).into()), hash }, content.len())
 }
 
-/// The parts of an entry that all releases keep. Release 0.1.0 drops `Session::opened` from the entries that it stores.
+/// Serializes the parts of an entry that all releases preserve. Release 0.1.0 drops `Session::opened` when it
+/// stores an entry.
 fn content(payload: &Payload) -> Vec<u8> {
     let mut bytes = Vec::new();
     match payload {
@@ -58,6 +63,7 @@ fn content(payload: &Payload) -> Vec<u8> {
             None => {}
         },
     }
+
     bytes
 }
 
@@ -86,7 +92,7 @@ mod tests {
 
     #[test]
     fn logs_may_differ_only_after_their_last_common_id_and_what_both_have_committed() {
-        // Terms and hashes, from index 1 on.
+        // Builds a sample from `(term, hash)` pairs, starting at index 1.
         let sample = |entries: &[(u64, u64)]| -> Vec<_> {
             let id = |term, at: usize| Some(proto::LogId { term, index: at as u64 + 1 });
             entries
@@ -97,6 +103,7 @@ mod tests {
                 .collect()
         };
         let own = sample(&[(1, 10), (1, 11), (3, 0)]);
+
         for (theirs, committed, expected) in [
             (&[][..], 0, None),
             (&[(1, 10), (1, 11), (3, 0), (3, 12)], 3, None),
@@ -109,7 +116,7 @@ mod tests {
         }
     }
 
-    /// Nodes of different releases would take each other for diverged.
+    /// If the hash changed, nodes running different releases would conclude that their logs have diverged.
     #[test]
     fn the_hash_is_the_same_in_all_releases() {
         for opened in [0, 7] {
@@ -117,6 +124,7 @@ mod tests {
             let change = Some(Put { key: "k".into(), value: "v".into() }.into());
             let kind = Some(command::Kind::Batch(Batch { operations: vec![Operation { session, change }] }));
             let entry = Entry { log_id: log_id(1, 1), payload: Payload::Normal(Command { kind }) };
+
             assert_eq!(fingerprint(&entry).0.hash, 0x70e5_ad6d_9f27_d56b);
         }
     }

@@ -1,12 +1,13 @@
-//! A replicated key-value store on Raft whose leader can be trusted, built on [gorums] and [openraft]: as a program, and as
-//! a library to layer a service on.
+//! A replicated key-value store with leader leases, built on [gorums] and [openraft]. Run it as a program, or
+//! use it as a library to build your own service.
 //!
-//! A [`Node`] is a member of the cluster: the engine on a [`Storage`], and what surrounds it. Its services are served by a
-//! gorums server, beside those of the application, which may have a state machine in the same log ([`Application`]), work
-//! that only the leader does ([`Node::on_leadership`]), and reads that are as fresh as asked ([`Node::linearize`]). A
-//! [`Client`] finds the leader and writes exactly once. Every [`Error`] has a class, which says what to do about it.
+//! A [`Node`] is a cluster member that runs the Raft engine on a [`Storage`]. A gorums server hosts the
+//! node's services alongside your own. Your application can replicate its state machine through the same log
+//! ([`Application`]), run leader-only work ([`Node::on_leadership`]), and choose the consistency of its reads
+//! ([`Node::linearize`]). A [`Client`] finds the leader and provides exactly-once writes. Every [`Error`] has
+//! a class that says whether to retry.
 //!
-//! The README tells how it works, and why.
+//! See the README for the design and its rationale.
 
 mod as_protobuf;
 mod chance;

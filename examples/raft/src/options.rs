@@ -1,46 +1,50 @@
-//! What a node is told when it is started.
+//! Options for starting a node.
 
 use std::time::Duration;
 
 use crate::types::Id;
 
-/// The options of a node. The defaults suit nodes in one data centre.
+/// A node's options. The defaults suit a cluster within one data centre.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The id of this node, from 1 to 2^20 - 1.
     pub id: Id,
-    /// The address by which the other nodes know this one, as `host:port`.
+    /// The address at which the other nodes reach this one, as `host:port`.
     pub address: String,
-    /// How often the leader tells the others that it leads; 100 ms.
+    /// How often the leader sends heartbeats. Defaults to 100 ms.
     pub heartbeat_interval: Duration,
-    /// How long a follower waits for the leader before it stands for election: between this and twice this. Also the time
-    /// within which a leader has to be confirmed by a quorum. 1 s.
+    /// The minimum time that a follower waits for the leader before it campaigns; the maximum is twice as
+    /// long. A leader must also be confirmed by a quorum within this time. Defaults to 1 s.
     ///
-    /// Nodes may use different values. After a restart, a node stays out of elections for the longer of its old and its new one.
+    /// Nodes may use different values. After a restart, a node stays out of elections for the longer of its
+    /// old and new timeouts.
     pub election_timeout: Duration,
-    /// How long a call of a client may take that has no deadline; 5 s.
+    /// The timeout for client calls that have no deadline. Defaults to 5 s.
     pub call_timeout: Duration,
-    /// Calls of clients in progress at once, at least 1; more are refused as `Overloaded`. 4,096.
+    /// The maximum number of concurrent client calls, at least 1. Further calls fail with `Overloaded`.
+    /// Defaults to 4,096.
     pub max_calls: usize,
-    /// Entries after which the log is cut, up to what is in the state; 10,000.
+    /// The number of entries between log compactions. Defaults to 10,000.
     pub compact_every: u64,
-    /// Entries that are kept for followers that are behind, when the log is cut; 2,000.
+    /// The number of entries that a compaction keeps for lagging followers. Defaults to 2,000.
     pub keep_entries: u64,
-    /// The size of the chunks that a snapshot is sent in, in bytes; 256 KiB.
+    /// The size of a snapshot chunk, in bytes. Defaults to 256 KiB.
     pub snapshot_chunk: usize,
-    /// How long the receiver may take for one chunk, and for putting the snapshot in place after the last; and for entries of
-    /// the log, which may be large and the link slow. 10 s.
+    /// The timeout for sending one snapshot chunk, and for installing the snapshot after the last chunk. It
+    /// also applies to appends, which can be slow if the entries are large or the link is slow. Defaults to
+    /// 10 s.
     pub snapshot_timeout: Duration,
-    /// What election timeouts are drawn from; by default another one in each process.
+    /// The seed for randomized election timeouts. Defaults to a random value.
     pub seed: u64,
-    /// The operator's word that this founder has never run on another storage; false. It then joins late even if too few of
-    /// the others can confirm that. If the word is wrong, acknowledged writes can be lost.
+    /// Asserts that this initial member has never run with other storage, so that it can start late even if
+    /// too few of its peers can confirm this. If the assertion is wrong, acknowledged writes can be lost.
+    /// Defaults to false.
     pub is_first_start: bool,
     pub(crate) defect: Option<Defect>,
 }
 
 impl Options {
-    /// The defaults, for the node with this id and address.
+    /// Returns the default options for the node with this id and address.
     pub fn new(id: Id, address: impl Into<String>) -> Self {
         Self {
             id,
@@ -59,7 +63,7 @@ impl Options {
         }
     }
 
-    /// Breaks the node on purpose.
+    /// Injects a deliberate bug into the node.
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn with_defect(mut self, defect: Defect) -> Self {
@@ -72,14 +76,14 @@ impl Options {
     }
 }
 
-/// A defect to order: what tests break to show that they would notice.
+/// A deliberate bug, which tests inject to prove that they would detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// Messages to the peers are sent one after the other, each after the answer to the one before.
+    /// Each message to a peer waits for the reply to the previous one.
     SerialSends,
-    /// Heartbeats, entries and snapshots have one order to each peer.
+    /// Heartbeats, entries and snapshots share one order key per peer.
     OneOrder,
-    /// The leader answers linearizable reads without asking anybody.
+    /// The leader answers linearizable reads without contacting a quorum.
     ReadsWithoutReadIndex,
     /// Entries are acknowledged before they are on disk.
     UnsyncedLog,

@@ -1,19 +1,19 @@
-//! Health and metrics of a node, for HTTP.
+//! A node's HTTP pages for health checks and metrics.
 
 use common::http::Pages;
 
 use crate::node::Node;
 
-/// What an application on the node adds.
+/// The application's additions to a node's HTTP pages.
 pub struct Extras {
-    /// Its metrics, in the text format of `OpenMetrics`, without its end mark.
+    /// Returns the application's metrics in `OpenMetrics` text format, without the `# EOF` marker.
     pub metrics: Box<dyn Fn() -> String + Send + Sync>,
-    /// Whether it serves, if the node leads.
+    /// Returns whether the application is serving. Called only on the leader.
     pub serving: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Default for Extras {
-    /// Nothing.
+    /// Adds no metrics, and always reports that the application is serving.
     fn default() -> Self {
         Self { metrics: Box::new(String::new), serving: Box::new(|| true) }
     }
@@ -25,13 +25,16 @@ impl std::fmt::Debug for Extras {
     }
 }
 
-/// The pages of a node: `/health` is good on the leader alone, if the application serves; `/ready` is good while the node
-/// takes part, once it has caught up after its start; neither is while the disk hangs or a file is gone.
-/// `/metrics` has those of the application and those of the node.
+/// Builds a node's HTTP pages.
+///
+/// `/health` succeeds only on the leader, and only while the application is serving. `/ready` succeeds while
+/// the node participates in the cluster, once it has caught up after startup. Both fail while the disk is
+/// hung or a file is missing. `/metrics` combines the application's metrics with the node's.
 pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
     let [health, ready, numbers] = [(); 3].map(|()| node.clone());
     let said =
         |good: bool, yes: &str, no: &str| if good { Ok(format!("{yes}\n")) } else { Err(no.to_owned()) };
+
     Pages {
         health: Box::new(move || {
             health.disk().check()?;

@@ -1,3 +1,3 @@
-//! What `build.rs` generated from the files in `proto/`.
+//! The code that `build.rs` generates from the files in `proto/`.
 
 gorums::include_proto!("raft");

@@ -1,40 +1,40 @@
-//! The role of a node, which both the node and its network read.
+//! A node's role, which is shared with its network layer.
 
 use crate::proto::LeaderHint;
 
-/// The leader of the cluster, as one node sees it.
+/// One node's view of who leads the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Leadership {
-    /// This node does, confirmed by a quorum within the election timeout.
+    /// This node is the leader, and a quorum has confirmed it within the election timeout.
     Leading {
-        /// The term.
+        /// The term in which this node was elected.
         term: u64,
-        /// Grows with each time that this node begins to lead, or to be confirmed again. Of this process only: between
-        /// nodes, terms are compared.
+        /// Increases each time this node becomes the leader or is confirmed again after a lapse. Epochs are
+        /// local to the process; use terms to compare nodes.
         epoch: u64,
     },
-    /// This node was elected in this term, and no quorum has confirmed it lately.
+    /// This node was elected, but no quorum has confirmed it recently.
     Unconfirmed {
-        /// The term.
+        /// The term in which this node was elected.
         term: u64,
     },
-    /// Another node does, or nobody is known to.
+    /// Another node is the leader, or no leader is known.
     Following {
-        /// Who.
+        /// The leader, if known.
         leader: Option<LeaderHint>,
-        /// The term that this node is in.
+        /// This node's current term.
         term: u64,
     },
 }
 
 impl Leadership {
-    /// Whether this node leads, for certain.
+    /// Returns whether this node is the confirmed leader.
     pub fn is_leading(&self) -> bool {
         matches!(self, Self::Leading { .. })
     }
 
-    /// The term that this node is in.
+    /// Returns this node's current term.
     pub fn term(&self) -> u64 {
         match self {
             Self::Leading { term, .. } | Self::Unconfirmed { term } | Self::Following { term, .. } => *term,

@@ -1,4 +1,4 @@
-//! Sessions, in which writes are numbered.
+//! Sessions, which number writes so that each is applied exactly once.
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,8 @@ use crate::chance::Chance;
 use crate::error::Error;
 use crate::proto::{Session, Written};
 
-/// The sessions of a client, or of a node for writes that come without one, that no write is using.
+/// A pool of idle sessions. Each client has one, and each node has one for writes that arrive without a
+/// session.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     chance: Chance,
@@ -25,10 +26,11 @@ impl Sessions {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes in a session that no other write uses. `open` asks the leader for the index that a new one begins with.
+    /// Performs a write in a session that no other write is using. `open` asks the leader for a new session's
+    /// starting index.
     ///
-    /// After a failure, or if the future is dropped, it is not certain what the number of the write stands for, and the
-    /// session is not used again.
+    /// If the write fails or the future is dropped, the session is discarded, because its sequence number may
+    /// or may not have been used.
     pub(crate) async fn write<O, W>(
         &self,
         open: impl Fn() -> O,
@@ -43,17 +45,18 @@ impl Sessions {
             let session = if let Some(session) = idle {
                 Session { sequence: session.sequence + 1, ..session }
             } else {
-                // Whatever became of that, nothing was written.
+                // Opening a session writes nothing, so its errors are never ambiguous.
                 let unwritten = |error: Error| if error.is_ambiguous() { Error::Unconfirmed } else { error };
                 let opened = open().await.map_err(unwritten)?;
                 Session { client: self.chance.rng().random(), sequence: 1, opened }
             };
+
             match write(session).await {
                 Ok(written) => {
                     self.idle().push(session);
                     return Ok(written);
                 }
-                // The state has forgotten it while nobody used it. Nothing was written.
+                // The session expired while it was idle. Nothing was written, so retry with another one.
                 Err(Error::SessionExpired) if session.sequence > 1 => {}
                 Err(error) => return Err(error),
             }

@@ -1,4 +1,5 @@
-//! Clusters for tests: in one process, over networks with faults, on disks that lose power. Feature `testing`.
+//! In-process test clusters with faulty networks and disks that can lose power. Requires the `testing`
+//! feature.
 
 mod cluster;
 mod links;

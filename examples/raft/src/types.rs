@@ -1,4 +1,4 @@
-//! The types that the consensus engine is used with.
+//! The type configuration for openraft, the consensus engine.
 
 use std::fmt;
 
@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::proto::{self, Outcome, command, operation};
 
-/// The id of a node of the cluster, from 1 to 2^20 - 1, as gorums has it.
+/// A node id, in the range that gorums allows: 1 to 2^20 - 1.
 pub type Id = u32;
 
 openraft::declare_raft_types!(
-    /// The types of this crate's Raft. Its randomness, which election timeouts are drawn with, comes from a seed, so that
-    /// simulations can be repeated.
+    /// This crate's openraft types. Election timeouts are drawn from a seeded generator, so that simulations are
+    /// reproducible.
     pub Types:
         D = proto::Command,
         R = Applied,
@@ -35,24 +35,24 @@ pub(crate) type Membership = openraft::Membership<Id, proto::Member>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 
-/// The id of an entry.
+/// Builds a log id from a term and an index.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderIdOf::<Types>::new(term), index)
 }
 
-/// The term of the leader that proposed an entry.
+/// Returns the term of the leader that proposed `entry`.
 pub(crate) fn term_of(entry: LogId) -> u64 {
     **entry.committed_leader_id()
 }
 
-/// What a command did when it was applied.
+/// The result of applying a log entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Applied {
-    /// Nothing that anybody waits for.
+    /// The entry has no result to report.
     Nothing,
-    /// What each operation of a batch did, in their order.
+    /// The outcome of each operation in a batch, in order.
     Batch(Vec<Outcome>),
-    /// The answer of the application.
+    /// The application's reply.
     Application(#[serde(with = "crate::as_protobuf")] Bytes),
 }
 

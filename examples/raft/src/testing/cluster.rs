@@ -1,4 +1,4 @@
-//! A cluster in one process.
+//! An in-process test cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::storage::{NoApplication, Storage};
 use crate::testing::links::Links;
 use crate::types::Id;
 
-/// How long a cluster may take to do what a test waits for.
+/// How long the helpers wait for the cluster before they panic.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 type Adjust = Box<dyn Fn(Options) -> Options + Send + Sync>;
 type AdjustServer = Box<dyn Fn(Id, ServerBuilder) -> ServerBuilder + Send + Sync>;
 
-/// Describes a [`Cluster`].
+/// A builder for a [`Cluster`].
 #[must_use]
 pub struct ClusterBuilder {
     size: Id,
@@ -32,10 +32,10 @@ pub struct ClusterBuilder {
     threads: bool,
 }
 
-/// Nodes in this process, on disks in memory and with links between them that can be faulty. With Tokio's paused clock,
-/// nothing takes any time.
+/// An in-process cluster with in-memory disks, and links that support fault injection. With Tokio's clock
+/// paused, tests do not wait in real time.
 ///
-/// Tests of applications on top of a node may use it: whatever goes wrong is a panic.
+/// You can also use it to test applications that are built on a node. Its methods panic on failure.
 pub struct Cluster {
     links: Links,
     disks: BTreeMap<Id, (Disk, Disk)>,
@@ -54,7 +54,7 @@ struct Running {
 }
 
 impl ClusterBuilder {
-    /// Room for so many nodes more, which are not started.
+    /// Reserves ids, disks and links for this many extra nodes, without starting them.
     pub fn spare(mut self, nodes: Id) -> Self {
         self.spare = nodes;
         self
@@ -66,7 +66,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// Adjusts the server of each node, as with an interceptor.
+    /// Adjusts each node's server, for example to add an interceptor.
     pub fn server(
         mut self,
         adjust: impl Fn(Id, ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
@@ -75,19 +75,20 @@ impl ClusterBuilder {
         self
     }
 
-    /// Lets disks be used by threads, as those of processes are, so that they may take time. Not with a paused clock.
+    /// Runs disk I/O on dedicated threads, as real nodes do, so that disks can block. Do not use this with a
+    /// paused clock.
     pub fn threads(mut self) -> Self {
         self.threads = true;
         self
     }
 
-    /// What chance is drawn from.
+    /// Sets the seed for election timeouts and reconnect jitter.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// Starts all nodes and waits until one of them leads.
+    /// Starts all nodes and waits until one of them is the leader.
     pub async fn start(self) -> Cluster {
         let Self { size, spare, adjust, server, seed, threads } = self;
         let links = Links::new(size + spare);
@@ -95,12 +96,15 @@ impl ClusterBuilder {
         let first = (1..=size).map(|id| (id, Links::address(id))).collect();
         let running = BTreeMap::new();
         let mut cluster = Cluster { links, disks, running, first, adjust, server, seed, threads };
+
         for id in 1..=size {
             cluster.start(id).await;
         }
+
         for running in cluster.running.values() {
             running.node.initialize(cluster.first.clone()).await.expect("the members are good");
-            // Nodes that begin at the same instant would split the first vote.
+            // Wait for a leader before initializing the next node, because nodes that start simultaneously
+            // would split the first vote.
             cluster.leader().await;
         }
         cluster
@@ -108,7 +112,7 @@ impl ClusterBuilder {
 }
 
 impl Cluster {
-    /// A cluster of so many nodes, with the ids 1, 2, ..
+    /// Returns a builder for a cluster with the node ids 1 to `size`.
     pub fn builder(size: Id) -> ClusterBuilder {
         ClusterBuilder {
             size,
@@ -120,12 +124,12 @@ impl Cluster {
         }
     }
 
-    /// Starts a node on what is on its disks.
+    /// Starts a node from the data on its disks.
     pub async fn start(&mut self, id: Id) -> Node {
         self.start_as(id, &[]).await
     }
 
-    /// Starts a node as one of these founders, as the program does.
+    /// Starts a node and initializes it with these initial members, as the `raft` program does.
     pub async fn found(&mut self, id: Id, founders: &[Id]) -> Node {
         self.start_as(id, founders).await
     }
@@ -134,30 +138,34 @@ impl Cluster {
         let (log, state) = &self.disks[&id];
         let storage = Storage::on(log.backend(), state.backend()).expect("the disks are good");
         let storage = if self.threads { storage.with_threads() } else { storage };
+
         let mut options = Options::new(id, Links::address(id));
         options.seed = self.seed.wrapping_mul(1_000).wrapping_add(id.into());
         let (links, seed) = (self.links.clone(), options.seed);
         let connect =
             move |builder: gorums::ConfigurationBuilder| builder.connector(links.from(id)).jitter_seed(seed);
         let node = Node::start((self.adjust)(options), storage, connect, NoApplication).await;
+
         let node = node.expect("the node starts");
         if !founders.is_empty() {
             let members = founders.iter().map(|id| (*id, Links::address(*id))).collect();
             node.initialize(members).await.expect("the members are good");
         }
+
         let bound = node
             .add_services((self.server)(id, Server::builder()), false)
             .with_incoming(self.links.listen(id));
         let server = bound.handle();
         let serving = tokio::spawn(async move {
-            // It ends without an error when it is shut down.
+            // Ignore the result, which is `Ok` after a shutdown.
             let _ = bound.serve().await;
         });
+
         self.running.insert(id, Running { node: node.clone(), server, serving });
         node
     }
 
-    /// Stops a node in good order.
+    /// Shuts a node down cleanly.
     pub async fn stop(&mut self, id: Id) {
         let Some(Running { node, server, serving }) = self.running.remove(&id) else { return };
         server.shutdown().await;
@@ -165,7 +173,7 @@ impl Cluster {
         node.shutdown().await;
     }
 
-    /// Ends a node at once, as if its power was cut: what it has not synced is gone.
+    /// Kills a node as if it had lost power, discarding anything that it has not synced.
     pub async fn kill(&mut self, id: Id) {
         let Some(Running { node, serving, .. }) = self.running.remove(&id) else { return };
         let (log, state) = &self.disks[&id];
@@ -182,7 +190,7 @@ impl Cluster {
         self.disks.insert(id, Default::default());
     }
 
-    /// Copies the log and the state of a node, as a snapshot of its volume does.
+    /// Copies a node's log and state, like a volume snapshot.
     pub fn copy_disks(&self, id: Id) -> (Disk, Disk) {
         let (log, state) = &self.disks[&id];
         (Disk::with_bytes(log.bytes()), Disk::with_bytes(state.bytes()))
@@ -194,62 +202,63 @@ impl Cluster {
         self.disks.insert(id, copy);
     }
 
-    /// The disk with the log of a node.
+    /// Returns the disk that holds a node's log.
     pub fn log_disk(&self, id: Id) -> &Disk {
         &self.disks[&id].0
     }
 
-    /// A node that runs.
+    /// Returns the running node with this id.
     pub fn node(&self, id: Id) -> &Node {
         &self.running[&id].node
     }
 
-    /// The nodes that run.
+    /// Returns the running nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.running.values().map(|running| &running.node)
     }
 
-    /// The links between the nodes.
+    /// Returns the links between the nodes.
     pub fn links(&self) -> &Links {
         &self.links
     }
 
-    /// Waits until one of the nodes that run leads, confirmed, and gives its id.
+    /// Waits until a running node is the confirmed leader, and returns its id.
     pub async fn leader(&self) -> Id {
         let waiting = self.running.values().map(|running| {
             let (id, mut leadership) = (running.node.id(), running.node.leadership());
             Box::pin(async move { leadership.wait_for(Leadership::is_leading).await.map(|_| id) })
         });
+
         let elected = timeout(PATIENCE, futures_util::future::select_ok(waiting)).await;
         elected.expect("a leader is elected in time").expect("the nodes run").0
     }
 
-    /// A node that runs and does not lead.
+    /// Waits for a leader, and returns the id of another running node.
     pub async fn follower(&self) -> Id {
         let leader = self.leader().await;
         *self.running.keys().find(|id| **id != leader).expect("there are several nodes")
     }
 
-    /// A client of all nodes of the first cluster.
+    /// Creates a client that knows all initial members.
     pub fn client(&self) -> Client {
         self.client_of(self.first.keys().copied())
     }
 
-    /// A client that knows these nodes.
+    /// Creates a client that knows these nodes.
     pub fn client_of(&self, nodes: impl IntoIterator<Item = Id>) -> Client {
         let connections = Configuration::builder().connector(self.links.from(0)).jitter_seed(self.seed);
         let nodes = nodes.into_iter().map(|id| (id, Links::address(id)));
         Client::builder().nodes(nodes).connections(connections).build().expect("the nodes are good")
     }
 
-    /// Waits until a node has applied all that the leader has committed by now.
+    /// Waits until a node has applied everything that the leader has committed so far.
     pub async fn caught_up(&self, id: Id) {
         let committed = self.node(self.leader().await).status().committed;
         let applied = timeout(PATIENCE, self.node(id).wait_applied(committed)).await;
         assert!(applied.expect("a node catches up in time"), "node {id} has stopped");
     }
 
-    /// Stops all nodes in good order.
+    /// Shuts all nodes down cleanly.
     pub async fn finish(mut self) {
         let ids: Vec<_> = self.running.keys().copied().collect();
         for id in ids {

@@ -1,4 +1,5 @@
-//! A network in memory with a link of its own from each node, and each client, to each node.
+//! An in-memory network with a separate link from each node to every other node, and from the clients to each
+//! node.
 
 use std::collections::HashMap;
 use std::io;
@@ -11,7 +12,7 @@ use gorums::{BoxedIo, Connector, Incoming};
 
 use crate::types::Id;
 
-/// The links between the nodes with the ids from 1 to some number, and from their clients to them.
+/// The links between nodes, whose ids start at 1, and from clients to those nodes.
 #[derive(Clone, Debug)]
 pub struct Links {
     network: Network,
@@ -19,21 +20,21 @@ pub struct Links {
     faults: Arc<Mutex<HashMap<(Id, Id), Faults>>>,
 }
 
-/// The client's end of all links from clients.
+/// The id that represents all clients.
 const CLIENTS: Id = 0;
 
 impl Links {
-    /// Links between nodes with ids up to this one.
+    /// Creates links for the node ids 1 to `size`.
     pub fn new(size: Id) -> Self {
         Self { network: Network::new(), size, faults: Arc::default() }
     }
 
-    /// The address of a node.
+    /// Returns a node's address.
     pub fn address(id: Id) -> String {
         format!("node{id}:1")
     }
 
-    /// The connections to a node.
+    /// Listens on all links to a node, and returns the incoming connections.
     pub fn listen(&self, id: Id) -> impl Stream<Item = io::Result<Incoming>> + Send + 'static {
         let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
         select_all((CLIENTS..=self.size).map(|from| {
@@ -43,18 +44,19 @@ impl Links {
         }))
     }
 
-    /// What connects from a node; from id 0, as a client.
+    /// Returns a connector that dials from node `id`, or from a client if `id` is 0.
     pub fn from(&self, id: Id) -> From {
         From { links: self.clone(), id }
     }
 
-    /// The faults of the link from one node to another. There are none before the other one has listened.
+    /// Returns the fault controls for the link from one node to another, or `None` if node `to` has not
+    /// listened yet.
     pub fn link(&self, from: Id, to: Id) -> Option<Faults> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner).get(&(from, to)).cloned()
     }
 
-    /// Lets all that one node sends to another one go this way, and not what comes back: requests on the links of the one,
-    /// and replies on those of the other.
+    /// Applies `traffic` to everything that `from` sends to `to`, including both its requests and its
+    /// replies. The opposite direction is unaffected.
     pub fn set_one_way(&self, from: Id, to: Id, traffic: Traffic) {
         let requests = self.link(from, to).map(|link| (link, Direction::ToServer));
         let replies = self.link(to, from).map(|link| (link, Direction::ToClient));
@@ -63,7 +65,8 @@ impl Links {
         }
     }
 
-    /// Lets the bytes on all links between a node and the others, and not those of clients, go this way.
+    /// Applies `traffic` to all links between a node and its peers, in both directions. Links from clients
+    /// are unaffected.
     pub fn set_around(&self, id: Id, traffic: Traffic) {
         for other in (1..=self.size).filter(|other| *other != id) {
             self.set_one_way(id, other, traffic);
@@ -76,7 +79,7 @@ fn link(from: Id, to: &str) -> String {
     format!("{from}-to-{to}")
 }
 
-/// Connects over the links from one node.
+/// A connector that dials over one node's outgoing links.
 #[derive(Clone, Debug)]
 pub struct From {
     links: Links,

@@ -1,4 +1,4 @@
-//! Nodes on the hosts of a [simulation](gorums::testing::sim), with disks that lose power and go bad.
+//! Runs nodes on the hosts of a [simulation](gorums::testing::sim), with disks that can lose power or fail.
 
 use std::cell::RefCell;
 use std::io;
@@ -14,7 +14,8 @@ use crate::node::Node;
 use crate::options::Options;
 use crate::storage::Storage;
 
-/// Election timeouts that differ enough to matter: with the short one, followers elect a leader well within the long one.
+/// Two election timeouts that differ enough to matter: followers with the short one elect a leader well
+/// within the long one.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(150);
 const LONG_TIMEOUT: Duration = Duration::from_millis(1_200);
 
@@ -25,16 +26,16 @@ pub struct Simulated {
     kept: Vec<Rc<Kept>>,
 }
 
-/// What outlives the program of a node.
+/// The state that survives a node's restarts.
 #[derive(Debug, Default)]
 struct Kept {
-    /// The file of the log, as the latest start has opened it.
+    /// The log file, as opened by the latest start.
     log: RefCell<Disk>,
-    /// The node, while it serves.
+    /// The node, while it is serving.
     node: RefCell<Option<Node>>,
 }
 
-/// What the program of a node gets each time that it starts.
+/// The environment that a node's program receives each time it starts.
 #[derive(Debug)]
 pub struct Machine {
     host: Host,
@@ -42,10 +43,12 @@ pub struct Machine {
 }
 
 impl Simulated {
-    /// Adds the nodes from 1 to `size`. `program` starts a node on its machine, and [serves](Machine::serve) it.
+    /// Adds nodes with the ids 1 to `size`. `program` must start a node on the given machine and
+    /// [serve](Machine::serve) it.
     pub fn start(sim: &Sim, size: u32, program: impl AsyncFn(Machine) -> Result + 'static) -> Rc<Self> {
         let (program, kept) =
             (Rc::new(program), (0..size).map(|_| Rc::<Kept>::default()).collect::<Vec<_>>());
+
         let hosts = (1..=size).zip(kept.clone()).map(|(id, kept)| {
             let program = program.clone();
             sim.node(id, async move |host| {
@@ -55,12 +58,12 @@ impl Simulated {
         Rc::new(Self { hosts: hosts.collect(), kept })
     }
 
-    /// The hosts of the nodes.
+    /// Returns the nodes' hosts.
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    /// The host whose node leads, confirmed by a quorum.
+    /// Returns the host of the confirmed leader, if there is one.
     pub fn leader(&self) -> Option<Host> {
         self.hosts
             .iter()
@@ -68,14 +71,16 @@ impl Simulated {
             .cloned()
     }
 
-    /// All faults of hosts and links for this long, most of them at the leader. A third of the seeds have mostly bursts.
+    /// Returns a nemesis that injects every kind of host and link fault for `duration`, mostly targeting the
+    /// leader. For a third of the seeds, most faults come in bursts.
     pub fn nemesis(self: &Rc<Self>, duration: Duration) -> Nemesis {
         let cluster = self.clone();
         let nemesis = Nemesis::during(duration).aim(move || cluster.leader());
         if chance(1.0 / 3.0) { nemesis.mostly_bursts() } else { nemesis }
     }
 
-    /// Waits until all nodes take part, and then draws one: the leader at least half of the time.
+    /// Waits until all nodes have joined the cluster, and then picks a random one. If there is a leader, it
+    /// is picked at least half of the time.
     pub async fn settled_victim(&self) -> Host {
         while !self.hosts.iter().all(|host| self.node(host).is_some_and(|node| node.cluster_id().is_some())) {
             sleep(50 * MS).await;
@@ -94,17 +99,20 @@ impl Simulated {
                 None => sleep(50 * MS).await,
             }
         };
+
         let followers = || self.hosts.iter().filter(|host| **host != leader);
         for host in followers().filter(|_| restarts_first) {
             host.restart();
             sleep(LONG_TIMEOUT).await;
         }
+
         sim.partition([&leader], followers());
         followers().filter(|_| !restarts_first).for_each(Host::restart);
         leader
     }
 
-    /// The faults of disks and clocks. Let them hit only a minority: a wiped node never comes back.
+    /// Returns the disk and clock faults. Apply them only to a minority of the nodes, because a wiped node
+    /// never rejoins.
     pub fn machine_faults(self: &Rc<Self>) -> MachineFaults {
         let [failing, full] = [(); 2].map(|()| self.clone());
         MachineFaults::new(
@@ -124,12 +132,12 @@ impl Simulated {
 }
 
 impl Machine {
-    /// The host of the node.
+    /// Returns the node's host.
     pub fn host(&self) -> &Host {
         &self.host
     }
 
-    /// Options with short timeouts, and a log that is compacted often.
+    /// Returns options with short timeouts and frequent log compaction.
     pub fn options(&self) -> Options {
         let mut options = Options::new(self.host.id().get(), self.host.address());
         (options.heartbeat_interval, options.election_timeout, options.call_timeout) =
@@ -145,7 +153,7 @@ impl Machine {
         Options { election_timeout: if is_long { LONG_TIMEOUT } else { SHORT_TIMEOUT }, ..self.options() }
     }
 
-    /// The files of the node, on the simulated disk of its host.
+    /// Opens the node's files on its host's simulated disk.
     pub fn storage(&self) -> io::Result<Storage> {
         self.kept.node.take();
         let [log, state] = ["log", "state"].map(|name| Disk::of(&self.host, name));
@@ -153,22 +161,23 @@ impl Machine {
         Storage::on(log.backend(), state.backend())
     }
 
-    /// Connects from this host.
+    /// Returns a `connect` function for [`Node::start`] that dials from this host.
     pub fn connect(&self) -> impl Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync + use<> {
         let host = self.host.clone();
         move |builder| builder.connector(host.clone())
     }
 
-    /// A server that soon notices dead clients.
+    /// Returns a server builder that detects dead clients quickly.
     pub fn server(&self) -> ServerBuilder {
         Server::builder().keepalive(300 * MS, 300 * MS)
     }
 
-    /// Founds the cluster of all nodes, and serves until the node fails, as the program does.
+    /// Bootstraps a cluster of all nodes, and serves until the node fails, as the `raft` program does.
     pub async fn serve(&self, node: &Node, server: ServerBuilder) -> Result {
         node.initialize(self.host.nodes().into_iter().map(|(id, address)| (id.get(), address)).collect())
             .await?;
         self.kept.node.replace(Some(node.clone()));
+
         tokio::select! {
             biased;
             reason = node.failed() => {
