@@ -112,8 +112,8 @@ impl Error {
     /// may have taken effect before its connection broke.
     pub(crate) fn of_call(error: NodeError) -> Self {
         match error.status().and_then(Self::of_status) {
-            Some(said) if error.is_ambiguous() && !said.is_ambiguous() => Self::OutcomeUnknown,
-            Some(said) => said,
+            Some(reported) if error.is_ambiguous() && !reported.is_ambiguous() => Self::OutcomeUnknown,
+            Some(reported) => reported,
             None => Self::Call(error),
         }
     }
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_on_the_wire_is_what_is_heard() {
+    fn errors_round_trip_through_status() {
         use ErrorClass::{Permanent, SteppedDown, Transient};
 
         let leader = LeaderHint { node: 2, address: "b:1".into(), term: 7 };
@@ -201,17 +201,18 @@ mod tests {
             (Error::Stopped("disk".into()), Permanent, true),
             (Error::Lagged, Permanent, false),
         ] {
-            assert_eq!((error.class(), error.is_ambiguous()), (class, ambiguous), "{error}");
+            assert_eq!(error.class(), class, "{error}");
+            assert_eq!(error.is_ambiguous(), ambiguous, "{error}");
 
             let status = Status::from(error.clone());
             assert_eq!(
                 ErrorClass::of(&status),
                 class,
-                "{error}: the code says the same to whoever knows no details"
+                "{error}: the status code alone should imply the same class"
             );
 
-            let heard = Error::of_status(&status).unwrap();
-            assert_eq!(format!("{heard:?}"), format!("{error:?}"));
+            let decoded = Error::of_status(&status).unwrap();
+            assert_eq!(format!("{decoded:?}"), format!("{error:?}"));
         }
 
         assert!(Error::of_status(&Status::unavailable("of something else")).is_none());
@@ -240,7 +241,7 @@ mod tests {
 
     /// The request is resent after its connection breaks, and by then the node is no longer the leader.
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_says_nothing_of_a_request_that_was_lost_before() {
+    async fn rejection_after_lost_request_is_ambiguous() {
         let nodes = MockNodes::<Leader>::new(1);
         let mut lost = nodes[0].write.hold();
         nodes[0].write.fails(Error::NotLeader { leader: None }.into());
@@ -259,7 +260,7 @@ mod tests {
 
     /// A follower forwards a write, loses its connection to the leader, and returns that error to its client.
     #[tokio::test(start_paused = true)]
-    async fn a_forwarded_write_that_was_lost_stays_ambiguous() {
+    async fn lost_forwarded_write_stays_ambiguous() {
         static ONCE: Method<String, ()> = Method::prost("raft.Test.Write", CallType::Rpc);
         let nodes = MockNodes::<Leader>::new(1);
         let mut held = nodes[0].write.hold();
@@ -270,9 +271,11 @@ mod tests {
         nodes.faults(1).reset();
 
         let lost = Error::of_call(forwarded.await.unwrap_err());
-        assert!(matches!(lost, Error::Call(_)) && lost.is_ambiguous(), "{lost}");
-        let heard = Error::of_call(NodeError::from_status(&node, lost.into()));
-        assert!(heard.is_ambiguous(), "{heard}");
-        assert_eq!(heard.class(), ErrorClass::Transient);
+        assert!(matches!(lost, Error::Call(_)), "{lost}");
+        assert!(lost.is_ambiguous(), "{lost}");
+
+        let at_client = Error::of_call(NodeError::from_status(&node, lost.into()));
+        assert!(at_client.is_ambiguous(), "{at_client}");
+        assert_eq!(at_client.class(), ErrorClass::Transient);
     }
 }

@@ -74,7 +74,7 @@ mod tests {
     use crate::types::log_id;
 
     #[test]
-    fn terms_never_fall_within_a_log() {
+    fn entries_conflict_unless_terms_follow_index_order() {
         for (term, index, expected) in [
             (1, 4, false),
             (2, 4, false),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_may_differ_only_after_their_last_common_id_and_what_both_have_committed() {
+    fn mismatch_counts_only_up_to_last_common_id_or_commit_index() {
         // Builds a sample from `(term, hash)` pairs, starting at index 1.
         let sample = |entries: &[(u64, u64)]| -> Vec<_> {
             let id = |term, at: usize| Some(proto::LogId { term, index: at as u64 + 1 });
@@ -118,7 +118,7 @@ mod tests {
 
     /// If the hash changed, nodes running different releases would conclude that their logs have diverged.
     #[test]
-    fn the_hash_is_the_same_in_all_releases() {
+    fn hash_is_stable_across_releases() {
         for opened in [0, 7] {
             let session = Some(Session { client: 1, sequence: 2, opened });
             let change = Some(Put { key: "k".into(), value: "v".into() }.into());

@@ -31,14 +31,13 @@ impl std::fmt::Debug for Extras {
 /// the node participates in the cluster, once it has caught up after startup. Both fail while the disk is
 /// hung or a file is missing. `/metrics` combines the application's metrics with the node's.
 pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
-    let [health, ready, numbers] = [(); 3].map(|()| node.clone());
-    let said =
-        |good: bool, yes: &str, no: &str| if good { Ok(format!("{yes}\n")) } else { Err(no.to_owned()) };
+    let [health, ready, metered] = [(); 3].map(|()| node.clone());
 
     Pages {
         health: Box::new(move || {
             health.disk().check()?;
-            said(health.leadership().borrow().is_leading() && serving(), "leader", "not the leader")
+            let is_healthy = health.leadership().borrow().is_leading() && serving();
+            if is_healthy { Ok("leader\n".to_owned()) } else { Err("not the leader".to_owned()) }
         }),
         ready: Box::new(move || {
             ready.disk().check()?;
@@ -48,7 +47,7 @@ pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
                 .map(|()| "ready\n".to_owned())
                 .map_err(|reason| format!("not ready: {reason}"))
         }),
-        metrics: Box::new(move || match numbers.metrics() {
+        metrics: Box::new(move || match metered.metrics() {
             Ok(text) => Ok(metrics() + &text),
             Err(error) => Err(error.to_string()),
         }),

@@ -102,7 +102,7 @@ impl ClusterBuilder {
         }
 
         for running in cluster.running.values() {
-            running.node.initialize(cluster.first.clone()).await.expect("the members are good");
+            running.node.initialize(cluster.first.clone()).await.expect("the member list should be valid");
             // Wait for a leader before initializing the next node, because nodes that start simultaneously
             // would split the first vote.
             cluster.leader().await;
@@ -136,20 +136,21 @@ impl Cluster {
 
     async fn start_as(&mut self, id: Id, founders: &[Id]) -> Node {
         let (log, state) = &self.disks[&id];
-        let storage = Storage::on(log.backend(), state.backend()).expect("the disks are good");
+        let storage = Storage::on(log.backend(), state.backend()).expect("the disks should open");
         let storage = if self.threads { storage.with_threads() } else { storage };
 
         let mut options = Options::new(id, Links::address(id));
         options.seed = self.seed.wrapping_mul(1_000).wrapping_add(id.into());
-        let (links, seed) = (self.links.clone(), options.seed);
+        let links = self.links.clone();
+        let seed = options.seed;
         let connect =
             move |builder: gorums::ConfigurationBuilder| builder.connector(links.from(id)).jitter_seed(seed);
         let node = Node::start((self.adjust)(options), storage, connect, NoApplication).await;
 
-        let node = node.expect("the node starts");
+        let node = node.expect("the node should start");
         if !founders.is_empty() {
             let members = founders.iter().map(|id| (*id, Links::address(*id))).collect();
-            node.initialize(members).await.expect("the members are good");
+            node.initialize(members).await.expect("the member list should be valid");
         }
 
         let bound = node
@@ -225,18 +226,19 @@ impl Cluster {
     /// Waits until a running node is the confirmed leader, and returns its id.
     pub async fn leader(&self) -> Id {
         let waiting = self.running.values().map(|running| {
-            let (id, mut leadership) = (running.node.id(), running.node.leadership());
+            let id = running.node.id();
+            let mut leadership = running.node.leadership();
             Box::pin(async move { leadership.wait_for(Leadership::is_leading).await.map(|_| id) })
         });
 
         let elected = timeout(PATIENCE, futures_util::future::select_ok(waiting)).await;
-        elected.expect("a leader is elected in time").expect("the nodes run").0
+        elected.expect("a leader should be elected in time").expect("a node should be running").0
     }
 
     /// Waits for a leader, and returns the id of another running node.
     pub async fn follower(&self) -> Id {
         let leader = self.leader().await;
-        *self.running.keys().find(|id| **id != leader).expect("there are several nodes")
+        *self.running.keys().find(|id| **id != leader).expect("a second node should be running")
     }
 
     /// Creates a client that knows all initial members.
@@ -248,14 +250,18 @@ impl Cluster {
     pub fn client_of(&self, nodes: impl IntoIterator<Item = Id>) -> Client {
         let connections = Configuration::builder().connector(self.links.from(0)).jitter_seed(self.seed);
         let nodes = nodes.into_iter().map(|id| (id, Links::address(id)));
-        Client::builder().nodes(nodes).connections(connections).build().expect("the nodes are good")
+        Client::builder()
+            .nodes(nodes)
+            .connections(connections)
+            .build()
+            .expect("the node list should be valid")
     }
 
     /// Waits until a node has applied everything that the leader has committed so far.
     pub async fn caught_up(&self, id: Id) {
         let committed = self.node(self.leader().await).status().committed;
         let applied = timeout(PATIENCE, self.node(id).wait_applied(committed)).await;
-        assert!(applied.expect("a node catches up in time"), "node {id} has stopped");
+        assert!(applied.expect("the node should catch up in time"), "node {id} has stopped");
     }
 
     /// Shuts all nodes down cleanly.

@@ -46,8 +46,8 @@ impl Simulated {
     /// Adds nodes with the ids 1 to `size`. `program` must start a node on the given machine and
     /// [serve](Machine::serve) it.
     pub fn start(sim: &Sim, size: u32, program: impl AsyncFn(Machine) -> Result + 'static) -> Rc<Self> {
-        let (program, kept) =
-            (Rc::new(program), (0..size).map(|_| Rc::<Kept>::default()).collect::<Vec<_>>());
+        let program = Rc::new(program);
+        let kept: Vec<_> = (0..size).map(|_| Rc::<Kept>::default()).collect();
 
         let hosts = (1..=size).zip(kept.clone()).map(|(id, kept)| {
             let program = program.clone();
@@ -140,9 +140,12 @@ impl Machine {
     /// Returns options with short timeouts and frequent log compaction.
     pub fn options(&self) -> Options {
         let mut options = Options::new(self.host.id().get(), self.host.address());
-        (options.heartbeat_interval, options.election_timeout, options.call_timeout) =
-            (50 * MS, 300 * MS, 1_000 * MS);
-        (options.compact_every, options.keep_entries, options.seed) = (40, 5, random(..));
+        options.heartbeat_interval = 50 * MS;
+        options.election_timeout = 300 * MS;
+        options.call_timeout = 1_000 * MS;
+        options.compact_every = 40;
+        options.keep_entries = 5;
+        options.seed = random(..);
         options
     }
 
@@ -174,8 +177,8 @@ impl Machine {
 
     /// Bootstraps a cluster of all nodes, and serves until the node fails, as the `raft` program does.
     pub async fn serve(&self, node: &Node, server: ServerBuilder) -> Result {
-        node.initialize(self.host.nodes().into_iter().map(|(id, address)| (id.get(), address)).collect())
-            .await?;
+        let members = self.host.nodes().into_iter().map(|(id, address)| (id.get(), address)).collect();
+        node.initialize(members).await?;
         self.kept.node.replace(Some(node.clone()));
 
         tokio::select! {
