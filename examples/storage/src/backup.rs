@@ -1,6 +1,6 @@
-//! Backups of a store. They go page by page, so memory does not grow with the data.
+//! Backup and restore. Both work page by page, so memory use does not grow with the size of the store.
 //!
-//! These functions block on their file: in a server, run them on a thread of their own.
+//! These functions use blocking file I/O. In a server, run them on a dedicated thread.
 
 mod file;
 
@@ -20,8 +20,9 @@ use crate::room::Room;
 use crate::store::{Error, Store};
 use crate::tables;
 
-/// How often a page is tried, and the pause in between.
+/// The maximum number of attempts per page.
 const ATTEMPTS: u32 = 5;
+/// The delay between attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// An amount of data.
@@ -30,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub struct Size {
     /// The number of keys.
     pub keys: u64,
-    /// The length of all keys and values.
+    /// The total length of all keys and values.
     pub bytes: u64,
 }
 
@@ -41,14 +42,15 @@ impl Size {
     }
 }
 
-/// Where a backup goes.
+/// Where a backup is written.
 #[non_exhaustive]
 pub enum Destination<'a> {
-    /// A file. An earlier backup stays until the new one is whole, and stays for good if the new one would have no keys.
+    /// A file. An existing backup is replaced only once the new one is complete, and is kept if the new one
+    /// would have no keys.
     File(&'a Path),
-    /// A file, which replaces any earlier backup.
+    /// A file that replaces any existing backup.
     ForcedFile(&'a Path),
-    /// A stream, such as a pipe. After a failure it has a part, which a restore refuses.
+    /// A stream, such as a pipe. A failure leaves a partial backup in the stream, which a restore rejects.
     Stream(&'a mut (dyn Write + Send)),
 }
 
@@ -61,15 +63,15 @@ impl std::fmt::Debug for Destination<'_> {
     }
 }
 
-/// How far a backup or a restore is.
+/// The progress of a backup or restore.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Progress<'a> {
-    /// So much of the file was checked.
+    /// The amount of the file checked so far.
     Checked(Size),
-    /// So much was copied, of so many keys if that is known.
+    /// The amount copied so far, and the total number of keys, if known.
     Copied(Size, Option<u64>),
-    /// A call has failed, and is made again.
+    /// A call failed and will be retried.
     Stalled(&'a Error),
 }
 
@@ -80,54 +82,55 @@ pub enum BackupError {
     /// The file cannot be read or written.
     #[error(transparent)]
     File(#[from] io::Error),
-    /// Something else than a backup has the name of the new one.
+    /// The destination already exists and is not a backup.
     #[error("this exists and is not a backup: choose another name")]
     WouldOverwrite,
-    /// A directory that is empty, or not that of a member, would replace an earlier backup.
+    /// The directory has no keys or does not belong to a member, and its backup would replace an existing
+    /// one.
     #[error(
         "this backup may be better than the directory, whose node has no keys or was no member: use the directory of another \
          node, or choose another name"
     )]
     WouldLose,
-    /// A store without keys would replace an earlier backup that has some.
+    /// The store is empty, and its backup would replace an existing one that has keys.
     #[error(
         "the store is empty, and this backup is not: restore it, choose another name, or replace it with --force"
     )]
     EmptyStore,
-    /// The file is of another kind.
+    /// The file is not a backup.
     #[error("this is not a file that `storage backup` wrote")]
     NoBackup,
-    /// A later release wrote the file, in this format.
+    /// The file was written by a later release, in the given format version.
     #[error("the backup has format {0}: restore it with a newer release")]
     Newer(u32),
-    /// The file was cut or altered.
+    /// The file was truncated or modified.
     #[error("the backup is damaged, because {0}: use another copy")]
     Damaged(&'static str),
-    /// The store has this key, and the backup has no or another value for it.
+    /// The store contains this key, but the backup lacks it or has a different value.
     #[error("the store has other data, such as the key \"{}\": restore into a new store", .0.escape_ascii())]
     NotEmpty(Bytes),
     /// Keys were deleted in the store, so it is not new.
     #[error("keys were deleted in this store, and a restore could bring them back: restore into a new store")]
     NotNew,
-    /// The directory of a node cannot be read.
+    /// The node's directory cannot be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Too few nodes have answered.
+    /// Too few nodes answered.
     #[error("{:#}", .0.cause())]
     Store(#[from] Error),
-    /// A restore has failed after it had begun to write.
+    /// A restore failed after it had started writing.
     #[error("the store may have a part of the backup: run the restore again to finish it: {0}")]
     Unfinished(Box<Self>),
 }
 
-/// Writes all keys of a running store to a file. It has every write that was acknowledged before the call; like a
-/// [scan](Store::scan), it is not a snapshot. An earlier backup of that name stays until the new one is whole, and
-/// is not replaced from an empty store.
+/// Writes all keys of a running store to a file. The backup includes every write that was acknowledged before
+/// the call, but like a [scan](Store::scan), it is not a snapshot. An existing backup at `path` is replaced
+/// only once the new one is complete, and never by the backup of an empty store.
 pub async fn save(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
     save_to(store, Destination::File(path), report).await
 }
 
-/// Like [`save`], to any destination.
+/// Like [`save`], but writes to any [`Destination`].
 pub async fn save_to(
     store: &Store,
     to: Destination<'_>,
@@ -141,15 +144,16 @@ pub async fn save_to(
         report(Progress::Copied(file.size, None));
         next = page.next;
     }
+
     if file.endangers_earlier && file.size.keys == 0 {
         return Err(BackupError::EmptyStore);
     }
     Ok(file.finish()?)
 }
 
-/// Writes the keys in the directory of one stopped node to a file, and leaves the directory as it is. The file lacks the
-/// writes and deletions that this node has missed, and may have writes that failed. An earlier backup is replaced only from
-/// a member that has keys.
+/// Writes the keys in a stopped node's directory to a file, without modifying the directory. The backup lacks
+/// any writes and deletions that this node missed, and may include writes that failed. An existing backup is
+/// replaced only if the node was a member and has keys.
 pub fn save_directory(
     directory: &Path,
     path: &Path,
@@ -158,7 +162,7 @@ pub fn save_directory(
     save_directory_to(directory, Destination::File(path), report)
 }
 
-/// Like [`save_directory`], to any destination.
+/// Like [`save_directory`], but writes to any [`Destination`].
 pub fn save_directory_to(
     directory: &Path,
     to: Destination<'_>,
@@ -171,6 +175,7 @@ pub fn save_directory_to(
             written = Err(BackupError::WouldLose);
             return Ok(false);
         }
+
         tables::visit(disk, &Range::default(), |key, _, value| {
             if let Some(value) = value {
                 written = file.add(key, &value.read()?).map_err(BackupError::File);
@@ -180,11 +185,13 @@ pub fn save_directory_to(
         })
     })?;
     written?;
+
     Ok(file.finish()?)
 }
 
-/// Fills a new store from a file. Before it writes, it checks the whole file, and that the store has nothing but keys and values
-/// of the file, and has never deleted a key. So an interrupted restore can be run again. Other clients must not write meanwhile.
+/// Populates a new store from a backup file. Before writing anything, it verifies the whole file, and checks
+/// that the store contains only keys and values from the file and has never deleted a key. An interrupted
+/// restore can therefore be run again. Other clients must not write until it finishes.
 pub async fn restore(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
     let file = File::open(path)?;
     if file.metadata()?.is_file() {
@@ -194,7 +201,8 @@ pub async fn restore(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) 
     }
 }
 
-/// Like [`restore`], from a stream such as a pipe. It is copied to a temporary file first, because it is read several times.
+/// Like [`restore`], but reads from a stream such as a pipe. The stream is first copied to a temporary file,
+/// because the backup is read several times.
 pub async fn restore_from(
     store: &Store,
     mut stream: impl Read,
@@ -207,17 +215,20 @@ pub async fn restore_from(
 
 async fn restore_file(store: &Store, file: File, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
     let store = store.clone().read_quorum(Quorum::Majority);
+
+    // Verify the whole file before touching the store.
     let mut reader = Reader::new(&file)?;
     while reader.next()?.is_some() {
         report(Progress::Checked(reader.size));
     }
+
     let newest = check_store(&store, Reader::new(&file)?, &report).await?;
     let filled = fill(&store, Reader::new(&file)?, reader.size.keys, newest, &report).await;
     filled.map_err(|error| BackupError::Unfinished(error.into()))?;
     Ok(reader.size)
 }
 
-/// Refuses a store that has other data, or has deleted keys. Returns its newest version.
+/// Rejects a store that contains other data or has deleted keys. Returns the newest version in the store.
 async fn check_store(
     store: &Store,
     mut file: Reader<'_>,
@@ -228,9 +239,12 @@ async fn check_store(
         let entries;
         (entries, next) =
             persist(report, || store.list(Range { start: start.clone(), end: Bytes::new() })).await?;
+
         for entry in entries {
             newest = newest.max(entry.version);
             let Some(stored) = entry.value else { return Err(BackupError::NotNew) };
+
+            // Keys are sorted in both the store and the file, so skip ahead to this one.
             loop {
                 match file.next()? {
                     Some((key, _)) if key < entry.key => {}
@@ -239,9 +253,12 @@ async fn check_store(
                 }
             }
         }
+
         report(Progress::Checked(file.size));
     }
-    // The generation grows before deletions are forgotten, so it tells of those that the list has missed.
+
+    // The generation increases before tombstones are removed, so it reveals deletions that the scan above
+    // missed.
     if persist(report, || store.generation()).await? > 0 {
         return Err(BackupError::NotNew);
     }
@@ -262,13 +279,14 @@ async fn fill(
             page.push(entry);
             next = file.next()?;
         }
+
         persist(report, || store.put_page(&page, newest)).await?;
         report(Progress::Copied(file.size, Some(keys)));
     }
     Ok(())
 }
 
-/// Repeats a call that fails, so that a short outage does not end a long copy.
+/// Retries a failed call, so that a brief outage does not abort a long copy.
 async fn persist<T, F: Future<Output = Result<T, Error>>>(
     report: &impl Fn(Progress<'_>),
     call: impl Fn() -> F,

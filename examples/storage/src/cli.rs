@@ -1,4 +1,4 @@
-//! The program.
+//! The command-line interface.
 
 mod args;
 mod backup;
@@ -39,17 +39,19 @@ pub(crate) fn main() -> ExitCode {
 fn run(mut args: Args) -> Result<ExitCode, Failure> {
     let runtime = Runtime::new()?;
     let command = args.command.take();
-    // A node also logs what it does; the other commands log only warnings and errors.
+
+    // Nodes log at `INFO` by default, while other commands log only warnings and errors.
     let is_node = matches!(command, Some(Command::Serve(_))) || args.compat.listen.is_some();
     let usual = if is_node { 3 } else { 2 };
     let logs = Logs::start(log_level(usual, args.verbose, args.quiet), is_node);
+
     match command {
         None if args.compat.are_used() => block_on(&runtime, compat::run(&args)),
         Some(_) if args.compat.are_used() => Err(Failure::usage(
             "--listen and --cluster do not go before a command: write `serve --listen` or `cluster --nodes`",
         )),
         None => client::run(&runtime, args, &logs),
-        // Without this, the node would keep its data only in memory.
+        // Reject a misplaced `--data`, or the node would silently keep its data only in memory.
         Some(Command::Serve(Serve { data: None, .. }) | Command::Cluster(Cluster { data: None, .. }))
             if args.prompt.data.is_some() =>
         {
@@ -81,7 +83,7 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Boxes the command to save compile time: Tokio compiles `block_on` anew for each type of future.
+/// Runs `command`, boxing it to save compile time: Tokio's `block_on` is monomorphized for each future type.
 fn block_on<T>(runtime: &Runtime, command: impl Future<Output = T>) -> T {
     runtime.block_on(command.boxed_local())
 }

@@ -1,7 +1,8 @@
-//! The disk of a node: a [redb](https://docs.rs/redb) file.
+//! A node's persistent storage, in a [redb](https://docs.rs/redb) file.
 //!
-//! One thread does all writes. It commits all queued writes in one transaction with a single sync (group commit), so a thousand
-//! writes cost little more than one. Each writer waits until its own write is on disk.
+//! A dedicated thread performs the writes. It commits all queued writes in one transaction with a single sync
+//! (group commit), so a thousand writes cost little more than one. Each writer waits until its own write is
+//! on disk.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,11 +27,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::proto::Range;
 use crate::tables::{self, migration};
 
-/// The maximum number of queued writes. Further ones wait for a free place.
+/// The maximum number of queued writes. Further writers wait for room in the queue.
 const QUEUE: usize = 1024;
 const FILE: &str = "storage.redb";
 
-/// The disk of a node. Clones share it.
+/// A handle to a node's disk. Clones share the same disk.
 ///
 /// Dropping the last clone finishes the queued writes and closes the file.
 #[derive(Clone)]
@@ -41,22 +42,22 @@ pub struct Disk {
 struct Inner {
     shared: Arc<Shared>,
     monitor: Monitor,
-    /// If this is `None`, each write runs in the task of its caller.
+    /// The writer thread and its queue. If this is `None`, each write runs in the caller's task.
     thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
 }
 
 struct Shared {
     database: Database,
     syncs: watch::Sender<u64>,
-    /// Why the disk has failed, if it has.
+    /// The reason for the disk's failure, if any.
     failure: watch::Sender<Option<String>>,
 }
 
-/// A part of a transaction. It returns a callback to run once the transaction is on disk.
+/// One write within a transaction. Returns a callback to run once the transaction is on disk.
 type Job = Box<dyn FnOnce(&WriteTransaction) -> Result<Done, redb::Error> + Send>;
 type Done = Box<dyn FnOnce() + Send>;
 
-/// Why the data of a node cannot be opened.
+/// The error returned when a node's data cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", .path.display())]
 pub struct DiskError {
@@ -65,14 +66,14 @@ pub struct DiskError {
 }
 
 impl Disk {
-    /// Opens the data of a node. Creates the directory if necessary. Reads all data to detect corruption.
+    /// Opens a node's data, creating the directory if necessary. Reads all data to detect corruption.
     ///
     /// A directory belongs to a node once it has been part of a store. Until then, any node may use it.
     ///
     /// # Errors
     ///
-    /// The directory cannot be used, belongs to another node or program, or is in use by another process, or the data is
-    /// corrupted or of a newer format.
+    /// Fails if the directory cannot be used, belongs to another node or program, or is in use by another
+    /// process. Also fails if the data is corrupted or in a newer format.
     pub fn open(directory: impl AsRef<Path>, node: NodeId) -> Result<Self, DiskError> {
         Self::open_directory(directory.as_ref(), node)
     }
@@ -80,13 +81,15 @@ impl Disk {
     fn open_directory(directory: &Path, node: NodeId) -> Result<Self, DiskError> {
         let path = directory.join(FILE);
         let failed = |reason: String| DiskError { path: path.clone(), reason };
+
         format::prepare_directory(directory, &[FILE])
             .map_err(|error| DiskError { path: directory.to_owned(), reason: error.to_string() })?;
         let file = Unchecked::open(&path).map_err(|error| failed(reason(error)))?;
         let found = file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))?;
+
         let owner = read(file.database(), |disk| match found {
             Found::Empty => Ok(None),
-            // Its other tables cannot be read before the migration.
+            // The other tables cannot be read until they have been migrated.
             Found::Unmarked => tables::number(disk, tables::NODE).map(Some),
             Found::Version(_) => tables::owner(disk),
         });
@@ -95,9 +98,11 @@ impl Disk {
         {
             return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
         }
+
         let monitor = Monitor::of(directory);
         let database = accept(file.monitored(&monitor), node).map_err(|error| failed(error.to_string()))?;
         database::check_room(directory).map_err(|error| failed(error.to_string()))?;
+
         let shared = Shared::new(database);
         let (jobs, queue) = mpsc::channel(QUEUE);
         let thread = thread::Builder::new().name("disk".to_owned()).spawn({
@@ -109,23 +114,25 @@ impl Disk {
             }
         });
         let thread = thread.map_err(|error| failed(error.to_string()))?;
+
         Ok(Self { inner: Arc::new(Inner { shared, monitor, thread: Some((jobs, thread)) }) })
     }
 
-    /// Creates a disk in memory.
+    /// Creates an in-memory disk.
     ///
     /// # Errors
     ///
-    /// There is not enough memory.
+    /// Fails if there is not enough memory.
     pub fn in_memory(node: NodeId) -> Result<Self, DiskError> {
         Self::on(InMemoryBackend::new(), node)
     }
 
-    /// Uses another storage backend. It writes without a separate thread, so that tests can pause the clock.
+    /// Creates a disk on a custom storage backend. Writes do not use a separate thread, so tests can pause
+    /// the clock.
     ///
     /// # Errors
     ///
-    /// The storage does not contain a database, or is corrupted.
+    /// Fails if the backend does not contain a database, or is corrupted.
     pub fn on(disk: impl StorageBackend, node: NodeId) -> Result<Self, DiskError> {
         let failed = |reason| DiskError { path: "disk".into(), reason };
         let file = Unchecked::on(disk).map_err(|error| failed(reason(error)))?;
@@ -145,16 +152,16 @@ impl Disk {
         failure.ok().and_then(|failure| failure.clone()).unwrap_or_default()
     }
 
-    /// Whether the disk hangs, and how much room it has.
+    /// Returns the monitor, which reports whether the disk is hung and how much space is free.
     pub fn monitor(&self) -> &Monitor {
         &self.inner.monitor
     }
 
-    /// Counts the keys of which one of the other disks has a newer version. Reads all their keys.
+    /// Counts the keys for which any of the `others` has a newer version. This reads all of their keys.
     ///
     /// # Errors
     ///
-    /// A disk has failed.
+    /// Fails if one of the disks has failed.
     pub fn keys_behind<'a>(&self, others: impl IntoIterator<Item = &'a Self>) -> Result<usize, Status> {
         let mut keys = BTreeSet::new();
         for other in others {
@@ -165,6 +172,7 @@ impl Disk {
                     Ok(true)
                 })
             })?;
+
             for (key, version) in versions {
                 if self.read(|disk| tables::get(disk, &key, false))?.version < Some(version) {
                     keys.insert(key);
@@ -174,19 +182,19 @@ impl Disk {
         Ok(keys.len())
     }
 
-    /// Whether writes may block for long.
+    /// Returns whether writes may block for a long time.
     pub(crate) fn may_block(&self) -> bool {
         self.inner.thread.is_some()
     }
 
-    /// The number of commits. Each contains all writes that arrived during the previous one.
+    /// Returns the number of commits. Each commit contains all writes that arrived during the previous one.
     pub(crate) fn syncs(&self) -> u64 {
         *self.inner.shared.syncs.borrow()
     }
 
     /// Waits until the number of commits has reached `least`.
     pub(crate) async fn wait_for_syncs(&self, least: u64) {
-        // This has the sender.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.inner.shared.syncs.subscribe().wait_for(|syncs| *syncs >= least).await;
     }
 
@@ -201,18 +209,19 @@ impl Disk {
         })
     }
 
-    /// Runs `work` as a part of a transaction, and returns its result once the transaction is on disk.
+    /// Runs `work` as part of a transaction, and returns its result once the transaction is on disk.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the work is either not started or done in full.
+    /// If the future is dropped, `work` either runs to completion or does not run at all.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
         work: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error> + Send + 'static,
     ) -> Result<T, Status> {
         let (job, result) = job(work);
         if let Some((jobs, _)) = &self.inner.thread {
-            // If the thread has ended, the job is dropped, and with it the sender of the result.
+            // If the thread has exited, the job is dropped along with the result's sender, so the wait below
+            // fails.
             drop(jobs.send(job).await);
         } else {
             for file in self.inner.monitor.files() {
@@ -220,6 +229,7 @@ impl Disk {
             }
             self.inner.shared.commit(vec![job]);
         }
+
         result.await.map_err(|_| self.inner.shared.status())
     }
 
@@ -233,7 +243,7 @@ impl Disk {
         result.try_recv().map_err(|_| self.inner.shared.status())
     }
 
-    /// Makes the node fail with this reason.
+    /// Marks the disk as failed, which stops the node with the given reason.
     pub(crate) fn fail(&self, reason: String) {
         self.inner.shared.fail(reason);
     }
@@ -255,7 +265,8 @@ fn read<T>(
     work(&database.begin_read()?)
 }
 
-/// Reads the data of a node that is not running, without write access. `work` also learns whether the node was a member.
+/// Reads a stopped node's data, without needing write access. `work` also receives whether the node was a
+/// member.
 pub(crate) fn read_stopped<T>(
     directory: &Path,
     work: impl FnOnce(&ReadTransaction, bool) -> Result<T, redb::Error>,
@@ -265,22 +276,25 @@ pub(crate) fn read_stopped<T>(
         if path.metadata()?.len() == 0 {
             return Err("it is empty".into());
         }
+
         let file = Unchecked::open_read_only(&path).map_err(|error| match error {
             DatabaseError::DatabaseAlreadyOpen => "its node is running: stop it first".to_owned(),
             error => format!("{error}: use the directory of another node"),
         })?;
         if file.check(&tables::FORMAT)? == Found::Unmarked {
-            // This stays in memory.
+            // The file is read-only, so the migration takes place only in memory.
             let disk = file.database().begin_write()?;
             migration::begin(&disk)?;
             disk.commit()?;
         }
+
         let disk = file.database().begin_read()?;
         let state: Option<Vec<u8>> = tables::message(&disk, tables::MEMBERSHIP)?;
         let view = state.map(|state| View::from_saved(&state)).transpose()?.unwrap_or_default();
         let own = tables::number(&disk, tables::NODE)?;
         let is_member = tables::number(&disk, tables::READY)? > 0
             && view.members().any(|(id, _)| u64::from(id.get()) == own);
+
         if !is_member {
             if tables::count(&disk, tables::DELETED)?.0 == 0 {
                 return Err(format!(
@@ -292,8 +306,10 @@ pub(crate) fn read_stopped<T>(
                 "node {own} had left the store or not finished joining it: any number of keys may be missing"
             );
         }
+
         Ok(work(&disk, is_member)?)
     };
+
     open().map_err(|error| DiskError { path: path.clone(), reason: error.to_string() })
 }
 
@@ -303,7 +319,7 @@ fn job<T: Send + 'static>(
     let (done, result) = oneshot::channel();
     let job = move |transaction: &WriteTransaction| {
         let value = work(transaction)?;
-        // The caller may no longer wait for the result.
+        // The caller may have stopped waiting for the result.
         Ok(Box::new(move || drop(done.send(value))) as Done)
     };
     (Box::new(job), result)
@@ -314,7 +330,7 @@ impl Shared {
         Arc::new(Self { database, syncs: watch::Sender::new(0), failure: watch::Sender::new(None) })
     }
 
-    /// Writes until the last handle is gone.
+    /// Commits queued writes until the last handle is dropped.
     fn run(&self, mut queue: mpsc::Receiver<Job>) {
         while let Some(first) = queue.blocking_recv() {
             let mut jobs = vec![first];
@@ -327,17 +343,19 @@ impl Shared {
         }
     }
 
-    /// Does nothing if the disk has failed.
+    /// Runs `jobs` in a single transaction. Does nothing if the disk has failed.
     fn commit(&self, jobs: Vec<Job>) {
         if self.failure.borrow().is_some() {
             return;
         }
+
         let committed = || {
             let transaction = self.database.begin_write()?;
             let done = jobs.into_iter().map(|job| job(&transaction)).collect::<Result<Vec<_>, _>>()?;
             transaction.commit()?;
             Ok::<_, redb::Error>(done)
         };
+
         match committed() {
             Ok(done) => {
                 self.syncs.send_modify(|syncs| *syncs += 1);
@@ -350,11 +368,11 @@ impl Shared {
     }
 
     fn fail(&self, reason: String) {
-        // The first reason is the cause of the others.
+        // Keep the first reason, because later failures follow from it.
         self.failure.send_modify(|failure| _ = failure.get_or_insert(reason));
     }
 
-    /// The status for callers after the disk has failed. Their writes may or may not be on disk.
+    /// Returns the error that callers get after the disk has failed. Their writes may or may not be on disk.
     fn status(&self) -> Status {
         let reason = self.failure.borrow().clone().unwrap_or_default();
         Status::internal(format!("the disk of this node has failed: {reason}"))
@@ -395,7 +413,7 @@ fn damaged(what: &str) -> String {
     format!("it is damaged: {what}. {}", how_to_replace("this one"))
 }
 
-/// The reason of a node that was a member before, and whose disk is new.
+/// Returns the error message for a node that was a member, but now has an empty disk.
 pub(crate) fn lost_disk(own: u32) -> String {
     format!(
         "node {own} has lost its disk, and with it acknowledged writes. {}",
@@ -403,7 +421,7 @@ pub(crate) fn lost_disk(own: u32) -> String {
     )
 }
 
-/// What to do about a node whose data cannot be used.
+/// Returns instructions for replacing a node whose data is unusable.
 pub(crate) fn how_to_replace(node: &str) -> String {
     format!(
         "Start a node with a new id and an empty directory, and replace {node} with `storage replace`. If no majority of the \
@@ -420,7 +438,9 @@ mod tests {
     async fn a_disk_that_has_failed_takes_no_more_writes() {
         let disk = Disk::in_memory(NodeId::new(1).unwrap()).unwrap();
         disk.write(|_| Ok(())).await.unwrap();
+
         disk.fail("it is broken".to_owned());
+
         assert!(disk.write(|_| Ok(())).await.unwrap_err().message().contains("it is broken"));
         assert_eq!(disk.syncs(), 1);
     }

@@ -1,17 +1,20 @@
 //! How a new store starts, and how a node detects that it has lost its disk.
 //!
-//! A node with an empty disk may belong to a new store, or it may have lost writes that it acknowledged. The command line is the
-//! same in both cases. So each new disk gets a random number. The founders ask each other for these numbers, and take part
-//! once they know all of them. If the other nodes know a different number for a node, the node has lost its disk. A node
-//! with another list of founders counts for nothing: one of the lists is wrong, or it belongs to another store.
+//! A node with an empty disk may belong to a new store, or it may have lost writes that it acknowledged. The
+//! command line is the same in both cases, so each new disk gets a random number. The initial members (the
+//! *founders*) ask each other for these numbers, and start serving once they know all of them. If its peers
+//! remember a different number for a node, that node has lost its disk. Nodes with a different list of
+//! founders are ignored: either one of the lists is wrong, or they belong to another store.
 //!
-//! A node that joins later stores the members before it becomes one of them. If it is a member and has stored none, it has lost
-//! its disk, too. If it lists itself in `--nodes`, it takes itself for a founder, and learns from the others
-//! that it is already a member. So does a founder whose addresses have been renamed since the store started.
+//! A node that joins later saves the member list before it becomes a member. If it is a member but has no
+//! saved list, it has also lost its disk. If it lists itself in `--nodes`, it assumes that it is a founder,
+//! and then learns from its peers that it is already a member. The same applies to a founder whose addresses
+//! have changed since the store started.
 //!
-//! A node that starts a store alone has nobody to ask. But others can join it only with its vote, which it stores. If it has not
-//! voted, and learns that it is a member next to others, it has lost its disk. If it is started again with all members in
-//! `--nodes`, it takes the others for founders. But all of them answer that they know none, because they joined later.
+//! A node that starts a store alone has no peers to ask. However, other nodes can join only with its vote,
+//! which it saves. If it has no saved vote and learns that the store has other members, it has lost its disk.
+//! If it is restarted with all members in `--nodes`, it assumes that they are founders too, but they all
+//! reply with an empty list of founders, because they joined later.
 
 use std::time::Duration;
 
@@ -29,7 +32,7 @@ use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, NODE, READY};
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Founders {
-    /// The founders of a store, with a number for the new disk of node `own`.
+    /// Lists the members of `first` as founders, and assigns a random number to the new disk of node `own`.
     pub(crate) fn of(first: &View, own: u32) -> Self {
         let disk = common::unique_number();
         let founder = |(id, address): (gorums::NodeId, &str)| Founder {
@@ -40,7 +43,7 @@ impl Founders {
         Self { nodes: first.members().map(founder).collect() }
     }
 
-    /// The first view. It is empty on a node that joins a store.
+    /// Returns the initial view, which is empty on a node that joins an existing store.
     pub(crate) fn view(&self) -> View {
         match &*self.nodes {
             [] => View::default(),
@@ -52,33 +55,35 @@ impl Founders {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// The nodes whose disks are not known yet.
+    /// Returns the nodes whose disk numbers are not known yet.
     pub(crate) fn missing(&self) -> Vec<u32> {
         self.nodes.iter().filter(|node| node.disk == 0).map(|node| node.id).collect()
     }
 
-    /// Whether both have started one store: they know the same disks.
+    /// Returns whether both lists are complete and have the same disk numbers, which proves that they
+    /// describe the same store.
     pub(crate) fn has_disks_of(&self, other: &Self) -> bool {
         let disks =
             |founders: &Self| founders.nodes.iter().map(|node| (node.id, node.disk)).collect::<Vec<_>>();
         !self.nodes.is_empty() && self.missing().is_empty() && disks(self) == disks(other)
     }
 
-    /// The number of the disk of node `id`, or 0 if it is unknown.
+    /// Returns the disk number of node `id`, or 0 if it is unknown.
     fn disk(&self, id: u32) -> u64 {
         self.nodes.iter().find(|node| node.id == id).map_or(0, |node| node.disk)
     }
 
-    /// Whether the node `id` has one address in both lists.
+    /// Returns whether node `id` has the same address in both lists.
     fn agrees_on(&self, other: &Self, id: u32) -> bool {
         self.nodes.iter().any(|own| {
             own.id == id && other.nodes.iter().any(|node| (node.id, &node.address) == (id, &own.address))
         })
     }
 
-    /// Adds the disks that other founders with the same list know. Fails with a reason if this node must not take part.
+    /// Merges in the disk numbers known to peers that have the same list. Fails with a reason if this node
+    /// must not take part in the store.
     fn learn(&mut self, own: u32, others: &[Self]) -> Result<(), String> {
-        // A store that has started with most of the other nodes is the one that was meant.
+        // If a running store includes most of the nodes in our list, it is the store that the operator intended.
         let is_meant = |other: &&Self| {
             let shared = self.ids().into_iter().filter(|id| self.agrees_on(other, *id)).count();
             other.missing().is_empty() && 2 * shared > self.nodes.len().min(other.nodes.len())
@@ -96,11 +101,14 @@ impl Founders {
                 return Err(lost_disk(own));
             }
         }
+
         let others: Vec<_> = others.iter().filter(|other| other.view() == self.view()).collect();
-        // A node that knows all disks has taken part, so its numbers are correct.
+
+        // A node that knows every disk number has started the store, so its numbers are authoritative.
         if let Some(other) = others.iter().find(|other| other.missing().is_empty()) {
             self.clone_from(other);
         }
+
         for node in self.nodes.iter_mut().filter(|node| node.disk == 0) {
             node.disk = others.iter().map(|other| other.disk(node.id)).max().unwrap_or_default();
         }
@@ -108,8 +116,8 @@ impl Founders {
     }
 }
 
-/// Returns the founders on the disk. Until the store has started, those of `first` replace them, so that neither a wrong list nor
-/// a wrong id sticks.
+/// Returns the initial members saved on disk. Until the store has started, the members of `first` replace
+/// them, so that a wrong list or id can be corrected.
 pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Founders, Status> {
     let mut founders = Founders::of(first, own);
     if let Some(known) = disk.read(|disk| tables::message::<Founders>(disk, FOUNDERS))? {
@@ -118,12 +126,14 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
         if disk.read(tables::has_begun)? || last_id == u64::from(own) && has_same_list {
             return Ok(known);
         }
-        // Others may know the number of this disk already.
+
+        // Keep the disk's number, because peers may already know it.
         for before in known.nodes.iter().filter(|node| u64::from(node.id) == last_id) {
             founders.nodes.iter_mut().filter(|node| node.id == own).for_each(|node| node.disk = before.disk);
         }
     }
-    // A single founder need not wait for others.
+
+    // A store with a single initial member is ready immediately.
     let is_alone = !founders.nodes.is_empty() && founders.missing().is_empty();
     disk.write_now(move |disk| {
         tables::set(disk, NODE, own.into())?;
@@ -135,25 +145,26 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
     })
 }
 
-/// Makes a node fail that joined later and has lost its disk.
+/// Stops the node if it joined an existing store and has since lost its disk.
 pub(crate) fn check_disk(replica: &mut Replica) {
     if replica.is_listed(1) && matches!(replica.load(), Ok(None)) {
         replica.disk().fail(lost_disk(replica.id().get()));
     }
 }
 
-/// Makes a founder ready once it knows the disks of all founders. Calls `nodes` without an epoch, as there is none yet.
+/// Marks an initial member as ready once it knows all of its peers' disk numbers. The calls to `nodes` carry
+/// no epoch, because there is none yet.
 pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), Status> {
     let own = replica.id().get();
     let alone: Founders = replica.disk().read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
     let (mut missing, mut strangers) = (Vec::new(), Vec::new());
     while !alone.missing().is_empty() {
-        // One call for each node, because they may be of different stores.
+        // Call each node separately, because they may belong to different stores.
         let peers = nodes.without([own]);
         let answers = join_all(peers.iter().map(async |node| node.founding(()).await)).await;
         let asked = answers.len();
 
-        // These peers belong to a running store whose founders do not include this disk.
+        // Find the peers whose store is already running, and was not started with this disk.
         let started = peers.iter().zip(&answers).filter_map(|(peer, answer)| {
             let other = answer.as_ref().ok()?;
             (other.missing().is_empty() && other.disk(own) != alone.disk(own)).then(|| peer.clone())
@@ -173,7 +184,7 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
         }
 
         if let Err(reason) = learned {
-            // The node has stored nothing else, and may be started again to join.
+            // The node has saved nothing else, so clearing these lets it restart as a joining node.
             let forget = |disk: &redb::WriteTransaction| {
                 tables::remove_message(disk, FOUNDERS)?;
                 tables::remove_message(disk, MEMBERSHIP)
@@ -182,6 +193,7 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
             replica.disk().fail(reason);
             return Ok(());
         }
+
         if founders.missing().is_empty() {
             let save = move |disk: &redb::WriteTransaction| {
                 tables::set_message(disk, FOUNDERS, &founders)?;
@@ -191,24 +203,27 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
             replica.set_ready(true);
             return Ok(());
         }
+
         for other in others.into_iter().filter(|other| other.view() != alone.view()) {
             if !strangers.contains(&other) {
                 warn_of_other_list(own, &alone, &other);
                 strangers.push(other);
             }
         }
+
         if founders.missing() != missing {
             missing = founders.missing();
             let view = alone.view();
             let addresses = node_list(view.members().filter(|(id, _)| missing.contains(&id.get())));
             tracing::info!("node {own}: waiting for nodes {missing:?} to start the store: {addresses}");
         }
+
         sleep(PAUSE).await;
     }
     Ok(())
 }
 
-/// Counts the peers that are ready, and list node `own` as a member.
+/// Counts the peers that are ready and list node `own` as a member.
 async fn count_listing(peers: &[Node], own: u32) -> usize {
     let reports = join_all(peers.iter().map(async |peer| peer.report(()).await)).await;
     let ready = reports.into_iter().flatten().filter(|status| status.ready);
@@ -217,13 +232,16 @@ async fn count_listing(peers: &[Node], own: u32) -> usize {
 
 fn warn_of_other_list(own: u32, founders: &Founders, other: &Founders) {
     let (theirs, ours) = (node_list(other.view().members()), node_list(founders.view().members()));
-    // If all lists had the same wrong address for one node, only that node has reached all others.
+
+    // If every list had the same wrong address for one node, that node alone could reach all its peers, and
+    // has started a store.
     let advice = if other.missing().is_empty() {
         ". The other node has started a store, and keeps its list: if that list is wrong and the store has no data, stop that \
          node, and start it on an empty directory"
     } else {
         ""
     };
+
     tracing::warn!(
         "node {own}: another node was started with {theirs}, not {ours}: restart the one whose --nodes is wrong{advice}"
     );
@@ -239,16 +257,20 @@ mod tests {
     fn a_lost_disk_is_found_out() {
         let first = View::first([(1, "a:1"), (2, "b:1"), (3, "c:1")]);
         let [one, two, three] = [1, 2, 3].map(|id| Founders::of(&first, id));
+
         let mut all = one.clone();
         all.learn(1, from_ref(&two)).unwrap();
         assert_eq!(all.missing(), [3]);
         all.learn(1, &[two.clone(), three]).unwrap();
         assert!(all.missing().is_empty());
+
         let mut late = two;
         late.learn(2, from_ref(&all)).unwrap();
         assert_eq!(late, all);
+
         let lost = Founders::of(&first, 2).learn(2, from_ref(&all)).unwrap_err();
         assert!(lost.contains("node 2 has lost its disk"), "{lost}");
+
         let other = View::first([(1, "a:1"), (2, "b:1"), (4, "d:1")]);
         assert!(Founders::of(&other, 4).learn(4, &[all]).is_err());
     }

@@ -1,4 +1,4 @@
-//! The store as an ordinary gRPC service, for clients in other languages.
+//! Exposes the store as a plain gRPC service, for clients in other languages.
 
 use gorums::{Code, NodeErrorKind, Status};
 use tonic::metadata::MetadataValue;
@@ -34,13 +34,15 @@ impl KeyValue for Store {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        // If one node rejects the request itself, all do. Clients usually repeat calls that are unavailable.
+        // If one node rejects the request as invalid, they all do. Pass that code on, because clients usually
+        // retry calls that fail with `Unavailable`.
         let mut codes = error.cause().nodes().iter().filter_map(|error| match error.kind() {
             NodeErrorKind::Status(status) => Some(status.code()),
             _ => None,
         });
         let rejected = codes.find(|code| matches!(code, Code::InvalidArgument | Code::OutOfRange));
         let otherwise = if error.is_ambiguous() { Code::Unknown } else { Code::Unavailable };
+
         let mut status = Self::new(rejected.unwrap_or(otherwise), error.to_string());
         if !error.is_ambiguous() {
             status.metadata_mut().insert("storage-unchanged", MetadataValue::from_static("true"));

@@ -1,8 +1,8 @@
-//! 64-bit FNV-1a, a hash that is the same on every machine and in every version of the program.
+//! 64-bit FNV-1a, a hash that is stable across machines and releases.
 
 use crate::proto::Version;
 
-/// The hash of no entries.
+/// The initial hash value, before any entries are added.
 pub(crate) const EMPTY: u64 = 0xcbf2_9ce4_8422_2325;
 
 /// Adds a key and its version to a hash.

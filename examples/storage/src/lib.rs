@@ -1,9 +1,10 @@
-//! A replicated key-value store without a leader, built on [gorums]: a program, and a library to start from.
+//! A leaderless replicated key-value store built on [gorums]. It is both a program and a library that you can
+//! build on.
 //!
-//! A [`Node`] keeps a copy of all keys on its [`Disk`], and repairs itself and the others. A [`Store`] reads from a majority of
-//! the members and writes to a majority. Each key is linearizable, even while members join and leave.
+//! A [`Node`] keeps a copy of all keys on its [`Disk`], and repairs itself and its peers. A [`Store`] reads
+//! from and writes to a majority of the members. Each key is linearizable, even while members join and leave.
 //!
-//! The README explains how to run it, and what it guarantees.
+//! The README explains how to run the store, and what it guarantees.
 
 pub mod backup;
 mod collect;
@@ -14,7 +15,7 @@ mod hash;
 mod node;
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub mod proto {
-    //! What is generated from `proto/registers.proto`.
+    //! Code generated from `proto/registers.proto`.
     include!("../proto/generated/storage.rs");
 }
 mod relocation;

@@ -1,4 +1,4 @@
-//! A node of a store: its services and its repair tasks.
+//! A storage node, with its services and repair tasks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,25 +23,27 @@ use crate::replica::repair::{keep_up, reports, send_hints, transfer};
 use crate::spelling::{NAMING, is_anonymous, join_founders};
 use crate::tables::{self, ALONE, READY};
 
-/// How often a node asks all others for the newest view, in case one of them has missed a change.
+/// How often a node exchanges views with all its peers, in case any of them missed a change.
 const REFRESH: Duration = Duration::from_secs(10);
-/// How long a joining node waits to be told to copy. A change that is still running tells it within a few round trips.
+/// How long a joining node waits for the request to start copying. If the change is still running, that
+/// request arrives within a few round trips.
 const COPY_START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The disk hangs if a write takes longer.
+/// The disk is considered hung if a write takes longer than this.
 const DISK_LIMIT: Duration = Duration::from_secs(10);
-/// The method with which a member is asked to make a change.
+/// The method that asks a member to run a membership change.
 const CHANGE: &str = "gorums.Membership.Change";
-/// The method with which a member votes on a change.
+/// The method that asks a member to vote on a membership change.
 const VOTE: &str = "gorums.Membership.Vote";
 
-/// Options for the repairs of a node.
+/// Options for a node's repair tasks.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The number of bytes per second that each repair may read or copy; 16 MiB by default. A copied entry, or a run of
-    /// neighbouring ones, counts as at least 8 KiB.
+    /// The number of bytes per second that each repair may read or copy; 16 MiB by default. Each copied
+    /// entry, or run of adjacent entries, counts as at least 8 KiB.
     pub repair_rate: u32,
-    /// How often the store forgets deleted keys, if all nodes are up; 30 s by default. Writes that take longer may fail.
+    /// How often the store discards its records of deleted keys, provided that all nodes are up; 30 s by
+    /// default. Writes that take longer than this may fail.
     pub forget_every: Duration,
 }
 
@@ -51,7 +53,7 @@ impl Default for Options {
     }
 }
 
-/// A node of a store. It repairs itself and others until it is dropped.
+/// A storage node. It repairs itself and its peers until it is dropped.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -61,13 +63,16 @@ impl Default for Options {
 ///
 /// let cluster = System::local_cluster(3).await?;
 /// let founders = View::first(cluster.iter().map(|node| (node.id(), node.address())));
-/// let (mut nodes, mut systems) = (Vec::new(), Vec::new());
+/// let mut nodes = Vec::new();
+/// let mut systems = Vec::new();
 /// for bound in cluster {
-///     let (disk, configuration) = (Disk::in_memory(bound.id())?, bound.configuration().clone());
+///     let disk = Disk::in_memory(bound.id())?;
+///     let configuration = bound.configuration().clone();
 ///     let (node, services) = Node::start(bound.id(), disk, configuration, &founders, Options::default())?;
 ///     nodes.push(node);
 ///     systems.push(bound.add_service(services).serve());
 /// }
+///
 /// nodes[0].ready().await;
 /// let store = Store::new(Members::new(systems[0].configuration().clone()));
 /// store.put("color", "blue").await?;
@@ -84,16 +89,17 @@ impl Node {
     /// Starts a node on its disk, and returns the services for its server.
     ///
     /// The members of `founders` start a new store together, once all of them are up at the same time. With
-    /// `View::default()`, the node waits until a change makes it a member. Once the store has started, the node ignores
-    /// `founders`, and uses those on the disk. It learns the current members from `nodes`.
+    /// `View::default()`, the node waits until a membership change adds it. Once the store has started, the
+    /// node ignores `founders` and uses the list saved on disk. It learns the current members from `nodes`.
     ///
     /// # Errors
     ///
-    /// The disk has failed, has lost the data of the node, is known to be an old copy, or contains invalid addresses.
+    /// Fails if the disk has failed, has lost the node's data, is known to be an old copy, or contains
+    /// invalid addresses.
     ///
     /// # Panics
     ///
-    /// If it is called outside of a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn start(
         id: NodeId,
         disk: Disk,
@@ -104,17 +110,19 @@ impl Node {
         let founders = choose_founders(&disk, id.get(), founders)?;
         let members = Members::new(nodes.clone());
         let replica = Replica::new(id, disk, members.clone(), options.repair_rate)?;
+
         let member = Member::open(id, members, replica.clone(), founders.view());
         let member = member.map_err(|error| Status::internal(error.to_string()))?.transfer(transfer);
         let lost = replica.clone();
         let member = member.on_lost_storage(move || drop(lost.fail_as_lost()));
         replica.set_open();
+
         let disk = replica.disk();
         if replica.members().view().epoch() > 1 {
-            // An older version may have changed the members. It does not clear this.
+            // An older release may have changed the members without clearing this flag.
             disk.write_now(|disk| tables::set(disk, ALONE, 0))?;
         } else if disk.read(|disk| Ok(tables::number(disk, ALONE)? > tables::number(disk, READY)?))? {
-            // The node has found this out before: see `Replica::fail_as_lost`.
+            // An earlier run detected that the disk was lost. See `Replica::fail_as_lost`.
             return Err(Status::internal(lost_disk(id.get())));
         }
 
@@ -128,18 +136,22 @@ impl Node {
         tasks.spawn(boxed(collect(replica.clone(), options.forget_every)));
         tasks.spawn(boxed(look_after_others(replica.clone())));
         tasks.spawn(boxed(resume_joining(replica.clone())));
+
         let mut checked = replica.clone();
         tasks.spawn(boxed(async move {
             loop {
-                // This also teaches the nodes that have missed a change. If it fails, the next attempt may succeed.
+                // This call also updates any node that missed a change. If it fails, the next iteration
+                // retries.
                 let _ = reports(checked.members(), Quorum::All).await;
                 check_disk(&mut checked);
-                // These calls also make the members agree on a cluster id.
+
+                // The same calls make the members agree on a cluster id, so poll faster until there is one.
                 let view = checked.members().view();
                 sleep(if view.epoch() > 0 && view.cluster_id().is_none() { REFRESH / 20 } else { REFRESH })
                     .await;
             }
         }));
+
         Ok((Self { replica: replica.clone(), tasks }, Services { replica, member, may_name }))
     }
 
@@ -149,18 +161,18 @@ impl Node {
     ///
     /// The future may be dropped and the method called again.
     pub async fn ready(&self) {
-        // The replica has the sender.
+        // This cannot fail, because the replica holds the sender.
         let _ = self.replica.ready().wait_for(|ready| *ready).await;
         let mut views = self.replica.members().changes();
         while views.next().await.is_some_and(|_| !self.replica.is_member()) {}
     }
 
-    /// The members, as this node knows them.
+    /// Returns the members known to this node.
     pub fn members(&self) -> &Members {
         self.replica.members()
     }
 
-    /// Whether the disk of the node hangs, and how much room it has.
+    /// Returns the disk monitor, which reports whether the disk is hung and how much space is free.
     pub fn monitor(&self) -> &Monitor {
         self.replica.disk().monitor()
     }
@@ -174,13 +186,14 @@ impl Node {
         self.replica.disk().failed().await
     }
 
-    /// Returns a function that reports the status of the node, for example for metrics. It fails if the disk has failed.
+    /// Returns a function that reports the node's status, for example for metrics. That function fails if the
+    /// disk has failed.
     pub fn reporter(&self) -> impl Fn() -> Result<NodeStatus, Status> + Send + Sync + use<> {
         let replica = self.replica.clone();
         move || replica.status()
     }
 
-    /// Stops the repairs. The file is closed once the server has dropped the services of the node, too.
+    /// Stops the repair tasks. The file is closed once the server has also dropped the node's services.
     ///
     /// # Cancel safety
     ///
@@ -190,11 +203,11 @@ impl Node {
     }
 }
 
-/// The services of a node: the store, its checkpoints and the membership.
+/// The services that a node offers: the store, checkpoints and membership.
 struct Services {
     replica: Replica,
     member: Member,
-    /// Whether the members may agree on a cluster id: see [`spelling`](crate::spelling).
+    /// Whether the members are allowed to agree on a cluster id. See [`spelling`](crate::spelling).
     may_name: watch::Receiver<bool>,
 }
 
@@ -204,21 +217,25 @@ impl Service for Services {
     fn register(self, methods: &mut Methods) {
         let (monitor, may_name) = (self.replica.disk().monitor().clone(), self.may_name);
         let replica = self.replica.clone();
+
         *methods = std::mem::take(methods).interceptor(move |call: ServerCall, next: Next| {
             let is_held = call.method() == NAMING && !*may_name.borrow();
             let monitor = (call.method() == CHANGE).then(|| monitor.clone());
             let voter = (call.method() == VOTE).then(|| replica.clone());
+
             async move {
                 if let Some(voter) = voter {
-                    // An old copy may have forgotten its promises. Ballots order the votes.
+                    // An old copy may have forgotten its promises, so wait for that check. Releasing the turn
+                    // is safe, because ballots order the votes.
                     call.context().release();
                     voter.check_current().await?;
                 }
                 if is_held {
                     return Err(Status::unavailable("a founder of this store has to be upgraded first"));
                 }
+
                 let Some(monitor) = monitor else { return next.run(call).await };
-                // The caller goes on with the next member.
+                // If the disk hangs, fail the change so that the caller tries the next member.
                 tokio::select! {
                     biased;
                     reason = monitor.hung() => Err(Status::unavailable(reason)),
@@ -226,14 +243,15 @@ impl Service for Services {
                 }
             }
         });
+
         self.member.register(methods);
         self.replica.witness().register(methods);
         RegistersServer::new(self.replica).register(methods);
     }
 }
 
-/// Starts the copy to this node if the change that adds it was interrupted before that. Until its copy begins, the node is not
-/// ready, although calls may already need it for a majority of the next members.
+/// Starts copying to this node if the change that adds it was interrupted before the copy began. Until then
+/// the node is not ready, even though calls may already need it for a majority of the next members.
 async fn resume_joining(replica: Replica) -> Result<(), Status> {
     let awaits_copy = || {
         let joins = replica.members().view().next_members().any(|(id, _)| id == replica.id());
@@ -249,9 +267,10 @@ async fn resume_joining(replica: Replica) -> Result<(), Status> {
             }
         }
     };
+
     let mut views = replica.members().changes();
     loop {
-        // A transfer belongs to one view, and must not go on in the next.
+        // A transfer belongs to a single view, so cancel it when the view changes.
         let next = tokio::select! {
             biased;
             next = views.next() => next,
@@ -267,6 +286,7 @@ async fn log_changes(replica: Replica) -> Result<(), Status> {
     let mut views = replica.members().changes();
     while let Some(view) = views.next().await {
         let (id, epoch, members) = (replica.id(), view.epoch(), node_list(view.members()));
+
         if view.is_changing() {
             let next = node_list(view.next_members());
             tracing::info!("node {id}: in epoch {epoch}, the members change from {members} to {next}");
@@ -277,14 +297,16 @@ async fn log_changes(replica: Replica) -> Result<(), Status> {
     Ok(())
 }
 
-/// Repairs the other members, and this node with their help. Follows changes of the members, and deletes the hints for nodes
-/// that have left: before they can join again, they copy all keys.
+/// Runs the repair tasks for each peer, starting and stopping them as the members change. Also deletes the
+/// hints for nodes that have left, because those nodes copy all keys before they rejoin.
 async fn look_after_others(replica: Replica) -> Result<(), Status> {
     let _ = replica.ready().wait_for(|ready| *ready).await;
+
     let mut repairs: BTreeMap<NodeId, (gorums::Node, JoinSet<_>)> = BTreeMap::new();
     let mut views = replica.members().changes();
     while views.next().await.is_some() {
         let nodes = replica.members().configuration();
+
         // A node with a new address counts as a new node.
         repairs.retain(|id, (node, _)| replica.is_member() && nodes.node(*id) == Some(&*node));
         for node in nodes.iter().filter(|node| replica.is_member() && node.id() != replica.id()) {
@@ -296,6 +318,7 @@ async fn look_after_others(replica: Replica) -> Result<(), Status> {
                 (node.clone(), tasks)
             });
         }
+
         let ids: Vec<_> = nodes.node_ids().map(NodeId::get).collect();
         replica.disk().write(move |disk| tables::keep_missed(disk, &ids)).await?;
     }

@@ -1,6 +1,7 @@
-//! Directories that are started at other addresses: a store that has moved, or a copy of one.
+//! Handles nodes that start at new addresses, because their store has moved or was copied.
 //!
-//! The saved view has the old addresses, and clients follow it. So the clients of a copy would write into the original.
+//! The saved view contains the old addresses, and clients follow it. Without these checks, the clients of a
+//! copy would write to the original store.
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
@@ -13,48 +14,56 @@ use crate::disk::Disk;
 use crate::proto::Founders;
 use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, READY};
 
-/// The number of each disk in a relocated store. Its founders need not wait for each other. One with an empty directory draws
-/// another number, and is refused.
+/// The number given to every disk in a relocated store, so that its initial members need not wait for each
+/// other. A node with an empty directory picks a different number, and is rejected.
 const RELOCATED: u64 = 1;
 
 impl Disk {
-    /// Refuses a directory that may be a copy: node `own` does not `listen` at its saved address, and `nodes` has no member at
-    /// its saved address. A store of one node is [relocated](Self::relocate) instead. Call this before
-    /// [`Node::start`](crate::Node::start). It blocks while it resolves names.
+    /// Rejects a directory that may be a copy. That is the case if node `own` does not `listen` at its saved
+    /// address, and `nodes` lists no member at its saved address. A single-node store is
+    /// [relocated](Self::relocate) instead. Call this before [`Node::start`](crate::Node::start). It blocks
+    /// while resolving host names.
     ///
     /// # Errors
     ///
-    /// The directory is refused, or the disk has failed.
+    /// Fails if the directory is rejected, or the disk has failed.
     pub fn check_addresses(&self, own: NodeId, listen: SocketAddr, nodes: &View) -> Result<(), Status> {
         let saved = Saved::read(self, own)?;
         let before = node_list(saved.view.members());
+
         if saved.awaits_relocated_peers() && ids(nodes) == ids(&saved.view) && *nodes != saved.view {
             return refuse(format!(
                 "this directory was relocated to {before}, where no store has started, and --nodes differs: start each node \
                  with --relocate and the same --nodes"
             ));
         }
+
         if saved.is_corrected_by(nodes) {
             return self.relocate(own, listen, nodes);
         }
+
         if let Some(given) = saved.other_address_in(nodes) {
             tracing::warn!(
                 "node {own}: its store knows the members as {before}. If {given} is the right address of this node, run `storage \
                  join {own}={given}`"
             );
         }
+
         if !saved.has_begun() || saved.is_at(listen) || saved.is_named_in(nodes) {
             return Ok(());
         }
+
         if !saved.is_member() {
             // A node that has left has no saved address to compare.
             let says_nothing = nodes.members().count() == 0 && saved.addresses().all(|(id, _)| id != own);
             return if says_nothing { Ok(()) } else { refuse(saved.no_member()) };
         }
-        // A store of one node has nobody to disagree with.
+
+        // A single-node store has no peers to conflict with.
         if saved.addresses().count() == 1 && ids(nodes) == [own.get()] {
             return self.relocate(own, listen, nodes);
         }
+
         refuse(format!(
             "this directory belongs to the store at {before}, and neither --listen nor --nodes has one of these. If it is a copy, \
              or all nodes have moved, start each node with --relocate and all new addresses in --nodes: they become a separate \
@@ -62,22 +71,25 @@ impl Disk {
         ))
     }
 
-    /// Makes the data that of a new store, with the same members at the addresses of `nodes`, and a cluster id of its own. Do
-    /// this on each member, instead of [`check_addresses`](Self::check_addresses). It may be repeated, also to correct `nodes`,
-    /// until the members change.
+    /// Turns the data into a new store with its own cluster id, and the same members at the addresses in
+    /// `nodes`. Call this on each member, instead of [`check_addresses`](Self::check_addresses). Until the
+    /// members change, you can call it again, for example to correct `nodes`.
     ///
     /// # Errors
     ///
-    /// Node `own` is no member, `nodes` has other ids than the members or one of their addresses, or the disk has failed.
+    /// Fails if node `own` is not a member, if the ids in `nodes` differ from the members' ids, if `nodes`
+    /// contains one of their old addresses, or if the disk has failed.
     pub fn relocate(&self, own: NodeId, listen: SocketAddr, nodes: &View) -> Result<(), Status> {
         let saved = Saved::read(self, own)?;
         let before = node_list(saved.view.members());
+
         if !saved.is_member() {
             return refuse(saved.no_member());
         }
         if saved.view.members().eq(nodes.members()) && (saved.is_relocated() || saved.is_at(listen)) {
             return Ok(());
         }
+
         let (members, given) = (ids(&saved.view), ids(nodes));
         if !given.contains(&own.get()) {
             return refuse(format!(
@@ -101,6 +113,7 @@ impl Disk {
                 saved.view.epoch()
             ));
         }
+
         let mut founders = Founders::of(nodes, 0);
         founders.nodes.iter_mut().for_each(|node| node.disk = RELOCATED);
         self.write_now(move |disk| {
@@ -108,13 +121,14 @@ impl Disk {
             tables::set(disk, ALONE, (given.len() == 1).into())?;
             tables::remove_message(disk, MEMBERSHIP)
         })?;
+
         let after = node_list(nodes.members());
         tracing::warn!("node {own}: the data of {before} now belongs to a separate store at {after}");
         Ok(())
     }
 }
 
-/// What a directory says about its store.
+/// The store's state as saved in a directory.
 struct Saved {
     own: NodeId,
     view: View,
@@ -126,7 +140,7 @@ impl Saved {
     fn read(disk: &Disk, own: NodeId) -> Result<Self, Status> {
         let founders: Founders = disk.read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
         let state: Option<Vec<u8>> = disk.read(|disk| tables::message(disk, MEMBERSHIP))?;
-        // A node may have stopped between its relocation and its start.
+        // There is no saved view if the node stopped after relocating but before starting.
         let view =
             state.map(|state| View::from_saved(&state)).transpose()?.unwrap_or_else(|| founders.view());
         Ok(Self { own, view, founders, is_ready: disk.read(|disk| tables::number(disk, READY))? > 0 })
@@ -140,22 +154,23 @@ impl Saved {
         self.is_ready && self.view.members().any(|(id, _)| id == self.own)
     }
 
-    /// Whether the view is the one that a relocation made.
+    /// Returns whether the saved view was created by a relocation.
     fn is_relocated(&self) -> bool {
         self.view.epoch() == 1 && self.founders.nodes.first().is_some_and(|node| node.disk == RELOCATED)
     }
 
-    /// Whether no majority has been met since a relocation, as after one with a wrong list.
+    /// Returns whether the node has yet to reach a majority since it was relocated, for example because the
+    /// address list was wrong.
     fn awaits_relocated_peers(&self) -> bool {
         self.is_relocated() && self.view.cluster_id().is_none() && self.addresses().count() > 1
     }
 
-    /// The members and the next members.
+    /// Returns the ids and addresses of the current and next members.
     fn addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.view.members().chain(self.view.next_members())
     }
 
-    /// Whether calls to the saved address of the node reach this socket.
+    /// Returns whether calls to the node's saved address would reach a socket bound to `listen`.
     fn is_at(&self, listen: SocketAddr) -> bool {
         let is_local = |was: SocketAddr| UdpSocket::bind((was.ip(), 0)).is_ok();
         let mut own = self.addresses().filter(|(id, _)| *id == self.own).flat_map(|(_, was)| resolve(was));
@@ -164,7 +179,7 @@ impl Saved {
         })
     }
 
-    /// The address of this node in `nodes`, if it is a member that has saved another.
+    /// Returns this node's address in `nodes`, if the node is a member and its saved address is different.
     fn other_address_in<'n>(&self, nodes: &'n View) -> Option<&'n str> {
         let (_, given) = nodes.members().find(|(id, _)| *id == self.own)?;
         let (_, was) = self.view.members().find(|(id, _)| *id == self.own)?;
@@ -172,7 +187,8 @@ impl Saved {
         (self.has_begun() && was != given && !is_alias()).then_some(given)
     }
 
-    /// Whether this is a store of one node that no other machine could dial, and `nodes` has another address for it.
+    /// Returns whether this is a single-node store whose saved address is unreachable from other machines,
+    /// and `nodes` gives it a different address.
     fn is_corrected_by(&self, nodes: &View) -> bool {
         self.is_member()
             && ids(nodes) == [self.own.get()]
@@ -180,9 +196,9 @@ impl Saved {
             && self.other_address_in(nodes).is_some()
     }
 
-    /// Whether `nodes` has a member at its saved address.
+    /// Returns whether `nodes` lists any member at its saved address.
     fn is_named_in(&self, nodes: &View) -> bool {
-        // The list of a node that has joined need not have the right ids.
+        // A node that joined later may have been given a list with the wrong ids.
         let has_ids = nodes.members().any(|(id, _)| id == self.own);
         let pairs = || {
             self.addresses().flat_map(|(id, was)| {
@@ -193,6 +209,7 @@ impl Saved {
             let is = resolve(is);
             resolve(was).iter().any(|was| is.contains(was))
         };
+
         pairs().any(|(was, is)| was == is) || pairs().any(is_alias)
     }
 

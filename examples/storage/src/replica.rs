@@ -1,4 +1,4 @@
-//! The service of a node.
+//! The server side of the store, which handles requests on each node.
 
 pub(crate) mod checkpoints;
 pub(crate) mod repair;
@@ -27,17 +27,18 @@ use crate::proto::{
 use crate::room::Room;
 use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READY, Value, missed_by};
 
-/// The maximum lengths of keys and values, in bytes. A page with such entries fits into a message.
+/// The maximum key and value lengths, in bytes. A page of such entries fits in one message.
 pub(crate) const MAX_KEY: usize = 1 << 10;
 pub(crate) const MAX_VALUE: usize = 2 << 20;
 
-/// The metadata of a write that a read or a deletion depends on. It may use a part of the disk's reserve.
+/// The metadata key that marks a write that a read or deletion depends on. Such a write may use part of the
+/// disk's reserved space.
 pub(crate) const WRITE_BACK: &str = "storage-write-back";
 
 /// How long requests without a deadline wait for the node to be ready.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A node's copy of the store. Clones share it.
+/// A node's copy of the store. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Replica {
     inner: Arc<Inner>,
@@ -48,12 +49,12 @@ struct Inner {
     id: NodeId,
     disk: Disk,
     members: Members,
-    /// Whether the node answers clients. A joining node does so as soon as it starts to copy.
+    /// Whether the node serves clients. A joining node becomes ready as soon as it starts copying.
     ready: watch::Sender<bool>,
     checkpoints: Checkpoints,
-    /// Whether the membership has been opened. What it saves before is no vote.
+    /// Whether `Member::open` has returned. State saved before that point is not a vote.
     is_open: AtomicBool,
-    /// Notifies when there are new hints.
+    /// Signals that new hints have been stored.
     hints: watch::Sender<()>,
     /// The number of bytes per second that each repair may read or copy.
     repair_rate: u32,
@@ -99,7 +100,7 @@ impl Replica {
         &self.inner.members
     }
 
-    /// Notifies when the node becomes ready.
+    /// Returns a receiver that tracks whether the node is ready.
     pub(crate) fn ready(&self) -> watch::Receiver<bool> {
         self.inner.ready.subscribe()
     }
@@ -112,30 +113,34 @@ impl Replica {
         self.inner.is_open.store(true, Relaxed);
     }
 
-    /// Stops a lone founder that has lost its disk. `READY` is cleared on disk, so that it does not serve its empty copy after
-    /// a restart either.
+    /// Stops the only initial member of a store after it has lost its disk. Clears `READY` on disk, so that
+    /// the node does not serve its empty copy after a restart either.
     pub(crate) fn fail_as_lost(&self) -> String {
-        // If this fails, so has the disk.
+        // An error here means that the disk has already failed.
         let _ = self.disk().write_now(|disk| tables::set(disk, READY, 0));
         self.set_ready(false);
+
         let reason = lost_disk(self.id().get());
         self.disk().fail(reason.clone());
         reason
     }
 
-    /// Stops a member that is two generations behind another node. Each generation begins only after all members have stored the
-    /// one before, so its directory is an old copy, with keys whose deletion the others may have forgotten.
+    /// Stops this member if it is two or more generations behind another node. A generation begins only after
+    /// all members have stored the previous one, so this directory must be an old copy. It may contain
+    /// deleted keys whose tombstones the other nodes have removed.
     async fn check_generation(&self, seen: u64) -> Result<(), Status> {
         if !self.is_member()
             || seen.saturating_sub(self.disk().read(|disk| tables::number(disk, GENERATION))?) < 2
         {
             return Ok(());
         }
-        // It may have been removed while it was away.
+
+        // This node may have been removed from the store while it was down.
         self.members().refresh().await?;
         if !self.is_member() {
             return Ok(());
         }
+
         let node = format!("node {}", self.id());
         let reason = format!(
             "the directory of {node} is an old copy, which would bring deleted keys back. {}",
@@ -145,24 +150,24 @@ impl Replica {
         Err(Status::failed_precondition(reason))
     }
 
-    /// Whether the node is ready and, as far as it knows, a member.
+    /// Returns whether the node is ready and, as far as it knows, a member.
     pub(crate) fn is_member(&self) -> bool {
         *self.inner.ready.borrow() && self.is_listed(1)
     }
 
-    /// Whether the node is a member in the newest view that it knows, and this view has at least the epoch `least`. In epoch 0,
-    /// the members are only the nodes in `--nodes`.
+    /// Returns whether the node is a member in its latest view, and that view's epoch is at least
+    /// `min_epoch`. In epoch 0, the members are simply the nodes in `--nodes`.
     pub(crate) fn is_listed(&self, least: u64) -> bool {
         let view = self.members().view();
         view.epoch() >= least && view.members().any(|(id, _)| id == self.id())
     }
 
-    /// Whether the node is a member in this view, or joins in it.
+    /// Returns whether the node is a current or joining member in `view`.
     fn is_in(&self, view: &View) -> bool {
         view.members().chain(view.next_members()).any(|(id, _)| id == self.id())
     }
 
-    /// Sets the progress of the comparison with another node; `None` when it has finished.
+    /// Records the progress of the comparison with a peer. Pass `None` when it has finished.
     pub(crate) fn set_comparison(&self, comparison: Option<Comparison>) {
         *self.inner.comparison.lock().unwrap_or_else(PoisonError::into_inner) = comparison;
     }
@@ -172,6 +177,7 @@ impl Replica {
         self.check_generation(part.generation).await?;
         let _room = self.reserve_room(&part.entries, false)?;
         self.inner.copied.fetch_add(part.entries.len() as u64, Relaxed);
+
         let copied = self.inner.disk.write(move |disk| {
             tables::raise(disk, GENERATION, part.generation)?;
             tables::put(disk, &part.entries, part.generation)
@@ -179,12 +185,13 @@ impl Replica {
         in_time(copied.await?)
     }
 
-    /// Refuses values for which the disk has no room. Deletions need none. If the file is gone, only urgent writes pass,
-    /// because a backup may need them.
+    /// Reserves disk space for `entries`, or rejects them if there is not enough. Deletions need no space. If
+    /// the database file is missing, only urgent writes are accepted, because a backup may depend on them.
     fn reserve_room(&self, entries: &[Entry], is_urgent: bool) -> Result<Reservation, Status> {
         if !is_urgent {
             self.disk().monitor().check_present().map_err(Status::unavailable)?;
         }
+
         let bytes =
             entries.iter().filter_map(|entry| Some(entry.key.len() + entry.value.as_ref()?.len())).sum();
         self.disk()
@@ -193,16 +200,18 @@ impl Replica {
             .map_err(|full| Status::resource_exhausted(full.to_string()))
     }
 
-    /// The status of the node.
+    /// Returns the node's status.
     pub(crate) fn status(&self) -> Result<NodeStatus, Status> {
         let Inner { id, disk, members, comparison, reads, writes, copied, .. } = &*self.inner;
         let (keys, deleted) = disk.read(|disk| tables::count(disk, DELETED))?;
         let generation = disk.read(|disk| tables::number(disk, GENERATION))?;
+
         let nodes = members.configuration();
         let peers = nodes.iter().filter(|node| node.id() != *id).map(|peer| {
             let (_, hints) = disk.read(|disk| tables::count(disk, &missed_by(peer.id().get())))?;
             Ok(PeerStatus { node: peer.id().get(), connected: peer.is_connected(), hints })
         });
+
         Ok(NodeStatus {
             node: id.get(),
             ready: self.is_member(),
@@ -219,19 +228,22 @@ impl Replica {
         })
     }
 
-    /// Waits until this node is ready, so that a store that has just started keeps clients waiting instead of rejecting them. It
-    /// also waits for the check of its [`checkpoints`]. The membership service rejects requests with another epoch.
+    /// Waits until this node is ready and has verified its [`checkpoints`], so that a store that is starting
+    /// up delays clients instead of rejecting them. There is no epoch check here, because the membership
+    /// service rejects requests from other epochs.
     async fn take_part(&self, ctx: &ServerContext) -> Result<(), Status> {
         let mut ready = self.ready();
         if *ready.borrow() && self.inner.checkpoints.is_current() {
             return Ok(());
         }
-        // Requests may change places here: their versions order them.
+
+        // Requests may be reordered here, which is safe because their versions determine the outcome.
         ctx.release();
-        // A reply within this time reaches the caller before its deadline.
+
+        // Leave time for the reply to reach the caller before its deadline.
         let patience = ctx.remaining().map_or(PATIENCE, |remaining| remaining * 9 / 10);
         let takes_part = async {
-            // This has the sender.
+            // This cannot fail, because `self` holds the sender.
             let _ = ready.wait_for(|ready| *ready).await;
             self.check_current().await
         };
@@ -242,7 +254,7 @@ impl Replica {
     }
 }
 
-/// Stores the state of the membership in the same file as the data, so that a node never has one without the other.
+/// Stores the membership state in the same file as the data, so that a node never has one without the other.
 impl Storage for Replica {
     fn load(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.disk().read(|disk| tables::message(disk, MEMBERSHIP)).map_err(io_error)
@@ -251,20 +263,23 @@ impl Storage for Replica {
     fn save(&mut self, state: &[u8]) -> io::Result<()> {
         let founders: Option<Founders> =
             self.disk().read(|disk| tables::message(disk, FOUNDERS)).map_err(io_error)?;
-        // What is saved first is the view of the founders, or the cluster id of a lone founder.
+        // The first save holds the initial view, or the cluster id of a single-node store.
         let is_first = !self.inner.is_open.load(Relaxed);
         if !is_first && founders.is_none_or(|founders| !founders.missing().is_empty()) {
-            // The node may have lost its disk, and with it earlier promises.
+            // The node may have lost its disk, along with its earlier promises.
             return Err(io::Error::other("the other founders of the store are not known yet"));
         }
+
         // `members` already has the new view. If this node is no longer in it, the node misses all writes from now on, and must
         // copy all keys again before it can rejoin.
         let is_out = !self.is_in(&self.members().view());
         let began_alone = self.disk().read(|disk| tables::number(disk, ALONE)).map_err(io_error)? > 0;
         if began_alone && self.is_listed(2) {
-            // A lone founder that has never voted can be a member beside others only if it has lost its disk.
+            // This node started the store alone and has no record of voting. If there are other members, it
+            // has lost its disk.
             return Err(io::Error::other(self.fail_as_lost()));
         }
+
         let is_change = !is_first && self.load()?.is_none_or(|saved| saved != state);
         let state = state.to_vec();
         let saved = self.disk().write_now(move |disk| {
@@ -277,6 +292,7 @@ impl Storage for Replica {
             }
             if is_out { tables::set(disk, READY, 0) } else { Ok(()) }
         });
+
         saved.map_err(io_error)?;
         if is_out {
             self.set_ready(false);
@@ -305,6 +321,7 @@ impl Registers for Replica {
         self.take_part(ctx).await?;
         request.entries.iter().try_for_each(check)?;
         let _room = self.reserve_room(&request.entries, ctx.metadata().contains_key(WRITE_BACK))?;
+
         self.inner.writes.fetch_add(request.entries.len() as u64, Relaxed);
         let written =
             self.inner.disk.write(move |disk| tables::put(disk, &request.entries, request.generation));
@@ -321,11 +338,12 @@ impl Registers for Replica {
         request.entries.iter().try_for_each(check)?;
         let (own, members) = (self.id(), self.members().clone());
         let add = move |disk: &redb::WriteTransaction| {
-            // The transaction checks this itself, because the hints for a node are deleted when it leaves.
+            // Check membership inside the transaction, because a node's hints are deleted when it leaves.
             let nodes = members.configuration();
             let mut missed = request.nodes.iter().filter(|node| nodes.contains(**node) && own != **node);
             missed.try_for_each(|node| tables::add(disk, &missed_by(*node), &request.entries))
         };
+
         self.inner.disk.write(add).await?;
         self.inner.hints.send_replace(());
         Ok(())
@@ -333,13 +351,15 @@ impl Registers for Replica {
 
     async fn digest(&self, ctx: &ServerContext, range: Range) -> Result<DigestReply, Status> {
         self.take_part(ctx).await?;
+
         self.inner.disk.read(|disk| {
             let (mut hash, mut room) = (EMPTY, Room::default());
             let has_more = tables::visit(disk, &range, |key, version, value| {
                 hash = add_entry(hash, key, version);
                 Ok(room.take(key, value.map(Value::length)))
             })?;
-            // More than a page never counts as equal.
+
+            // Invert the hash if the range exceeds one page, so that it never matches the caller's.
             let hash = if has_more { !hash } else { hash };
             let (keys, _) = tables::count(disk, DELETED)?;
             Ok(DigestReply { hash, keys, generation: tables::number(disk, GENERATION)? })
@@ -352,8 +372,9 @@ impl Registers for Replica {
     }
 
     async fn catch_up(&self, ctx: &ServerContext, request: CatchUpRequest) -> Result<(), Status> {
-        // The copy counts on the writes that this node has acknowledged.
+        // The copy relies on this node still having every write that it acknowledged.
         self.check_current().await?;
+
         let generation = request.generation;
         let begin = move |disk: &redb::WriteTransaction| {
             if tables::raise(disk, READY, 0)? == 0 {
@@ -366,7 +387,9 @@ impl Registers for Replica {
         };
         self.inner.disk.write(begin).await?;
         self.set_ready(true);
-        // The node takes part in no later change until this has finished. So it stops when the change is made or undone.
+
+        // The node cannot take part in a later change until this handler returns, so stop copying once the
+        // current change is completed or undone.
         let (mut views, goes_on) =
             (self.members().changes(), |view: View| view.is_changing() && self.is_in(&view));
         tokio::select! {
@@ -395,7 +418,8 @@ impl Registers for Replica {
     }
 }
 
-/// Rejects writes whose entries were read too long ago: see [`collect`](crate::collect).
+/// Returns an error if a write was not stored because its entries were read too long ago. See
+/// [`collect`](crate::collect).
 fn in_time(stored: bool) -> Result<(), Status> {
     if stored { Ok(()) } else { Err(Status::aborted("the write started too long ago")) }
 }
@@ -403,6 +427,7 @@ fn in_time(stored: bool) -> Result<(), Status> {
 /// Rejects entries that are invalid or too long for a message.
 fn check(entry: &Entry) -> Result<(), Status> {
     let (key, value) = (entry.key.len(), entry.value.as_ref().map_or(0, Bytes::len));
+
     if entry.version.is_none() {
         return Err(Status::invalid_argument("an entry has no version"));
     }

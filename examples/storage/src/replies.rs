@@ -1,4 +1,4 @@
-//! Which nodes have answered an operation, and how quickly.
+//! Records which nodes answered an operation, and how quickly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,24 +7,25 @@ use gorums::{NodeId, QuorumCall};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The successful replies to the last read or write of a [timed](crate::Store::timed) store. Clones share them.
+/// The reply times for the latest read or write on a [timed](crate::Store::timed) store. Only successful
+/// replies count. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub struct ReplyTimes(watch::Sender<Round>);
 
 #[derive(Debug, Default)]
 struct Round {
-    /// Counts the calls, so that late replies to an earlier one are ignored.
+    /// The call's sequence number, used to ignore late replies to earlier calls.
     number: u64,
     times: BTreeMap<NodeId, Duration>,
 }
 
 impl ReplyTimes {
-    /// The nodes that have answered so far, and how long each one took.
+    /// Returns the nodes that have answered so far, and how long each one took.
     pub fn by_node(&self) -> BTreeMap<NodeId, Duration> {
         self.0.borrow().times.clone()
     }
 
-    /// Records the replies to this call, in place of those to the last one.
+    /// Records the reply times for `call`, replacing the previous call's.
     pub(crate) fn record<Req: Clone + 'static, Resp: 'static>(
         &self,
         call: QuorumCall<Req, Resp>,
@@ -34,6 +35,7 @@ impl ReplyTimes {
             number = round.number + 1;
             *round = Round { number, times: BTreeMap::new() };
         });
+
         call.map_reply(move |reply, node| {
             round.send_modify(|round| {
                 if reply.is_ok() && round.number == number {

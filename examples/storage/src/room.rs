@@ -1,15 +1,15 @@
-//! The bounds of a page: entries that are read, sent or written at once.
+//! Size limits for a page, which is a batch of entries that are read, sent or written together.
 
 use bytes::Bytes;
 
 use crate::proto::Entry;
 
-/// The maximum number of entries. Clients wait for transactions with this many entries.
+/// The maximum number of entries per page. Clients have to wait while a transaction of this size runs.
 pub(crate) const PAGE: usize = 256;
-/// The maximum size of their keys and values. A single entry may be longer.
+/// The maximum total size of a page's keys and values. A single entry may exceed it.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Counts the entries and bytes of a page.
+/// Tracks how full a page is.
 #[derive(Default)]
 pub(crate) struct Room {
     entries: usize,
@@ -17,7 +17,8 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// Adds an entry with a value of this length. Returns whether it still fits. The first one always does.
+    /// Adds an entry whose value is `length` bytes long, and returns whether it fits. The first entry always
+    /// fits.
     pub(crate) fn take(&mut self, key: &[u8], length: Option<usize>) -> bool {
         self.entries += 1;
         self.bytes += key.len() + length.unwrap_or(0);
@@ -25,7 +26,7 @@ impl Room {
     }
 }
 
-/// The first possible key after these entries; the empty key if there are none.
+/// Returns the smallest key that sorts after `entries`, or the empty key if there are no entries.
 pub(crate) fn after(entries: &[Entry]) -> Bytes {
     entries.last().map(|last| [&*last.key, &[0]].concat().into()).unwrap_or_default()
 }

@@ -1,9 +1,11 @@
-//! Keeps a store of release 0.1.1 together whose founders spelled their addresses differently, as `localhost` and `127.0.0.1`.
+//! Prevents a store created with release 0.1.1 from splitting if its initial members spelled the same address
+//! differently, such as `localhost` and `127.0.0.1`.
 //!
-//! Without a cluster id, gorums tells stores apart by their addresses. So once most founders have agreed on an id, it takes the
-//! others for another store. But all founders know the random numbers of each other's disks, and those prove that they belong
-//! together. A node takes the id of such a founder. And it lets no id be chosen while a founder with another spelling still runs
-//! 0.1.1, which could not take it.
+//! Without a cluster id, gorums distinguishes stores by their addresses. Once most initial members have
+//! agreed on an id, it would treat the rest as a different store. However, the initial members all know each
+//! other's random disk numbers, which prove that they belong together. A node therefore adopts the cluster id
+//! of any peer with matching disk numbers. It also blocks the choice of an id while a peer with a different
+//! spelling still runs 0.1.1, because that release cannot adopt one.
 
 use std::time::Duration;
 
@@ -18,28 +20,29 @@ use crate::proto::{Founders, RegistersNodeClient};
 use crate::replica::Replica;
 use crate::tables::{self, FOUNDERS};
 
-/// The method with which members agree on their id.
+/// The method that members call to agree on a cluster id.
 pub(crate) const NAMING: &str = "gorums.Membership.Name";
-/// Returns the view of one member, whatever its cluster.
+/// The method that returns a member's view, regardless of which cluster it belongs to.
 const VIEW: Method<(), View> = Method::prost("gorums.Membership.View", CallType::Rpc);
-/// Makes a member save a view.
+/// The method that makes a member save a view.
 const LEARN: Method<View, ()> = Method::prost("gorums.Membership.Learn", CallType::Rpc);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether this is a first view as 0.1.1 saved it: with nothing but its addresses.
+/// Returns whether `view` is an initial view as saved by 0.1.1, which contains only addresses.
 pub(crate) fn is_anonymous(view: &View) -> bool {
     view.encode_to_vec() == View::first(view.members()).encode_to_vec()
 }
 
-/// What another founder of this store means for its id.
+/// How another initial member affects the choice of cluster id.
 #[derive(PartialEq)]
 enum Founder {
+    /// The peer already has a cluster id.
     Has(ClusterId),
-    /// It runs 0.1.1, with other addresses.
+    /// The peer runs 0.1.1 and spells the addresses differently.
     WouldBeLeftOut,
 }
 
-/// Runs until the node has the id of its store. Keeps `may_name` up to date.
+/// Runs until the node has its store's cluster id, and keeps `may_name` up to date.
 pub(crate) async fn join_founders(
     replica: Replica,
     nodes: Configuration,
@@ -47,25 +50,32 @@ pub(crate) async fn join_founders(
 ) -> Result<(), Status> {
     let founders: Founders = replica.disk().read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
     let peers = nodes.without([replica.id()]);
+
     while let view = replica.members().view()
         && is_anonymous(&view)
     {
         let others = join_all(peers.iter().map(|peer| ask(peer, &founders, &view))).await;
         may_name.send_replace(!others.contains(&Some(Founder::WouldBeLeftOut)));
+
         if let Some(Some(Founder::Has(id))) =
             others.iter().find(|other| matches!(other, Some(Founder::Has(_))))
         {
             tracing::info!("node {}: taking the id of its store, {id}, from another founder", replica.id());
             let named = view.with_cluster_id(*id);
-            // Until its server has the id, clients take this node for another store. If this fails, a later call saves the id.
+
+            // Until this node's server has the id, clients treat the node as part of a different store. If
+            // this call fails, a later one saves the id.
             if let Some(own) = nodes.node(replica.id()) {
                 let _ = NodeTarget::rpc(own, &LEARN, named.clone()).await;
             }
-            // The addresses are those that it has already.
+
+            // The addresses are unchanged, so only the id is new.
             let _ = replica.members().adopt(&named);
         }
+
         sleep(PAUSE).await;
     }
+
     may_name.send_replace(true);
     Ok(())
 }

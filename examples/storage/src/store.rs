@@ -1,7 +1,8 @@
-//! The client of the store.
+//! The client side of the store.
 //!
-//! After "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995), with many writers as in
-//! "Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged Broadcasts" (Lynch, Shvartsman, FTCS 1997).
+//! Based on "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995), with
+//! multiple writers as in "Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged Broadcasts"
+//! (Lynch, Shvartsman, FTCS 1997).
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -25,15 +26,17 @@ use crate::replica::WRITE_BACK;
 use crate::replies::ReplyTimes;
 use crate::room::{Room, after};
 
-/// How long a store that closes waits for nodes that have not stored a write yet. Then they count as having missed it, and get a
-/// hint. If they do store the write, the hint does no harm. Read repair waits equally long.
+/// How long a closing store waits for nodes that have not yet acknowledged a write. After that, they are
+/// assumed to have missed it, and a hint is left for them. The hint is harmless if they do store the write.
+/// Read repair uses the same timeout.
 const LATE: Duration = Duration::from_millis(300);
 
-/// A client of a replicated store. There is no leader: as long as a majority answers, nodes may crash, hang or be cut off
-/// without any effect on clients. Members may join and leave.
+/// A client for a replicated store. There is no leader: as long as a majority answers, nodes may crash, hang
+/// or be partitioned without affecting clients. Members may join and leave.
 ///
-/// Each key is linearizable: it behaves as if there were a single copy, which operations read or change one after the other.
-/// A smaller [read quorum](Self::read_quorum) gives this up, for `get` and `scan`. Clones share their connections.
+/// Each key is linearizable: it behaves as if there were a single copy, which operations access one at a
+/// time. A smaller [read quorum](Self::read_quorum) gives up this guarantee for `get` and `scan`. Clones
+/// share their connections.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -50,19 +53,19 @@ const LATE: Duration = Duration::from_millis(300);
 ///
 /// # Errors
 ///
-/// An operation fails if too few members answer within the timeout of the configuration. [`Error`] says whether the store may
-/// have changed.
+/// An operation fails if too few members answer within the configuration's timeout. [`Error`] indicates
+/// whether the store may have changed.
 ///
 /// # Cancel safety
 ///
-/// You can drop the futures of `get` and `scan` at any time. If you drop that of `put` or `delete`, the change may take effect
-/// later, or never.
+/// You can drop a `get` or `scan` future at any time. If you drop a `put` or `delete` future, the change may
+/// take effect later, or never.
 #[derive(Clone, Debug)]
 pub struct Store {
     members: Members,
     read_quorum: Quorum,
     write_quorum: Quorum,
-    /// Identifies the next write. It starts at a random number, so that no other client uses the same one.
+    /// The id of the next write. It starts at a random number, so that clients do not use the same ids.
     next_write: Arc<AtomicU64>,
     repairs: TaskTracker,
     closing: CancellationToken,
@@ -75,44 +78,44 @@ type Stragglers = BoxStream<'static, NodeReply<Held>>;
 /// Why an operation failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// Too few nodes have answered a read. The store is unchanged.
+    /// Too few nodes answered a read. The store is unchanged.
     #[error("nothing was changed: {0}")]
     Read(#[source] QuorumError),
-    /// Too few nodes have stored the change.
+    /// Too few nodes stored the change.
     #[error("{0}")]
     Write(#[source] QuorumError),
 }
 
 impl Error {
-    /// Whether the failed change may still take effect.
+    /// Returns whether the failed change may still take effect.
     pub fn is_ambiguous(&self) -> bool {
         matches!(self, Self::Write(error) if error.is_ambiguous())
     }
 
-    /// The error of the quorum call, with the errors of the nodes.
+    /// Returns the underlying quorum call error, which includes each node's error.
     pub fn cause(&self) -> &QuorumError {
         let (Self::Read(error) | Self::Write(error)) = self;
         error
     }
 }
 
-/// A page of a scan.
+/// One page of scan results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// Keys and values, in the order of the keys.
+    /// Keys and values, in key order.
     pub entries: Vec<(Bytes, Bytes)>,
-    /// The start of the next page; `None` after the last one.
+    /// The start of the next page, or `None` if this is the last page.
     pub next: Option<Bytes>,
 }
 
 impl Store {
-    /// Creates a client of the store on these members.
+    /// Creates a client for the store that runs on `members`.
     pub fn new(members: Members) -> Self {
         Self::numbered(members, RandomState::new().hash_one(0))
     }
 
-    /// Creates a client that numbers its writes from `first` on, and not from a random number, so that simulations can be
-    /// repeated. No two writes of a store may have the same number.
+    /// Creates a client that numbers its writes starting at `first` instead of a random number, so that
+    /// simulations are reproducible. No two writes to a store may have the same number.
     pub fn numbered(members: Members, first: u64) -> Self {
         Self {
             members,
@@ -127,10 +130,10 @@ impl Store {
 
     /// Sets how many members have to answer a [`get`](Self::get) or [`scan`](Self::scan); a majority by default.
     ///
-    /// With fewer, reads go on while most nodes are down, but are **not linearizable**: they may return an older value than an
-    /// earlier read did. They still see every acknowledged write if the read quorum and the write quorum add up to more than
-    /// the number of members, the members have not changed since, and removed nodes were stopped. Other clients
-    /// keep their guarantees.
+    /// With a smaller quorum, reads succeed while most nodes are down, but are **not linearizable**: they may
+    /// return an older value than an earlier read did. They still see every acknowledged write if the read
+    /// quorum and the write quorum add up to more than the number of members, the members have not changed
+    /// since, and removed nodes were stopped. Other clients keep their guarantees.
     #[must_use]
     pub fn read_quorum(self, read_quorum: Quorum) -> Self {
         Self { read_quorum, ..self }
@@ -138,20 +141,20 @@ impl Store {
 
     /// Sets how many members have to store a [`put`](Self::put) or [`delete`](Self::delete) before it succeeds.
     ///
-    /// A majority is the default, and is always waited for: other clients and changes of the members rely on it. With
-    /// more nodes than there are members, every change fails, but may take effect.
+    /// The default is a majority, which is also the minimum, because other clients and membership changes
+    /// rely on it. If the quorum exceeds the number of members, every write fails, but may take effect.
     #[must_use]
     pub fn write_quorum(self, write_quorum: Quorum) -> Self {
         Self { write_quorum, ..self }
     }
 
-    /// Records in `times` which nodes answer, for one operation at a time.
+    /// Records in `times` which nodes answer and how quickly. Use this with one operation at a time.
     #[must_use]
     pub fn timed(self, times: ReplyTimes) -> Self {
         Self { times: Some(times), ..self }
     }
 
-    /// The members of the store. Use them to see or change the members.
+    /// Returns the store's members, which you can inspect or change.
     pub fn members(&self) -> &Members {
         &self.members
     }
@@ -160,16 +163,16 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// No quorum has answered in time.
+    /// Fails if no quorum answers in time.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
         Ok(self.read(key.into(), self.read_quorum, self.after_read()).await?.value)
     }
 
-    /// Sets the value of a key. Keys can have up to 1 KiB, and values up to 2 MiB.
+    /// Sets the value of a key. Keys can be up to 1 KiB long, and values up to 2 MiB.
     ///
     /// # Errors
     ///
-    /// No quorum has answered in time, or the key or the value is too long.
+    /// Fails if no quorum answers in time, or if the key or value is too long.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
         let (newest, _) = self.newest(key.clone(), true, Quorum::Majority, Quorum::Majority).await?;
@@ -180,16 +183,19 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// No quorum has answered in time.
+    /// Fails if no quorum answers in time.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
         let (newest, stragglers) =
             self.newest(key.clone(), false, Quorum::Majority, Quorum::Majority).await?;
-        // Completing the read brings an earlier deletion only to a majority.
+
+        // If the key is already deleted, completing the read is enough, but that only guarantees a majority.
         if newest.value.value.is_none() && self.write_quorum == Quorum::Majority {
             return self.complete_read(key, newest, stragglers, Quorum::Majority).await.map(drop);
         }
-        // As with a put, nobody sees the old value. So it needs no write-back, which full disks could refuse.
+
+        // As with a put, the caller never sees the old value. Skip the write-back, which full disks could
+        // reject.
         self.change(key, None, &newest.value).await
     }
 
@@ -201,10 +207,11 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// No quorum has answered in time.
+    /// Fails if no quorum answers in time.
     pub async fn scan(&self, prefix: impl AsRef<[u8]>, start: impl Into<Bytes>) -> Result<Page, Error> {
         let (prefix, start) = (prefix.as_ref(), start.into());
         let start = if *start < *prefix { Bytes::copy_from_slice(prefix) } else { start };
+
         let (entries, next) = self.list(Range { start, end: end_of(prefix) }).await?;
         let entries = entries.into_iter().filter_map(|entry| Some((entry.key, entry.value?)));
         Ok(Page { entries: entries.collect(), next })
@@ -221,11 +228,13 @@ impl Store {
         };
         let (parts, quorums) = call.decide(rule).await.map_err(Error::Read)?;
 
-        // If a part is not complete, nothing is known about the keys of its node after the last one in the part.
+        // A truncated reply says nothing about that node's later keys, so the page ends where the shortest one does.
         let last = |entries: &[Entry]| entries.last().map(|entry| entry.key.clone());
         let known =
             parts.iter().filter(|(_, part)| part.more).filter_map(|(_, part)| last(&part.entries)).min();
         let generation = parts.iter().map(|(_, part)| part.generation).min().unwrap_or_default();
+
+        // Find the newest version of each key, and the nodes that have it.
         let mut newest: BTreeMap<Bytes, (Entry, Vec<NodeId>)> = BTreeMap::new();
         for (node, part) in parts {
             for entry in part
@@ -241,29 +250,33 @@ impl Store {
                 }
             }
         }
-        // Together, the parts may be too large for a message.
+
+        // The merged replies may be too large for one message.
         let (found, mut room) = (newest.len(), Room::default());
         newest.retain(|key, (entry, _)| room.take(key, entry.value.as_ref().map(Bytes::len)));
         let has_more = known.is_some() || newest.len() < found;
+
+        // Write back any entries that are on too few nodes, so that later reads see them too.
         let is_safe = |holders: &[NodeId]| quorums.is_quorum(&[], &|node| holders.contains(&node));
         let unsafe_ones = newest.values().filter(|(_, holders)| !is_safe(holders));
         let unsafe_ones: Vec<_> = unsafe_ones.map(|(entry, _)| entry.clone()).collect();
         if !unsafe_ones.is_empty() {
             self.write_back(unsafe_ones, generation, self.after_read()).await?;
         }
+
         let entries: Vec<_> = newest.into_values().map(|(entry, _)| entry).collect();
         let next = has_more.then(|| after(&entries));
         Ok((entries, next))
     }
 
-    /// The [generation](crate::collect) of a member.
+    /// Returns the current [generation](crate::collect) of one of the members.
     pub(crate) async fn generation(&self) -> Result<u64, Error> {
-        // Any key tells it.
+        // Every read returns the generation, so the key does not matter.
         let (held, _) = self.newest(Bytes::new(), true, Quorum::Majority, Quorum::Majority).await?;
         Ok(held.value.generation)
     }
 
-    /// Writes keys of which none has a version above `newest`.
+    /// Writes a page of keys. None of them may already have a version above `newest`.
     pub(crate) async fn put_page(&self, page: &[(Bytes, Bytes)], newest: Version) -> Result<(), Error> {
         let generation = self.generation().await?;
         let version = Some(self.version_after(newest, generation));
@@ -273,7 +286,8 @@ impl Store {
             .map_err(Error::Write)
     }
 
-    /// Finishes repairs, or hands them over to nodes, for at most a second. Then closes the connections.
+    /// Waits up to a second for pending repairs to finish or be handed off to the nodes, then closes the
+    /// connections.
     ///
     /// # Cancel safety
     ///
@@ -281,7 +295,7 @@ impl Store {
     pub async fn close(&self) {
         self.closing.cancel();
         self.repairs.close();
-        // The nodes find and repair the rest by themselves.
+        // The nodes find and repair anything that is left unfinished.
         let _ = timeout(Duration::from_secs(1), self.repairs.wait()).await;
         self.members.configuration().close().await;
     }
@@ -296,12 +310,13 @@ impl Store {
         }
     }
 
-    /// The nodes that have a value before a read returns it: a majority, unless the read asks fewer.
+    /// Returns the quorum that must have a value before a read returns it: a majority, or the read quorum if
+    /// that is smaller.
     fn after_read(&self) -> impl Holders {
         self.read_quorum.or(Quorum::Majority)
     }
 
-    /// The nodes that have a change before it is acknowledged.
+    /// Returns the quorum that must store a change before it is acknowledged.
     fn after_write(&self) -> impl Holders {
         self.write_quorum.and(Quorum::Majority)
     }
@@ -321,13 +336,15 @@ impl Store {
         call.decide_with_stragglers(rule).await.map_err(Error::Read)
     }
 
-    /// Returns the newest version in a quorum, once the `holders` have it. Later reads that ask one of them get no older one.
+    /// Returns the newest version in a quorum, once the `holders` have it. Later reads that reach any of
+    /// those nodes cannot return an older version.
     async fn read(&self, key: Bytes, quorum: Quorum, holders: impl Holders) -> Result<Held, Error> {
         let (newest, stragglers) = self.newest(key.clone(), false, quorum, holders).await?;
         self.complete_read(key, newest, stragglers, holders).await
     }
 
-    /// Writes the newest version back unless the `holders` have it, and repairs other nodes in the background.
+    /// Writes back the newest version unless the `holders` already have it, and repairs other nodes in the
+    /// background.
     async fn complete_read(
         &self,
         key: Bytes,
@@ -366,7 +383,8 @@ impl Store {
         }
     }
 
-    /// Writes entries that a read has found on too few nodes. Nodes take them even if they refuse new values.
+    /// Writes back entries that a read found on too few nodes. Nodes accept these even when they are
+    /// rejecting new values.
     async fn write_back(
         &self,
         entries: Vec<Entry>,
@@ -378,7 +396,8 @@ impl Store {
         self.write(entries, generation, holders, metadata).await.map_err(Error::Read)
     }
 
-    /// Writes entries until the `holders` have them. Then leaves hints for the nodes that have missed them.
+    /// Writes entries and waits until the `holders` have them. Then leaves hints for any nodes that missed
+    /// the write.
     async fn write(
         &self,
         entries: Vec<Entry>,
@@ -388,19 +407,25 @@ impl Store {
     ) -> Result<(), QuorumError> {
         let missed = entries.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
         let request = WriteRequest { entries, generation };
-        // A write-back completes a read that was admitted. Other writes stay refusable: only they wait for the disks.
+
+        // A write-back is essential, because it completes a read that was already admitted. Other writes can
+        // still be shed, as they are the only calls that wait for the disks.
         let options = CallOptions::new().essential(metadata.contains_key(WRITE_BACK)).metadata(metadata);
         let call =
             self.members.call(|nodes| self.time(nodes.write(request.clone())).options(options.clone()));
         let (holders, stragglers) = call.decide_with_stragglers(|view| gather(view.quorums(holders))).await?;
+
         let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {
             let replies: Vec<_> = stragglers.take_until(late).collect().await;
             let stored = replies.iter().filter(|reply| reply.result.is_ok()).map(|reply| reply.node);
             let holders: Vec<_> = holders.iter().map(|(node, ())| *node).chain(stored).collect();
+
             let all = members.configuration();
             let nodes = all.node_ids().filter(|node| !holders.contains(node)).map(NodeId::get).collect();
             let hint = HintRequest { nodes, entries: missed };
+
+            // Leave the hint with the first holder that accepts it.
             for holder in holders.iter().filter_map(|node| all.node(*node)) {
                 if hint.nodes.is_empty()
                     || holder.hint(hint.clone()).options(members.cluster_options()).await.is_ok()
@@ -412,7 +437,7 @@ impl Store {
         Ok(())
     }
 
-    /// Resolves when stragglers are no longer waited for.
+    /// Returns a future that resolves when it is time to stop waiting for stragglers.
     fn is_late(&self) -> impl Future<Output = ()> + use<> {
         let closing = self.closing.clone();
         async move {
@@ -427,6 +452,7 @@ impl Store {
         self.repairs.spawn(async move {
             let mut replies: Vec<_> = stragglers.take_until(sleep(LATE)).collect().await;
             replies.retain(|reply| reply.result.as_ref().is_ok_and(|held| held.version < entry.version));
+
             let old = members.configuration().only(replies.iter().map(|reply| reply.node));
             if !old.is_empty() {
                 // If it fails, the next reader tries again.
@@ -436,12 +462,13 @@ impl Store {
     }
 }
 
-/// The sets of nodes that are enough to hold a version.
+/// A quorum system that defines which sets of nodes are enough to hold a version.
 trait Holders: QuorumSystem + Copy {}
 
 impl<S: QuorumSystem + Copy> Holders for S {}
 
-/// The first key after all keys with a prefix; empty if there is none.
+/// Returns the smallest key that sorts after every key starting with `prefix`, or the empty key if there is
+/// none.
 fn end_of(prefix: &[u8]) -> Bytes {
     let length = prefix.iter().rposition(|byte| *byte != u8::MAX).map_or(0, |last| last + 1);
     let mut end = prefix[..length].to_vec();

@@ -1,4 +1,4 @@
-//! The tables in the file of a node: entries, lists of keys, numbers and messages.
+//! The tables in a node's database, which hold entries, key lists, numbers and messages.
 
 pub(crate) mod migration;
 mod values;
@@ -18,38 +18,40 @@ pub(crate) use self::values::Value;
 use crate::proto::{CollectReply, CollectRequest, Entry, Founders, Held, Part, Range, Version};
 use crate::room::Room;
 
-/// Version 1, of release 0.1.1, has no mark. Version 2 has the cluster id in [`MEMBERSHIP`], and large [`values`] apart.
+/// Version 1 (release 0.1.1) has no format marker. Version 2 stores the cluster id in [`MEMBERSHIP`], and
+/// large [`values`] in separate tables.
 pub(crate) const FORMAT: Format<'static> =
     Format { name: "storage", version: 2, tables: &["entries", "numbers", "messages", DELETED] };
 
-/// The version of a key, and its value unless it was deleted. An empty value may stand for a [large one](values).
+/// A key's version, and its value unless the key was deleted. An empty value may be a placeholder for a
+/// [large one](values).
 type Row<'a> = (u64, u64, u64, Option<&'a [u8]>);
 const ENTRIES: TableDefinition<&[u8], Row<'static>> = TableDefinition::new("entries");
 const NUMBERS: TableDefinition<&str, u64> = TableDefinition::new("numbers");
 const MESSAGES: TableDefinition<&[u8], &[u8]> = TableDefinition::new("messages");
 
-/// The list of deleted keys that are not yet forgotten.
+/// The list of deleted keys whose tombstones have not been removed yet.
 pub(crate) const DELETED: &str = "deleted";
-/// The node that has last used the data: see [`owner`].
+/// The id of the node that last used the data. See [`owner`].
 pub(crate) const NODE: &str = "node";
-/// 1 once the node is ready.
+/// Set to 1 once the node is ready.
 pub(crate) const READY: &str = "ready";
-/// 1 on the only founder of a store, until the first change of the members.
+/// Set to 1 on a node that started a store alone, until the first membership change.
 pub(crate) const ALONE: &str = "alone";
-/// The message with the founders of the store.
+/// The message that lists the store's initial members.
 pub(crate) const FOUNDERS: &str = "founders";
-/// The message with the state of the membership.
+/// The message that holds the membership state.
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// See [`collect`](crate::collect).
 pub(crate) const GENERATION: &str = "generation";
 /// See [`checkpoints`](crate::replica::checkpoints). Releases up to 0.1.3 ignore this number and the next two.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
-/// The random number of the directory, from the time that its node is first ready.
+/// The directory's random number, assigned when its node first becomes ready.
 pub(crate) const DIRECTORY: &str = "directory";
-/// 1 once a peer has shown that the directory lacks a checkpoint.
+/// Set to 1 once a peer has proved that the directory is missing a checkpoint.
 pub(crate) const OLD_COPY: &str = "old copy";
 
-/// The name of the list of keys for which a node has missed writes.
+/// Returns the name of the list of keys for which `node` has missed writes.
 pub(crate) fn missed_by(node: u32) -> String {
     format!("{MISSED_BY}{node}")
 }
@@ -65,8 +67,8 @@ pub(crate) fn create(transaction: &WriteTransaction, node: u32) -> Result<()> {
     set(transaction, NODE, node.into())
 }
 
-/// The node that the data belongs to. There is none until the node has started a store or begun to join one: before that, it
-/// has acknowledged nothing, and its id may have been a mistake.
+/// Returns the node that owns the data. There is no owner until the node has started a store or begun to join
+/// one. Before that, it has acknowledged nothing, and its id may have been a mistake.
 pub(crate) fn owner(transaction: &ReadTransaction) -> Result<Option<u64>> {
     let is_used = has_begun(transaction)?
         || number(transaction, READY)? > 0
@@ -74,7 +76,8 @@ pub(crate) fn owner(transaction: &ReadTransaction) -> Result<Option<u64>> {
     is_used.then(|| number(transaction, NODE)).transpose()
 }
 
-/// Whether the node knows the disks of all founders, or has saved the members of a store that it joins.
+/// Returns whether the node knows every initial member's disk number, or has saved the members of a store
+/// that it is joining.
 pub(crate) fn has_begun(transaction: &ReadTransaction) -> Result<bool> {
     let founders: Founders = message(transaction, FOUNDERS)?.unwrap_or_default();
     if founders.nodes.is_empty() {
@@ -83,13 +86,13 @@ pub(crate) fn has_begun(transaction: &ReadTransaction) -> Result<bool> {
     Ok(founders.missing().is_empty())
 }
 
-/// One of the numbers; 0 if it was never set.
+/// Returns the number stored under `name`, or 0 if it was never set.
 pub(crate) fn number(transaction: &ReadTransaction, name: &str) -> Result<u64> {
     let number = transaction.open_table(NUMBERS)?.get(name)?;
     Ok(number.map_or(0, |number| number.value()))
 }
 
-/// Raises one of the numbers, if it is lower. Returns the new number.
+/// Raises the number stored under `name` to at least `to`, and returns the result.
 pub(crate) fn raise(transaction: &WriteTransaction, name: &str, to: u64) -> Result<u64> {
     let mut numbers = transaction.open_table(NUMBERS)?;
     let number = numbers.get(name)?.map_or(0, |number| number.value());
@@ -104,7 +107,7 @@ pub(crate) fn set(transaction: &WriteTransaction, name: &str, to: u64) -> Result
     Ok(())
 }
 
-/// Raises the [`CHECKPOINT`]. Call this in each transaction whose change an old copy must not lack.
+/// Increments the [`CHECKPOINT`]. Call this in every transaction whose loss should be detected as a rollback.
 pub(crate) fn count_change(transaction: &WriteTransaction) -> Result<()> {
     let mut numbers = transaction.open_table(NUMBERS)?;
     let number = numbers.get(CHECKPOINT)?.map_or(0, |number| number.value());
@@ -112,7 +115,7 @@ pub(crate) fn count_change(transaction: &WriteTransaction) -> Result<()> {
     Ok(())
 }
 
-/// One of the messages, if it was set.
+/// Returns the message stored under `name`, if any.
 pub(crate) fn message<M: Message + Default>(transaction: &ReadTransaction, name: &str) -> Result<Option<M>> {
     let bytes = transaction.open_table(MESSAGES)?.get(name.as_bytes())?;
     let message = bytes.map(|bytes| M::decode(bytes.value())).transpose();
@@ -138,7 +141,7 @@ pub(crate) fn clear(transaction: &WriteTransaction) -> Result<()> {
     values::clear(transaction)
 }
 
-/// The number of entries, and the number of keys in a list.
+/// Returns the total number of entries, and the number of keys in `list`.
 pub(crate) fn count(transaction: &ReadTransaction, list: &str) -> Result<(u64, u64)> {
     let listed = match transaction.open_table(List::new(list)) {
         Err(TableError::TableDoesNotExist(_)) => 0,
@@ -147,14 +150,15 @@ pub(crate) fn count(transaction: &ReadTransaction, list: &str) -> Result<(u64, u
     Ok((transaction.open_table(ENTRIES)?.len()?, listed))
 }
 
-/// The version and value of a key, with the generation of the node.
+/// Returns a key's version and value, along with the node's generation.
 pub(crate) fn get(transaction: &ReadTransaction, key: &[u8], with_value: bool) -> Result<Held> {
     let Entry { version, value, .. } =
         lookup(transaction, &transaction.open_table(ENTRIES)?, key, with_value)?;
     Ok(Held { version, value, generation: number(transaction, GENERATION)? })
 }
 
-/// Calls `look` for the entries of a range, in order, until it returns false. Returns whether there may be more.
+/// Calls `visitor` for each entry in `range`, in order, until it returns `false`. Returns whether there may
+/// be more entries.
 pub(crate) fn visit(
     transaction: &ReadTransaction,
     range: &Range,
@@ -164,6 +168,7 @@ pub(crate) fn visit(
     if matches!(end, Bound::Excluded(end) if end <= &*range.start) {
         return Ok(false);
     }
+
     for row in transaction.open_table(ENTRIES)?.range::<&[u8]>((Bound::Included(&*range.start), end))? {
         let (key, row) = row?;
         let (generation, number, writer, value) = row.value();
@@ -175,33 +180,38 @@ pub(crate) fn visit(
     Ok(false)
 }
 
-/// The first entries of a range that are newer than `known`.
+/// Returns the first page of entries in `range` that are newer than those in `known`.
 pub(crate) fn newer(transaction: &ReadTransaction, range: &Range, known: &[Entry]) -> Result<Part> {
     let known: HashMap<_, _> = known.iter().map(|entry| (&*entry.key, entry.version)).collect();
+
     let (mut entries, mut room) = (Vec::new(), Room::default());
     let more = visit(transaction, range, |key, version, value| {
         if known.get(key).is_some_and(|known| *known >= Some(version)) {
             return Ok(true);
         }
+
         let fits = room.take(key, value.map(Value::length));
         if fits {
             entries.push(entry(key, version, value)?);
         }
         Ok(fits)
     })?;
+
     Ok(Part { entries, more, generation: number(transaction, GENERATION)? })
 }
 
-/// The entries of the first keys of a list, from `start` on, with the generation of the node: a page, of at most `most`. A key
-/// without an entry has no version.
+/// Returns the entries for one page of the keys in `list`, beginning at `start`, along with the node's
+/// generation. The page has at most `limit` entries. A key without an entry is returned without a version.
 pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8], most: usize) -> Result<Part> {
     let generation = number(transaction, GENERATION)?;
     let (mut entries, mut room) = (Vec::new(), Room::default());
+
     let keys = match transaction.open_table(List::new(list)) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(Part { entries, more: false, generation }),
         keys => keys?,
     };
     let table = transaction.open_table(ENTRIES)?;
+
     for row in keys.range(start..)? {
         let entry = lookup(transaction, &table, row?.0.value(), true)?;
         if entries.len() == most || !room.take(&entry.key, entry.value.as_ref().map(Bytes::len)) {
@@ -212,18 +222,20 @@ pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8], mo
     Ok(Part { entries, more: false, generation })
 }
 
-/// Stores the entries that are newer than those in the table. If their `generation` is too old, stores nothing and returns
-/// false: see [`collect`](crate::collect).
+/// Stores the entries that are newer than those in the table. If `generation` is too old, stores nothing and
+/// returns `false`. See [`collect`](crate::collect).
 pub(crate) fn put(transaction: &WriteTransaction, entries: &[Entry], generation: u64) -> Result<bool> {
     if generation < raise(transaction, GENERATION, 0)?.saturating_sub(1) {
         return Ok(false);
     }
+
     let (mut table, mut deleted) =
         (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(DELETED))?);
     let mut has_changed = false;
     for entry in entries {
         let Some(version) = entry.version else { continue };
         let Version { generation, number, writer } = version;
+
         if let Some(row) = table.get(&*entry.key)? {
             let (generation, number, writer, inline) = row.value();
             if (Version { generation, number, writer }) >= version {
@@ -233,6 +245,7 @@ pub(crate) fn put(transaction: &WriteTransaction, entries: &[Entry], generation:
                 values::remove(transaction, &entry.key)?;
             }
         }
+
         let inline =
             entry.value.as_ref().map(|value| values::insert(transaction, &entry.key, value)).transpose()?;
         table.insert(&*entry.key, (generation, number, writer, inline))?;
@@ -242,6 +255,7 @@ pub(crate) fn put(transaction: &WriteTransaction, entries: &[Entry], generation:
         };
         has_changed = true;
     }
+
     if has_changed {
         count_change(transaction)?;
     }
@@ -265,7 +279,7 @@ pub(crate) fn remove(transaction: &WriteTransaction, list: &str, entries: &[Entr
     Ok(())
 }
 
-/// Deletes the lists of keys that nodes have missed, except those of these nodes.
+/// Deletes the lists of missed writes for all nodes except `nodes`.
 pub(crate) fn keep_missed(transaction: &WriteTransaction, nodes: &[u32]) -> Result<()> {
     let kept: Vec<_> = nodes.iter().map(|node| missed_by(*node)).collect();
     let lists = transaction.list_tables()?.map(|list| list.name().to_owned());
@@ -276,12 +290,13 @@ pub(crate) fn keep_missed(transaction: &WriteTransaction, nodes: &[u32]) -> Resu
     Ok(())
 }
 
-/// Raises the generation, and returns which of the deleted entries this node does not have. Removes the others if `forget` is
-/// set.
+/// Raises the generation, and reports which of the requested tombstones this node lacks. If `forget` is set,
+/// removes the ones that it has.
 pub(crate) fn collect(transaction: &WriteTransaction, request: &CollectRequest) -> Result<CollectReply> {
     let generation = raise(transaction, GENERATION, request.generation)?;
     let (mut table, mut deleted) =
         (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(DELETED))?);
+
     let mut missing = Vec::new();
     for (place, entry) in (0..).zip(&request.deleted) {
         if version(&table, &entry.key)? != entry.version {

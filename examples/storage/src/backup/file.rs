@@ -1,9 +1,9 @@
-//! The format of a backup, version 1. Numbers are 32 bits, big-endian.
+//! The backup file format, version 1. Numbers are 32-bit big-endian integers.
 //!
 //! | part | bytes |
 //! |---|---|
 //! | header | `gorums storage backup\n`, the version |
-//! | each key, ascending | the length of the key, the key, the length of the value, the value |
+//! | each key, ascending | key length, key, value length, value |
 //! | end | `0xffffffff`, the SHA-256 of all bytes before it |
 
 use std::fs::File;
@@ -20,7 +20,7 @@ use crate::replica::{MAX_KEY, MAX_VALUE};
 const NAME: &[u8] = b"gorums storage backup\n";
 const VERSION: u32 = 1;
 const END: u32 = u32::MAX;
-/// The length of a backup without keys.
+/// The length of an empty backup.
 const EMPTY: usize = NAME.len() + 2 * size_of::<u32>() + SHA256_OUTPUT_LEN;
 
 /// Writes a backup.
@@ -28,12 +28,12 @@ pub(super) struct Writer<'a> {
     sink: Sink<'a>,
     hash: Context,
     pub(super) size: Size,
-    /// Whether it would replace an earlier backup with keys, and was not told to.
+    /// Whether finishing would replace an existing, non-empty backup without being forced to.
     pub(super) endangers_earlier: bool,
 }
 
 enum Sink<'a> {
-    /// The file gets its name only once it is whole and on disk.
+    /// A temporary file, which is renamed to the path once it is complete and synced.
     File(BufWriter<NamedTempFile>, PathBuf),
     Stream(BufWriter<&'a mut (dyn Write + Send)>),
 }
@@ -50,12 +50,14 @@ impl Sink<'_> {
 impl<'a> Writer<'a> {
     pub(super) fn create(to: Destination<'a>) -> Result<Self, BackupError> {
         let endangers_earlier = matches!(to, Destination::File(path) if path.metadata().is_ok_and(|earlier| earlier.len() > EMPTY as u64));
+
         let sink = match to {
             Destination::File(path) | Destination::ForcedFile(path) => {
                 let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
                 if path.exists() && !may_replace(&path)? {
                     return Err(BackupError::WouldOverwrite);
                 }
+
                 let file = tempfile::Builder::new()
                     .prefix("backup-")
                     .suffix(".partial")
@@ -64,6 +66,7 @@ impl<'a> Writer<'a> {
             }
             Destination::Stream(stream) => Sink::Stream(BufWriter::new(stream)),
         };
+
         let mut this = Self { sink, hash: Context::new(&SHA256), size: Size::default(), endangers_earlier };
         this.write(NAME)?;
         this.write(&VERSION.to_be_bytes())?;
@@ -87,6 +90,7 @@ impl<'a> Writer<'a> {
     pub(super) fn finish(mut self) -> io::Result<Size> {
         self.write(&END.to_be_bytes())?;
         self.sink.write(self.hash.finish().as_ref())?;
+
         match self.sink {
             Sink::File(file, path) => {
                 let file = file.into_inner()?;
@@ -105,7 +109,7 @@ fn folder(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 
-/// Whether this is an empty file or a backup.
+/// Returns whether `path` is an empty file or a backup.
 fn may_replace(path: &Path) -> io::Result<bool> {
     let mut start = Vec::new();
     if path.is_file() {
@@ -114,7 +118,7 @@ fn may_replace(path: &Path) -> io::Result<bool> {
     Ok(path.is_file() && NAME.starts_with(&start))
 }
 
-/// Reads a backup from its start.
+/// Reads a backup from the beginning.
 pub(super) struct Reader<'a> {
     file: BufReader<&'a File>,
     hash: Context,
@@ -126,11 +130,13 @@ impl<'a> Reader<'a> {
         file.rewind()?;
         let mut this =
             Self { file: BufReader::new(file), hash: Context::new(&SHA256), size: Size::default() };
+
         for expected in NAME {
             if *this.read(1)? != [*expected] {
                 return Err(BackupError::NoBackup);
             }
         }
+
         match this.number()? {
             0 => Err(BackupError::Damaged("its version is 0")),
             VERSION => Ok(this),
@@ -138,7 +144,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next key and its value; `None` at the end, if the checksum is right.
+    /// Returns the next key and value. At the end of the file, verifies the checksum and returns `None`.
     pub(super) fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, BackupError> {
         let length = self.number()?;
         if length == END {
@@ -148,6 +154,7 @@ impl<'a> Reader<'a> {
             let has_ended = self.file.read(&mut [0])? == 0;
             return has_ended.then_some(None).ok_or(BackupError::Damaged("there are bytes after its end"));
         }
+
         let within = |length: u32, limit| {
             Some(length as usize)
                 .filter(|length| *length <= limit)
@@ -156,6 +163,7 @@ impl<'a> Reader<'a> {
         let key = self.read(within(length, MAX_KEY)?)?;
         let length = self.number()?;
         let value = self.read(within(length, MAX_VALUE)?)?;
+
         self.size.add(&key, &value);
         Ok(Some((key, value)))
     }

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,10 +16,11 @@ use crate::cli::compat;
 use crate::cli::failure::Failure;
 use crate::cli::interceptors::Interceptor;
 
-/// A replicated key-value store without a leader: nodes, a client, and tools.
+/// A leaderless replicated key-value store: nodes, a client, and tools.
 ///
-/// Without a command, it shows a prompt for the nodes in --nodes, or else for four nodes that it starts in this process. You can
-/// also set every option in the environment, for example `STORAGE_NODES` for --nodes, or in the file that --config names.
+/// Without a command, opens a prompt for the nodes in --nodes, or starts four nodes in this process if there
+/// are none. You can also set every option in the environment, for example `STORAGE_NODES` for --nodes, or in
+/// the --config file.
 #[derive(Debug, Parser)]
 #[command(version, after_long_help = EXAMPLES)]
 pub(crate) struct Args {
@@ -32,7 +33,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) compat: compat::Flags,
 
-    /// Print the results of `get`, `scan` and `status` as JSON, one object on each line.
+    /// Print the results of `get`, `scan` and `status` as JSON, one object per line.
     #[arg(long, global = true)]
     pub(crate) json: bool,
 
@@ -59,15 +60,17 @@ pub(crate) struct Connection {
     #[arg(long, short = 'c', alias = "connect", global = true, value_delimiter = ',', value_parser = node_or_address)]
     pub(crate) nodes: Vec<(Option<u32>, String)>,
 
-    /// The timeout of each call, as `2s`, `500ms` or `0.5`.
+    /// The timeout for each call, such as `2s`, `500ms` or `0.5`.
     #[arg(long, short, global = true, value_name = "TIME", value_parser = duration, default_value = "2s")]
     pub(crate) timeout: Duration,
 
-    /// How many members answer a read: `majority`, `all` or a number. With less than a majority, reads may return old values.
+    /// How many members must answer a read: `majority`, `all` or a number. With less than a majority, reads
+    /// may return stale values.
     #[arg(long, global = true, value_name = "NODES", value_parser = quorum, default_value = "majority")]
     read_quorum: Quorum,
 
-    /// How many members store a write: `majority`, `all` or a number. A write always waits for at least a majority.
+    /// How many members must store a write: `majority`, `all` or a number. A write always waits for at least
+    /// a majority.
     #[arg(long, global = true, value_name = "NODES", value_parser = quorum, default_value = "majority")]
     write_quorum: Quorum,
 
@@ -75,19 +78,19 @@ pub(crate) struct Connection {
     pub(crate) tls: TlsOptions,
 }
 
-/// Options of the prompt.
+/// Options for the prompt.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Prompt {
     /// Run these commands, separated by `;`, instead of showing a prompt. Can be repeated.
     #[arg(long, short, value_name = "COMMANDS")]
     pub(crate) execute: Vec<String>,
 
-    /// Save the history of the prompt in this file.
+    /// Save the prompt's history to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
 
-    /// Keep the data of the nodes in this process in this directory, and continue with it the next time; by default, it is deleted
-    /// at the end.
+    /// Keep the in-process nodes' data in this directory, and reuse it on the next run; by default, it is
+    /// deleted on exit.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data: Option<PathBuf>,
 }
@@ -98,7 +101,7 @@ pub(crate) enum Command {
     ///
     /// It prints `listening on <address>` when it accepts calls.
     Serve(Serve),
-    /// Start a process for each node in --nodes, or else for --size nodes on free ports, and stop them on Ctrl-C.
+    /// Start a process for each node in --nodes, or for --size nodes on free ports, and stop them on Ctrl-C.
     Cluster(Cluster),
     /// Write all keys to a file, while the store is in use.
     Backup {
@@ -107,16 +110,17 @@ pub(crate) enum Command {
         /// Replace an earlier backup even if the new one has no keys.
         #[arg(long)]
         force: bool,
-        /// Read the directory of one stopped node instead, if the majority is lost; writes that it has missed are missing.
+        /// Read one stopped node's directory instead, if the majority is lost; the backup lacks any writes
+        /// that the node missed.
         #[arg(long, value_name = "DIRECTORY")]
         from: Option<PathBuf>,
     },
-    /// Fill a new store from a backup. If it is interrupted, run it again.
+    /// Populate a new store from a backup. If the restore is interrupted, run it again.
     Restore {
         /// A file, or `-` for stdin.
         file: PathBuf,
     },
-    /// Set the value of a key to the bytes of a file.
+    /// Set the value of a key to the contents of a file.
     PutFile {
         /// A key.
         key: String,
@@ -130,7 +134,7 @@ pub(crate) enum Command {
         /// A file, or `-` for stdout.
         file: PathBuf,
     },
-    /// Exit with 0 if a majority of the members answers and can use its disks, and otherwise with 1.
+    /// Exit with 0 if a majority of the members respond and can use their disks, and with 1 otherwise.
     Health,
     /// Measure the throughput and latency of reads and writes.
     Bench(Load),
@@ -144,7 +148,7 @@ pub(crate) enum Command {
     Store(StoreCommand),
 }
 
-/// An operation of the store, on the command line or at the prompt.
+/// A store operation, given on the command line or at the prompt.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum StoreCommand {
     /// Set the value of a key.
@@ -200,15 +204,15 @@ impl StoreCommand {
     }
 }
 
-/// A node that joins the members.
+/// A node that is joining the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NewNode {
     pub(crate) id: u32,
-    /// If it is missing at the prompt of a local cluster, the node is started in this process.
+    /// If this is omitted at a local cluster's prompt, the node is started in this process.
     pub(crate) address: Option<String>,
 }
 
-/// Options of a node.
+/// Options for running a node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Serve {
     /// The id of this node. If it is not in --nodes, the node waits until `join` or `replace` makes it a member.
@@ -227,7 +231,8 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
 
-    /// Limit each repair of this or another node to this many MiB per second; a run of copied keys counts as at least 8 KiB.
+    /// Limit each repair, of this node or a peer, to this many MiB per second; a run of copied keys counts as
+    /// at least 8 KiB.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..4096))]
     pub(crate) repair_rate: u32,
 
@@ -235,24 +240,24 @@ pub(crate) struct Serve {
     #[arg(long)]
     pub(crate) relocate: bool,
 
-    /// Stop when stdin closes, so that a node of `cluster` does not outlive it.
+    /// Stop when stdin closes, so that a node started by `cluster` does not outlive its parent.
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Cluster {
-    /// The number of nodes, if --nodes is missing.
+    /// The number of nodes, if --nodes is not given.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=20))]
     pub(crate) size: u16,
 
-    /// Keep the data in this directory (requires --nodes); by default, it is deleted at the end.
+    /// Keep the data in this directory (requires --nodes); by default, it is deleted on exit.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data: Option<PathBuf>,
 }
 
 impl Connection {
-    /// The nodes with their ids.
+    /// Returns the id and address of each node in `--nodes`.
     pub(crate) fn members(&self) -> Vec<(u32, String)> {
         let nodes = (1..).zip(self.nodes.iter().cloned());
         nodes.map(|(place, (id, address))| (id.unwrap_or(place), address)).collect()
@@ -263,19 +268,23 @@ impl Connection {
         Ok(self.builder(members)?.connect_lazy()?)
     }
 
-    /// A builder with these nodes and the connection options.
+    /// Returns a builder for `members`, with the connection options applied.
     pub(crate) fn builder(&self, members: Vec<(u32, String)>) -> Result<ConfigurationBuilder, Failure> {
         if members.is_empty() {
             return Err(Failure::Usage("no nodes: set --nodes 1=host:port,... or STORAGE_NODES".to_owned()));
         }
+
         let builder = Configuration::builder().timeout(self.timeout);
-        // Without ids, the numbers are only places in the list, and any node may answer.
+        // If no ids were given, the numbers are just list positions, so do not require a node to have that
+        // id.
         let builder = if self.nodes.iter().all(|(id, _)| id.is_none()) && members == self.members() {
             builder.nodes(members.into_iter().map(|(_, address)| address))
         } else {
             builder.node_map(members)
         };
-        // Only calls that a hung node does not answer are left when a command ends, and the others have hints for it.
+
+        // Keep the drain short. When a command ends, only calls to hung nodes are still pending, and other
+        // nodes hold hints for those.
         let builder = builder.drain_timeout(Duration::from_millis(100));
         Ok(match self.tls.tls().map_err(Failure::usage)? {
             Some(tls) => tls.connect(builder)?,
@@ -283,12 +292,12 @@ impl Connection {
         })
     }
 
-    /// The store on the nodes in --nodes.
+    /// Returns a client for the store on the nodes in `--nodes`.
     pub(crate) fn store(&self) -> Result<Store, Failure> {
         Ok(self.store_on(self.configuration(self.members())?))
     }
 
-    /// The store on these nodes.
+    /// Returns a client for the store on `nodes`.
     pub(crate) fn store_on(&self, nodes: Configuration) -> Store {
         Store::new(Members::new(nodes)).read_quorum(self.read_quorum).write_quorum(self.write_quorum)
     }
@@ -307,7 +316,7 @@ pub(crate) fn id(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| format!("`{text}` is not the id of a node"))
 }
 
-/// `id=host:port`, or `id`.
+/// Parses `id=host:port`, or a bare `id`.
 fn new_node(text: &str) -> Result<NewNode, String> {
     if text.contains('=') {
         return common::options::node(text).map(|(id, address)| NewNode { id, address: Some(address) });
@@ -316,10 +325,10 @@ fn new_node(text: &str) -> Result<NewNode, String> {
     Ok(NewNode { id, address: None })
 }
 
-/// The log level, if `usual` is the level without -v and -q: from 0 for none to 5 for `TRACE`.
+/// Adjusts `default_level` by the number of `-v` and `-q` flags. Levels range from 0 (off) to 5 (`TRACE`).
 pub(crate) fn log_level(usual: u8, verbose: u8, quiet: u8) -> LevelFilter {
     let level = usual.saturating_add(verbose).saturating_sub(quiet).min(5);
-    // Each of these numbers is a level.
+    // `LevelFilter` parses every number from 0 to 5.
     level.to_string().parse().unwrap_or(LevelFilter::TRACE)
 }
 

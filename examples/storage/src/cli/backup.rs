@@ -1,4 +1,4 @@
-//! The commands `backup` and `restore`.
+//! The `backup` and `restore` commands.
 
 use std::cell::Cell;
 use std::io::{self, IsTerminal, Stdout};
@@ -30,13 +30,16 @@ pub(crate) async fn save(connection: &Connection, file: &Path, force: bool) -> R
     let mut stdout = io::stdout();
     let to = destination(file, force, &mut stdout)?;
     let (store, interrupted) = (connection.store()?, terminate::requested()?);
-    // If this fails, so does the backup, with the reason.
+
+    // The status is only used to estimate progress. If this call fails, the backup fails too, and reports
+    // why.
     let status = store.members().call(|nodes| nodes.report(())).majority().await.unwrap_or_default();
     let saved = tokio::select! {
         saved = backup::save_to(&store, to, bar(status.keys.saturating_sub(status.deleted))) => saved,
-        // This deletes the partial file.
+        // Dropping the backup future deletes the partial file.
         () = interrupted => Err(BackupError::File(std::io::ErrorKind::Interrupted.into())),
     };
+
     store.close().await;
     finish("saved", file, saved, &store.members().view())
 }
@@ -58,6 +61,7 @@ pub(crate) async fn restore(connection: &Connection, file: &Path) -> Result<Exit
     } else {
         backup::restore(&store, file, bar(0)).await
     };
+
     store.close().await;
     finish("restored", file, restored, &store.members().view())
 }
@@ -76,12 +80,13 @@ fn finish(
             has_written: matches!(error, BackupError::Unfinished(_)),
         },
     })?;
+
     let print = if is_standard_stream(file) { output::notice } else { output::done };
     print(&format!("{verb} {} keys, {} bytes", size.keys, size.bytes));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Words a missed quorum as the other commands do.
+/// Formats `error`, describing quorum failures the same way as the other commands.
 fn reason(error: &BackupError, view: &View) -> String {
     match error {
         BackupError::Store(error) => render::quorum_error(error.cause(), view),
@@ -93,9 +98,11 @@ fn reason(error: &BackupError, view: &View) -> String {
     }
 }
 
-/// Shows the progress of a copy of about so many keys.
+/// Returns a callback that shows a progress bar. `estimate` is the approximate number of keys, used if the
+/// exact total is unknown.
 fn bar(estimate: u64) -> impl Fn(Progress<'_>) {
     let (bar, percent) = (ProgressBar::new(), Cell::new(0));
+
     move |progress| {
         let amount = |size: Size| format!("{} keys, {} MiB", size.keys, size.bytes >> 20);
         let text = match progress {

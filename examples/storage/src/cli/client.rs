@@ -39,23 +39,26 @@ use crate::cli::local::LocalCluster;
 use crate::cli::logging::Logs;
 use crate::cli::output;
 
-/// The longest value that nodes accept.
+/// The maximum value length that nodes accept.
 const MAX_VALUE: u64 = 2 << 20;
 
-/// Runs commands until there are no more.
+/// Runs commands from `-e`, the prompt or stdin until the input ends.
 pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode, Failure> {
     let Args { connection, prompt, interceptors, json, .. } = args;
     let is_local = connection.nodes.is_empty();
+
     if is_local && connection.tls.tls().map_err(Failure::usage)?.is_some() {
         return Err(Failure::usage("--tls-ca requires --nodes: servers in this process need no TLS"));
     }
-    // In the environment, this and `--data` may be meant for `serve`.
+    // If `--interceptors` or `--data` comes from the environment, it may be meant for `serve`, so do not
+    // reject it.
     if !is_local && !interceptors.is_empty() && env::var_os("STORAGE_INTERCEPTORS").is_none() {
         return Err(Failure::usage("--interceptors works only for nodes in this process, without --nodes"));
     }
     if !is_local && prompt.data.is_some() && env::var_os("STORAGE_DATA").is_none() {
         return Err(Failure::usage("--data works only for nodes in this process, without --nodes"));
     }
+
     let start = || runtime.block_on(LocalCluster::start(connection.clone(), interceptors, prompt.data));
     let local = is_local.then(start).transpose()?;
     let nodes = {
@@ -89,8 +92,10 @@ async fn greet(runner: &mut Runner, is_local: bool) {
         runner.shows_replies = true;
         output::result("These nodes of a store run in this process:\n");
     }
+
     output::result(&runner.node_table());
     runner.learn_members();
+
     output::result(if is_local {
         "\nTry `stop 4`, `put color blue`, `pause 3`, `get color` and `start 4`."
     } else {
@@ -99,7 +104,7 @@ async fn greet(runner: &mut Runner, is_local: bool) {
     output::result("`help` lists the commands, and Tab completes them.");
 }
 
-/// Runs one operation of the store.
+/// Runs a single store operation.
 pub(crate) async fn operation(
     connection: &Connection,
     command: StoreCommand,
@@ -108,7 +113,7 @@ pub(crate) async fn operation(
     with_store(connection, async |store| run::store(store, connection, command, json).await).await
 }
 
-/// Sets a key to the bytes of a file, or of stdin.
+/// Sets a key to the contents of a file or stdin.
 pub(crate) async fn put_file(connection: &Connection, key: String, file: &Path) -> Result<ExitCode, Failure> {
     let value =
         read_value(file, MAX_VALUE >> 20).map_err(|error| Failure::Read { path: file.to_owned(), error })?;
@@ -133,7 +138,7 @@ pub(crate) async fn get_file(
     .await
 }
 
-/// Succeeds if the members that are ready make a quorum. A node whose disk hangs does not report.
+/// Succeeds if a majority of the members are ready. A node with a hung disk does not count.
 pub(crate) async fn health(connection: &Connection) -> Result<ExitCode, Failure> {
     let if_ready = |reply: Result<NodeStatus, gorums::NodeError>, node: &gorums::Node| match reply {
         Ok(status) if !status.ready => {
@@ -141,6 +146,7 @@ pub(crate) async fn health(connection: &Connection) -> Result<ExitCode, Failure>
         }
         reply => reply,
     };
+
     with_store(connection, async |store| {
         let call = store.members().call(|nodes| nodes.report(()).map_reply(if_ready));
         call.decide(|view| gather(view.quorums(Quorum::Majority))).await?;
@@ -162,6 +168,7 @@ async fn with_store(
             failure.exit_code()
         }
     };
+
     store.close().await;
     Ok(ExitCode::from(code))
 }
@@ -175,6 +182,7 @@ pub(crate) async fn top(connection: &Connection, every: Duration) -> Result<Exit
 /// Measures the throughput and latency of the store.
 pub(crate) async fn bench(load: Load, connection: &Connection) -> Result<ExitCode, Failure> {
     let store = connection.store()?;
+
     let (reader, writer) = (store.clone(), store.clone());
     let get = move |key: String| {
         let store = reader.clone();
@@ -184,6 +192,7 @@ pub(crate) async fn bench(load: Load, connection: &Connection) -> Result<ExitCod
         let store = writer.clone();
         async move { store.put(key, value).await }
     };
+
     let code = load.run(get, put).await;
     store.close().await;
     Ok(code)

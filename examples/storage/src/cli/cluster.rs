@@ -14,12 +14,12 @@ use crate::cli::args::{Args, Cluster, Connection};
 use crate::cli::failure::Failure;
 use crate::cli::output;
 
-/// The words of the output, which scripts read.
+/// The terms used in the output. They differ between commands, and scripts depend on them.
 pub(crate) struct Wording {
     pub(crate) noun: &'static str,
     pub(crate) ended: &'static str,
     pub(crate) invitation: &'static str,
-    /// The options of a client.
+    /// The options that a client needs in order to connect.
     pub(crate) connect: String,
 }
 
@@ -34,6 +34,7 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
         }
         members = (1..).zip(free_addresses(options.size.into())?).collect();
     }
+
     let data = Directory::new(options.data, "storage");
     let connect = format!("--nodes {}", node_list(members.iter().cloned()));
     let wording = Wording { noun: "node", ended: "exited", invitation: "Connect", connect };
@@ -41,7 +42,8 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
     supervise(args, members.clone(), wording, &arguments).await
 }
 
-/// Runs this program for each member, with the `arguments` for its id and address.
+/// Starts a child process for each member, with the `arguments` for its id and address, and supervises them
+/// until shutdown.
 pub(crate) async fn supervise(
     args: &Args,
     members: Vec<(u32, String)>,
@@ -49,7 +51,7 @@ pub(crate) async fn supervise(
     arguments: &dyn Fn(u32, &str) -> Vec<OsString>,
 ) -> Result<ExitCode, Failure> {
     let Wording { noun, ended, .. } = wording;
-    // Finds invalid addresses before any node starts.
+    // Catch invalid addresses before any node starts.
     drop(args.connection.configuration(members.clone())?);
     let mut requested = pin!(terminate::requested()?);
 
@@ -64,6 +66,7 @@ pub(crate) async fn supervise(
             Ok::<_, Failure>((id, address, process))
         });
     }
+
     let mut nodes = Vec::new();
     loop {
         tokio::select! {
@@ -91,25 +94,29 @@ pub(crate) async fn supervise(
             }
         }));
     }
+
     tokio::select! {
         () = requested => {}
         () = async { while running.join_next().await.is_some() {} } => return Err(Failure::NoneLeft),
     }
+
     output::notice(&format!("stopping the {noun}s"));
     drop(stop);
     running.join_all().await;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The options that all nodes get from this process.
+/// Returns the options that this process passes on to every node.
 fn shared_arguments(args: &Args) -> Vec<OsString> {
     let Connection { timeout, tls, .. } = &args.connection;
     let timeout = format!("{}ms", timeout.as_millis());
     let mut arguments = vec!["--until-stdin-closes".into(), "--timeout".into(), timeout];
+
     let interceptors = args.interceptors.iter().filter_map(ValueEnum::to_possible_value);
     arguments.extend(interceptors.flat_map(|name| ["--interceptors".to_owned(), name.get_name().to_owned()]));
     arguments.extend((0..args.verbose).map(|_| "--verbose".to_owned()));
     arguments.extend((0..args.quiet).map(|_| "--quiet".to_owned()));
+
     let tls = tls.tls().ok().flatten().map(|tls| tls.arguments()).unwrap_or_default();
     arguments.into_iter().map(OsString::from).chain(tls).collect()
 }
@@ -121,6 +128,7 @@ fn announce(nodes: &[(u32, String, Process)], wording: &Wording) {
         let pid = process.id().map_or_else(|| "gone".to_owned(), |pid| pid.to_string());
         output::result(&format!("  node {id}  {address}  pid {pid}"));
     }
+
     let program = std::env::args().next().unwrap_or_else(|| env!("CARGO_PKG_NAME").to_owned());
     output::result(&format!("{invitation} to them with:\n  {program} {connect}"));
     output::result("Ctrl-C stops them.");

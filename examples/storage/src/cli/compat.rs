@@ -1,7 +1,7 @@
-//! The deprecated flags of release 0.1.0: `--listen`, `--peers`, `--advertise` and `--cluster`.
+//! The deprecated flags from release 0.1.0: `--listen`, `--peers`, `--advertise` and `--cluster`.
 //!
-//! Their servers offer only the tour of the calls, as they did then. Unlike a node of the store, such a server may come back
-//! empty, and its peers may be servers of Gorums for Go.
+//! As in that release, these flags start servers that offer only the demo service. Unlike a storage node,
+//! such a server may restart with no data, and its peers may be running Gorums for Go.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::cli::local::listen;
 use crate::cli::serve::report_peers;
 use crate::cli::{interceptors, output};
 
-// Hidden flags do not come from the environment, where `STORAGE_LISTEN` is for `serve`.
+// Hidden flags are not read from the environment, so `STORAGE_LISTEN` applies only to `serve`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Flags {
     #[arg(long, short, hide = true, conflicts_with_all = ["cluster", "execute"])]
@@ -39,7 +39,7 @@ impl Flags {
         self.listen.is_some() || !self.cluster.is_empty()
     }
 
-    /// The id of this server, and all servers in the order of their ids.
+    /// Returns this server's id, and the addresses of all servers in id order.
     fn members(&self, listen: &str, bound: SocketAddr) -> Result<(u32, Vec<String>), Failure> {
         let mut peers = trimmed(&self.peers);
         let own = match &self.advertise {
@@ -47,16 +47,19 @@ impl Flags {
             None if listen.ends_with(":0") => bound.to_string(),
             None => listen.to_owned(),
         };
+
         if !peers.contains(&own) {
             if self.advertise.is_none() && bound.ip().is_unspecified() && !peers.is_empty() {
                 return Err(Failure::Usage(format!(
                     "the peers cannot know this server as {own}: give the address that they use with --advertise"
                 )));
             }
-            // Each server then has the same id everywhere.
+
+            // Sort the list so that every server assigns the same ids.
             peers.push(own.clone());
             peers.sort();
         }
+
         Ok((1 + peers.iter().take_while(|peer| **peer != own).count() as u32, peers))
     }
 }
@@ -74,6 +77,7 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, Failure> {
     if let Some(address) = &args.compat.listen {
         return serve(address.trim(), args).await;
     }
+
     args.connection.tls.of_node().map_err(Failure::usage)?;
     let addresses = trimmed(&args.compat.cluster);
     let peers = addresses.join(",");
@@ -85,11 +89,13 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, Failure> {
 
 async fn serve(address: &str, args: &Args) -> Result<ExitCode, Failure> {
     let requested = terminate::requested()?;
+
     let mut server = interceptors::add(Server::builder(), &args.interceptors);
     let mut configuration = Configuration::builder().timeout(args.connection.timeout);
     if let Some(tls) = args.connection.tls.of_node().map_err(Failure::usage)? {
         (server, configuration) = (tls.accept(server)?, tls.connect(configuration)?);
     }
+
     let listener = listen(address).await?;
     let local = listener.local_addr()?;
     let (own, members) = args.compat.members(address, local)?;
@@ -97,10 +103,12 @@ async fn serve(address: &str, args: &Args) -> Result<ExitCode, Failure> {
     let bound = system.with_listener(listener)?;
     let service = StorageServer::new(Replica::new(bound.id(), bound.configuration().clone()));
     let system = bound.add_service(service).serve();
+
     output::result(&format!("listening on {local}"));
     tracing::info!(
         "--listen is deprecated, and serves only the tour of the calls: `storage serve` runs the store"
     );
+
     tokio::select! {
         () = requested => {}
         () = terminate::stdin_closed(), if args.compat.until_stdin_closes => {}

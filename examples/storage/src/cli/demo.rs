@@ -1,10 +1,10 @@
-//! A demonstration of all kinds of calls: the service of the storage example of Gorums for Go. Each node keeps its own keys in
-//! memory, and the callers combine the replies.
+//! A demo of every call type, using the service from the storage example in Gorums for Go. Each node keeps
+//! its own keys in memory, and callers combine the replies.
 
 pub(crate) mod quorum;
 mod store;
 
-/// What is generated from `proto/storage.proto`.
+/// Code generated from `proto/storage.proto`.
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub(crate) mod proto {
     include!("../../proto/generated/proto.rs");
@@ -20,7 +20,7 @@ use crate::cli::demo::proto::{
 use crate::cli::demo::quorum::reason;
 use crate::cli::demo::store::Store;
 
-/// One server of the demonstration.
+/// A server for the demo service.
 #[derive(Debug)]
 pub(crate) struct Replica {
     store: Store,
@@ -30,7 +30,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// The server with this id among the members.
+    /// Creates the server that has the given `id` in `members`.
     pub(crate) fn new(id: NodeId, members: Configuration) -> Self {
         Self { store: Store::default(), id, members }
     }
@@ -85,8 +85,9 @@ impl Storage for Replica {
         request: ReadRequest,
     ) -> Result<ReadResponse, Status> {
         let peers = self.peers()?;
-        // The order of requests does not matter below, so the caller's next request need not wait.
+        // Ordering does not matter from here on, so let the caller's next request start.
         ctx.release();
+
         let mut call = peers.read_qc(request);
         if let Some(time) = time_for_nested_call(ctx) {
             call = call.timeout(time);
@@ -101,10 +102,12 @@ impl Storage for Replica {
     ) -> Result<WriteResponse, Status> {
         let peers = self.peers()?;
         ctx.release();
+
         let mut call = peers.write_multicast(request);
         if let Some(time) = time_for_nested_call(ctx) {
             call = call.timeout(time);
         }
+
         // A write must succeed even if a minority of the servers is down.
         call.majority().await.map_err(|error| refusal(&error))?;
         Ok(WriteResponse { new: true })
@@ -120,19 +123,20 @@ impl Storage for Replica {
     }
 }
 
-/// The status of a failed nested call. It names the failed nodes by address, because the caller may know them by other
-/// ids.
+/// Converts a failed nested call into a status. It identifies the failed nodes by address, because the caller
+/// may know them by different ids.
 fn refusal(error: &QuorumError) -> Status {
     let outcome = format!("its nested call succeeded on {} of {} nodes", error.replies(), error.size());
     let nodes = error.nodes().iter().map(|error| format!("\n{}: {}", error.address(), reason(error)));
     let text = nodes.fold(outcome, |text, line| text + &line);
-    // The details say whether the nested call may have taken effect.
+
+    // Keep the details, which record whether the nested call may have taken effect.
     let status = Status::from(error.clone());
     Status::with_details(status.code(), text, status.details().to_vec().into())
 }
 
-/// Nine tenths of the time that the caller still waits, so that an error reaches it in time. `None` if the caller has no
-/// deadline.
+/// Returns 90% of the caller's remaining time, so that an error can still reach it before its deadline.
+/// Returns `None` if the caller has no deadline.
 fn time_for_nested_call(ctx: &ServerContext) -> Option<Duration> {
     ctx.remaining().map(|remaining| remaining * 9 / 10)
 }
@@ -167,10 +171,12 @@ mod tests {
     async fn a_nested_call_that_was_lost_stays_ambiguous() {
         let nodes = MockNodes::<Peer>::new(1);
         let (mut held, peers) = (nodes[0].0.hold(), nodes.configuration().clone());
+
         let replies = QuorumTarget::quorum_call(&peers, &WRITE, "x".to_owned()).send();
         held.request().await;
         nodes.faults(1).reset();
         let lost = replies.all().await.unwrap_err();
+
         let heard = NodeError::from_status(&peers.nodes()[0], refusal(&lost));
         assert!(heard.is_ambiguous(), "{heard}");
     }

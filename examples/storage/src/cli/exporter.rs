@@ -47,6 +47,7 @@ impl Exporter {
         self.counters.register(&mut registry);
         self.gauges.register(&mut registry);
         self.histograms.register(&mut registry);
+
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = text::encode_registry(&mut text, &registry);
@@ -103,7 +104,8 @@ impl<M: Metric + TypedMetric + Clone> Families<M> {
         Self { by_name: Mutex::default(), new_metric }
     }
 
-    /// Returns a family, which gets `help` only if it is new. gorums describes its metrics before it uses them.
+    /// Returns the named family, creating it with `help` if it does not exist yet. gorums describes its
+    /// metrics before it uses them.
     fn family(&self, name: &str, help: &str) -> Family<Labels, M> {
         let create = || (Family::new_with_constructor(self.new_metric), help.to_owned());
         self.lock().entry(name.to_owned()).or_insert_with(create).0.clone()
@@ -178,6 +180,7 @@ mod tests {
             metrics::gauge!("wait", "address" => "a\"b\\c\n").set(0.5);
             metrics::histogram!("latency", "node" => "1").record(0.0004);
         });
+
         let text = exporter.text();
         for expected in [
             "# HELP calls Calls.",

@@ -10,10 +10,10 @@ use storage::DiskError;
 /// An error that ends the program.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The options are invalid, or do not go together.
+    /// The options are invalid or conflict with each other.
     #[error("{0}")]
     Usage(String),
-    /// The ids or addresses of the nodes are invalid.
+    /// The node ids or addresses are invalid.
     #[error(transparent)]
     Nodes(#[from] ConfigError),
     #[error(transparent)]
@@ -22,7 +22,7 @@ pub(crate) enum Failure {
     System(SystemError),
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The addresses of the nodes in this process cannot be read or saved.
+    /// The file with the in-process nodes' addresses cannot be read or written.
     #[error("{}: {reason}", .path.display())]
     Addresses { path: PathBuf, reason: String },
     #[error("{}: {reason}", .path.display())]

@@ -9,10 +9,10 @@ use crate::cli::demo::proto::{ReadRequest, WriteRequest};
 
 /// How long `delayed` waits.
 const DELAY: Duration = Duration::from_millis(100);
-/// The metadata that `metadata` adds.
+/// The metadata key that the `metadata` interceptor adds.
 const MARK: &str = "intercepted-by";
 
-/// One of the interceptors.
+/// An interceptor that can be selected on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Interceptor {
     /// Log each request: its method, sender, metadata, duration and result.
@@ -21,11 +21,11 @@ pub(crate) enum Interceptor {
     Nofoo,
     /// Add metadata to each request.
     Metadata,
-    /// Delay each request by 100 ms, and with it the next requests of the same client.
+    /// Delay each request by 100 ms, which also holds up later requests from the same client.
     Delayed,
 }
 
-/// Puts interceptors around the handlers of a server, the first one outermost.
+/// Wraps a server's handlers in `interceptors`, with the first one outermost.
 pub(crate) fn add(server: ServerBuilder, interceptors: &[Interceptor]) -> ServerBuilder {
     interceptors.iter().fold(server, |server, interceptor| match interceptor {
         Interceptor::Logging => server.interceptor(logging),
@@ -39,8 +39,10 @@ async fn logging(call: ServerCall, next: Next) -> Result<Reply, Status> {
     let method = call.method();
     let from = call.context().peer_addr().map_or_else(|| "this process".to_owned(), |from| from.to_string());
     let mark = call.metadata().get(MARK).and_then(|mark| mark.to_str().ok()).map(|mark| format!(" [{mark}]"));
+
     let started = Instant::now();
     let result = next.run(call).await;
+
     let outcome = match &result {
         Ok(_) => "ok".to_owned(),
         Err(status) => format!("{:?}: {}", status.code(), status.message()),

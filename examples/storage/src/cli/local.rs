@@ -1,4 +1,4 @@
-//! Nodes in this process.
+//! Runs a cluster of nodes inside this process.
 
 mod host;
 
@@ -24,18 +24,19 @@ use crate::cli::interceptors::{self, Interceptor};
 /// The initial number of nodes.
 const SIZE: u32 = 4;
 const ANY_PORT: &str = "127.0.0.1:0";
-/// A node that starts again is found at once.
+/// A short backoff, so that peers reconnect to a restarted node almost immediately.
 const REDIAL: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(100) };
-/// How long a shutdown waits for calls. Only those of a paused node take longer.
+/// How long a shutdown waits for pending calls. Only calls to a paused node take longer.
 const DRAIN: Duration = Duration::from_millis(100);
-/// The prompt stays connected to a paused node, so that it does not look like a stopped one.
+/// A long keepalive, so that the prompt stays connected to a paused node and can distinguish it from a
+/// stopped one.
 const KEEPALIVE: Duration = Duration::from_secs(60 * 60);
 
-/// Nodes in this process, on free ports. If their data is kept, they have the same addresses the next time, because the members
-/// on their disks have them.
+/// A cluster of in-process nodes, listening on free ports. If their data is kept, they reuse the same
+/// addresses on the next run, because the member list on disk refers to those addresses.
 #[derive(Debug)]
 pub(crate) struct LocalCluster {
-    /// The ids and addresses of all nodes, stopped ones included.
+    /// The ids and addresses of all nodes, including stopped ones.
     nodes: Vec<(u32, String)>,
     running: BTreeMap<u32, Running>,
     data: Directory,
@@ -50,7 +51,7 @@ struct Running {
     host: Host,
 }
 
-/// The state into which the prompt has put a node.
+/// A node's state, as set by the `stop`, `pause` and `start` commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunState {
     Running,
@@ -76,9 +77,11 @@ impl LocalCluster {
     ) -> Result<Self, Failure> {
         let data = Directory::new(data, "storage");
         let mut this = Self { nodes: Vec::new(), running: BTreeMap::new(), data, connection, interceptors };
+
         let known = this.load()?;
         let is_new = known.is_none();
         let known = known.unwrap_or_else(|| (1..=SIZE).map(|id| (id, ANY_PORT.to_owned())).collect());
+
         let (mut nodes, mut listeners) = (Vec::new(), Vec::new());
         for (id, address) in known {
             let listener = listen(&address).await?;
@@ -87,17 +90,20 @@ impl LocalCluster {
         }
         this.save(&nodes)?;
         this.nodes = nodes;
+
         for (id, listener) in listeners {
             this.serve(id, listener, this.open(id)?)?;
         }
-        // Later, some nodes may have left, and the others are ready at once.
+
+        // Wait only for a new store. In an existing one, members are ready immediately, and nodes that have
+        // left never will be.
         for Running { member, .. } in this.running.values().filter(|_| is_new) {
             member.node.ready().await;
         }
         Ok(this)
     }
 
-    /// The ids and addresses of the nodes that have used the directory before.
+    /// Loads the node ids and addresses that an earlier run saved in the directory.
     fn load(&self) -> Result<Option<Vec<(u32, String)>>, Failure> {
         let (path, mut file) = self.addresses();
         let text = file.load().map_err(|error| error.to_string());
@@ -109,7 +115,7 @@ impl LocalCluster {
 
     fn save(&self, nodes: &[(u32, String)]) -> Result<(), Failure> {
         let (path, mut file) = self.addresses();
-        // This syncs a new directory into its parent.
+        // If the directory is new, this also makes its entry in the parent directory durable.
         let saved = common::format::prepare_directory(&self.data.path().join("1"), &["storage.redb"]);
         let saved = saved.and_then(|()| file.save(node_list(nodes.iter().cloned()).as_bytes()));
         saved.map_err(|error| Failure::Addresses { path, reason: error.to_string() })
@@ -124,7 +130,7 @@ impl LocalCluster {
         Configuration::builder().timeout(self.connection.timeout).backoff(REDIAL)
     }
 
-    /// The connections of a client to all nodes.
+    /// Returns a client configuration that contains all nodes.
     pub(crate) fn connect(&self) -> Result<Configuration, Failure> {
         let options = self.options().drain_timeout(DRAIN).keepalive(KEEPALIVE, KEEPALIVE);
         Ok(options.node_map(self.nodes.clone()).connect_lazy()?)
@@ -140,11 +146,13 @@ impl LocalCluster {
     fn serve(&mut self, id: u32, listener: TcpListener, disk: Disk) -> Result<(), Failure> {
         let founders = self.nodes.iter().filter(|(id, _)| *id <= SIZE).cloned();
         let founders = if id <= SIZE { View::first(founders) } else { View::default() };
+
         let system = System::builder()
             .own(id)
             .node_map(self.nodes.clone())
             .server(interceptors::add(Server::builder().drain_timeout(DRAIN), &self.interceptors))
             .configuration(self.options().drain_timeout(Duration::ZERO));
+
         let host = Host::new()?;
         let member = {
             let _runtime = host.handle.enter();
@@ -152,17 +160,21 @@ impl LocalCluster {
             let bound = bound.add_service(Checks::new(disk.monitor(), None).service());
             Member::serve(bound, disk.clone(), &founders, Options::default())?
         };
+
         self.running.insert(id, Running { member, disk, host });
         Ok(())
     }
 
-    /// Starts another node, which is not a member yet. Returns its address. Does nothing if the node exists.
+    /// Starts a new node that is not a member yet, and returns its address. If the node already exists, only
+    /// returns its address.
     pub(crate) async fn add(&mut self, id: u32) -> Result<String, Failure> {
         if let Some(address) = self.address(id) {
             return Ok(address.to_owned());
         }
+
         let (listener, disk) = (listen(ANY_PORT).await?, self.open(id)?);
         let address = listener.local_addr()?.to_string();
+
         self.nodes.push((id, address.clone()));
         self.save(&self.nodes)?;
         self.serve(id, listener, disk)?;
@@ -198,7 +210,8 @@ impl LocalCluster {
         host.shutdown().await;
     }
 
-    /// Lets a paused or stopped node run again. Returns how many keys it was behind the others.
+    /// Resumes a paused node or restarts a stopped one. Returns the number of keys for which it was behind
+    /// its peers.
     pub(crate) async fn resume(&mut self, id: u32) -> Result<usize, Failure> {
         let mut behind = self.keys_behind(id)?;
         if let Some(running) = self.running.get_mut(&id) {
@@ -211,19 +224,20 @@ impl LocalCluster {
         Ok(behind)
     }
 
-    /// How many keys a node is behind the others; 0 if it is stopped.
+    /// Returns the number of keys for which a node is behind its peers, or 0 if it is stopped.
     pub(crate) fn keys_behind(&self, id: u32) -> Result<usize, Failure> {
         self.running.get(&id).map_or(Ok(0), |running| self.compare(&running.disk))
     }
 
     fn compare(&self, disk: &Disk) -> Result<usize, Failure> {
-        // A former member may still have keys whose deletion the members have forgotten.
+        // Compare only with current members. A former member may still have deleted keys whose tombstones are
+        // gone.
         let is_member = |other: &&Running| other.member.node.reporter()().is_ok_and(|status| status.ready);
         let members = self.running.values().filter(is_member).map(|other| &other.disk);
         disk.keys_behind(members).map_err(|status| Failure::Stopped(status.message().to_owned()))
     }
 
-    /// Whether the data is deleted at the end.
+    /// Returns whether the data is deleted on exit.
     pub(crate) fn is_temporary(&self) -> bool {
         self.data.is_temporary()
     }
@@ -241,7 +255,7 @@ pub(crate) async fn listen(address: &str) -> Result<TcpListener, Failure> {
     common::listener::bind(address).await.map_err(failed)
 }
 
-/// A node that serves the store, and the service of the demonstration.
+/// A node that serves both the store and the demo service.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) system: System,
@@ -258,11 +272,12 @@ impl Member {
         let (id, nodes) = (bound.id(), bound.configuration().clone());
         let started = Node::start(id, disk, nodes.clone(), founders, options);
         let (node, services) = started.map_err(|status| Failure::Stopped(status.message().to_owned()))?;
+
         let demo = StorageServer::new(Replica::new(id, nodes));
         Ok(Self { system: bound.add_service(demo).add_service(services).serve(), node })
     }
 
-    /// Shuts it down cleanly, and closes its file.
+    /// Shuts the node down gracefully, and closes its database file.
     pub(crate) async fn stop(self) -> Result<(), Failure> {
         self.system.stop().await?;
         self.node.stop().await;

@@ -1,7 +1,8 @@
-//! The log of the program.
+//! Logging setup.
 //!
-//! Log lines are printed above the prompt. rustyline has a printer for that, but while one exists, the editor holds back keys
-//! that arrive together until the next key comes. Pasted lines would not run.
+//! Log lines are printed above the prompt. rustyline offers an external printer for this, but while one
+//! exists, the editor holds back keystrokes that arrive together until the next key is pressed, so pasted
+//! lines would not run.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,19 +12,19 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
 
-/// Logs each read and write of the demonstration service.
+/// The level that logs each read and write in the demo service.
 const ON: LevelFilter = LevelFilter::INFO;
-/// Logs only warnings and errors.
+/// The level that logs only warnings and errors.
 const OFF: LevelFilter = LevelFilter::WARN;
 
-/// Makes a terminal erase the row of the cursor, and those below it.
+/// The escape sequence that erases the cursor's line and everything below it.
 const ERASE_PROMPT: &str = "\r\x1b[J";
-/// Makes a terminal remember where the cursor is.
+/// The escape sequence that saves the cursor position.
 const SAVE_CURSOR: &str = "\x1b7";
-/// Makes a terminal move the cursor back there.
+/// The escape sequence that restores the saved cursor position.
 const RESTORE_CURSOR: &str = "\x1b8";
 
-/// The log of this process.
+/// A handle that controls this process's logging.
 #[derive(Clone, Debug)]
 pub(crate) struct Logs {
     level: reload::Handle<LevelFilter, Registry>,
@@ -31,10 +32,11 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Starts to log to stderr. The lines of a node, which runs for long, have their time.
+    /// Starts logging to stderr. Nodes are long-running, so their log lines include timestamps.
     pub(crate) fn start(level: LevelFilter, is_node: bool) -> Self {
         let target = Target::default();
         let (filter, handle) = reload::Layer::new(level);
+
         let stderr = io::stderr();
         let colours =
             stderr.is_terminal() && anstream::AutoStream::choice(&stderr) != anstream::ColorChoice::Never;
@@ -42,7 +44,8 @@ impl Logs {
         let lines =
             fmt::layer().with_target(false).with_ansi(colours).with_writer(move || LogWriter(writer.clone()));
         let lines = if is_node { lines.boxed() } else { lines.without_time().boxed() };
-        // This fails only if there already is a subscriber, and nothing else sets one.
+
+        // This fails only if a subscriber is already installed, and nothing else installs one.
         let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
         Self { level: handle, target }
     }
@@ -52,7 +55,8 @@ impl Logs {
         let _ = self.level.modify(|level| *level = if on { ON } else { OFF });
     }
 
-    /// Prints above this prompt from now on. The user has typed `line`, and the cursor is at the byte `at` of it.
+    /// Prints subsequent log lines above this prompt. `line` is what the user has typed, and `at` is the
+    /// cursor's byte offset in it.
     pub(crate) fn keep_prompt(&self, prompt: &str, line: &str, at: usize) {
         if io::stderr().is_terminal()
             && io::stdout().is_terminal()
@@ -71,7 +75,7 @@ impl Logs {
 /// Writes log lines to stderr, above the prompt if there is one.
 #[derive(Clone, Debug, Default)]
 struct Target {
-    /// The text that draws the prompt again.
+    /// The text that redraws the prompt.
     prompt: Arc<Mutex<Option<String>>>,
 }
 
@@ -81,7 +85,7 @@ impl Target {
     }
 }
 
-/// Each call of `write` gets a whole line.
+/// Each `write` call receives one complete line.
 impl Write for Target {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Some(prompt) = self.prompt().clone() else { return io::stderr().write(line) };

@@ -1,4 +1,4 @@
-//! The metrics of a node.
+//! Formats a node's status as Prometheus metrics.
 
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -12,6 +12,7 @@ use crate::cli::operations::Operations;
 /// Formats the metrics as `OpenMetrics` text.
 pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
     let mut registry = Registry::with_prefix("storage");
+
     let comparing = status.comparison.map_or(0, |comparison| u64::from(comparison.node));
     for (name, help, value) in [
         ("ready", "1 if the node is a member and ready", u64::from(status.ready)),
@@ -22,6 +23,7 @@ pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
     ] {
         registry.register(name, help, ConstGauge::new(value.cast_signed()));
     }
+
     for (name, help, value) in [
         ("reads", "Reads of keys and of pages", status.reads),
         ("writes", "Entries received in writes", status.writes),
@@ -30,6 +32,7 @@ pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
     ] {
         registry.register(name, help, ConstCounter::new(value));
     }
+
     let [connected, hints]: [Family<[(&str, u32); 1], Gauge>; 2] = Default::default();
     for peer in &status.peers {
         connected.get_or_create(&[("peer", peer.node)]).set(peer.connected.into());
@@ -37,7 +40,9 @@ pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
     }
     registry.register("peer_connected", "1 if the peer is connected", connected);
     registry.register("peer_hints", "Keys that the peer has missed and this node will send to it", hints);
+
     operations.register(&mut registry);
+
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = text::encode(&mut text, &registry);
@@ -55,6 +60,7 @@ mod tests {
         let peers = vec![PeerStatus { node: 2, connected: true, hints: 7 }];
         let text =
             text(&NodeStatus { keys: 3, syncs: 4, peers, ..NodeStatus::default() }, &Operations::default());
+
         let samples: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("storage_")).collect();
         assert_eq!(
             samples.join(", "),

@@ -1,4 +1,4 @@
-//! The latency and the errors of the calls that a node serves.
+//! Latency and error metrics for the calls that a node serves.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use tonic::{Request, Response};
 
 type Labels<const N: usize> = [(&'static str, String); N];
 
-/// Counts calls by their method. Clones share the counts.
+/// Records call latencies and errors per method. Clones share the same metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct Operations {
     seconds: Family<Labels<1>, Histogram, fn() -> Histogram>,
@@ -33,7 +33,7 @@ impl Operations {
         registry.register("call_errors", "Calls that failed at this node", self.errors.clone());
     }
 
-    /// Measures this node's part in the operations of clients.
+    /// Returns an interceptor that measures the `Registers` calls that this node handles.
     pub(crate) fn interceptor(&self) -> impl Interceptor + use<> {
         let operations = self.clone();
         move |call: ServerCall, next: Next| {
@@ -73,7 +73,7 @@ pub(crate) fn latency_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_25, 2.0, 16))
 }
 
-/// Measures the whole operations that this node makes for gRPC clients.
+/// Measures the end-to-end operations that this node performs on behalf of plain gRPC clients.
 pub(crate) struct MeasuredStore(pub(crate) Store, pub(crate) Operations);
 
 #[tonic::async_trait]

@@ -1,4 +1,4 @@
-//! Output: results to stdout, all else to stderr, coloured only on a terminal.
+//! Writes results to stdout and everything else to stderr. Colours are used only on a terminal.
 //!
 //! Unlike `println!`, these functions do not panic when stdout is closed, as in `storage -e nodes | head -0`.
 
@@ -10,15 +10,16 @@ use std::time::{Duration, Instant};
 use common::advice::for_operators;
 use gorums::NodeId;
 
-/// Why a result could not be written.
+/// The first error that occurred while writing a result.
 static FAILURE: OnceLock<ErrorKind> = OnceLock::new();
 
-/// Writes a line to stdout, without colours if it is not a terminal or `NO_COLOR` is set. After a failure, it writes nothing more.
+/// Writes a line to stdout, stripping colours if it is not a terminal or `NO_COLOR` is set. Does nothing once
+/// a write has failed.
 pub(crate) fn result(line: &str) {
     write_result(anstream::stdout(), line.as_bytes());
 }
 
-/// Like [`result`], for keys and values: changes no bytes.
+/// Like [`result`], but writes the bytes unmodified. Use this for keys and values.
 pub(crate) fn data(line: &[u8]) {
     write_result(io::stdout(), line);
 }
@@ -31,7 +32,8 @@ fn write_result(out: impl Write, line: &[u8]) {
     }
 }
 
-/// Confirms a change. The change has been made even if this fails.
+/// Prints a confirmation of a change. A write error does not count as a failure, because the change has
+/// already been made.
 pub(crate) fn done(line: &str) {
     let _ = write(anstream::stdout(), line.as_bytes());
 }
@@ -46,40 +48,41 @@ fn write(mut out: impl Write, line: &[u8]) -> io::Result<()> {
     written
 }
 
-/// Writes a line to stderr, with the same rule for colours.
+/// Writes a line to stderr, stripping colours if it is not a terminal or `NO_COLOR` is set.
 pub(crate) fn notice(line: &str) {
     // There is nowhere else to report that this failed.
     let _ = writeln!(anstream::stderr(), "{}", for_operators(line));
 }
 
-/// Whether a result could not be written, so that there is no point in going on.
+/// Returns whether writing a result has failed, in which case there is no point in continuing.
 pub(crate) fn has_failed() -> bool {
     FAILURE.get().is_some()
 }
 
-/// The exit code after a successful command: 1 if the result could not be written, unless the reader has closed the
-/// pipe.
+/// Returns the exit code for a successful command. It is 1 if the result could not be written, unless the
+/// reader closed the pipe.
 pub(crate) fn exit_code() -> u8 {
     FAILURE.get().is_some_and(|kind| *kind != ErrorKind::BrokenPipe).into()
 }
 
-/// Whether stdout is a terminal.
+/// Returns whether stdout is a terminal.
 pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
-/// Why a progress bar stalls.
+/// Returns the message that a stalled progress bar shows.
 pub(crate) fn waiting_for(nodes: impl Iterator<Item = NodeId>) -> String {
     format!("waiting: no answer from nodes {:?}", nodes.map(NodeId::get).collect::<Vec<_>>())
 }
 
-/// Progress on stderr: on a terminal, a bar that disappears when this is dropped; elsewhere, lines.
+/// Shows progress on stderr. On a terminal, it draws a bar that is erased on drop. Otherwise, it prints
+/// lines.
 pub(crate) struct ProgressBar {
     is_drawn: bool,
     shown: Cell<Instant>,
 }
 
-/// Erases the line of the cursor.
+/// The escape sequence that erases the current line.
 const ERASE: &str = "\r\x1b[K";
 
 impl ProgressBar {
@@ -87,12 +90,12 @@ impl ProgressBar {
         Self { is_drawn: io::stderr().is_terminal(), shown: Cell::new(Instant::now()) }
     }
 
-    /// How often to show the progress.
+    /// Returns the time between progress updates.
     pub(crate) fn interval(&self) -> Duration {
         Duration::from_millis(if self.is_drawn { 250 } else { 5_000 })
     }
 
-    /// Whether the interval has passed.
+    /// Returns whether it is time for the next update.
     pub(crate) fn is_due(&self) -> bool {
         self.shown.get().elapsed() >= self.interval()
     }
@@ -115,7 +118,8 @@ impl Drop for ProgressBar {
     }
 }
 
-/// Stays short of the last column, because a line that wraps cannot be erased. The bar gives way to the text.
+/// Formats a progress line, shrinking the bar to make room for the text. The last column stays empty, because
+/// a line that wraps cannot be erased.
 fn bar(percent: u64, text: &str, columns: usize) -> String {
     let length = columns.saturating_sub(text.len() + 4).min(25);
     let line = format!("[{:length$}] {text}", "=".repeat(percent.min(100) as usize * length / 100));
@@ -129,6 +133,7 @@ mod tests {
     #[test]
     fn a_bar_fits_the_terminal_and_keeps_its_reason() {
         assert_eq!(bar(40, "copied", 80), "[==========               ] copied");
+
         let reason = waiting_for((1001..=1005).filter_map(NodeId::new));
         assert!(bar(40, &reason, 80).ends_with("no answer from nodes [1001, 1002, 1003, 1004, 1005]"));
         assert!((1..=120).all(|columns| bar(999, &reason, columns).len() < columns));

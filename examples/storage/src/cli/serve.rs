@@ -29,8 +29,9 @@ pub(crate) async fn run(
     connection: Connection,
     interceptors: &[Interceptor],
 ) -> Result<ExitCode, Failure> {
-    // Catch signals before anyone can know that the node is running, and stop it.
+    // Install the signal handlers first, before anyone can see that the node is running and try to stop it.
     let requested = terminate::requested()?;
+
     let id = NodeId::new(options.id).ok_or_else(|| Failure::usage("ids go from 1 to 1048575"))?;
     let tls = connection.tls.of_node().map_err(Failure::usage)?;
     let mut members = connection.members();
@@ -39,6 +40,7 @@ pub(crate) async fn run(
     let Some(listen_on) = options.listen.as_ref().or(own.as_ref()) else {
         return Err(Failure::Usage(format!("node {id} is not in --nodes, so it needs --listen")));
     };
+
     let disk = match &options.data {
         Some(directory) => Disk::open(directory, id)?,
         None => Disk::in_memory(id)?,
@@ -48,7 +50,9 @@ pub(crate) async fn run(
     if options.listen.is_none() {
         warn_of_hidden_loopback(listen_on, address);
     }
-    // A start that fails must do so before the node starts, which may begin a store in the directory.
+
+    // Bind the HTTP port early, so that a failure happens before the node can create a store in its
+    // directory.
     let http_endpoint = match &options.http {
         Some(address) => {
             let failed = |error| Failure::Listen { address: address.clone(), error };
@@ -56,6 +60,7 @@ pub(crate) async fn run(
         }
         None => None,
     };
+
     let known_as = own.clone().filter(|own| !own.ends_with(":0")).unwrap_or_else(|| address.to_string());
     if own.is_none() {
         // A new node may have the address of the dead member that it replaces.
@@ -66,21 +71,23 @@ pub(crate) async fn run(
     // A node that is not in --nodes joins an existing store.
     let founders = if own.is_some() { View::first(members.clone()) } else { View::default() };
 
-    // For clients in other languages. It connects when the first of them calls.
+    // The gateway serves plain gRPC clients. It connects on the first such call.
     let mut gateway = connection.builder(members.clone())?;
     let mut configuration = Configuration::builder().timeout(connection.timeout);
     let mut server = Server::builder().max_connections(descriptors::max_connections());
     let operations = Operations::default();
-    // Without --http, nobody would see the numbers.
+    // Metrics are only exposed through `--http`, so skip collecting them without it.
     if options.http.is_some() {
         gateway = gateway.metrics("gateway", PUBLISH_INTERVAL);
         configuration = configuration.metrics("peers", PUBLISH_INTERVAL);
         server = server.metrics("storage", PUBLISH_INTERVAL).interceptor(operations.interceptor());
     }
     let store = connection.store_on(gateway.connect_lazy()?);
+
     let listed = if own.is_some() { founders.clone() } else { View::first(connection.members()) };
     let check = if options.relocate { Disk::relocate } else { Disk::check_addresses };
     check(&disk, id, address, &listed).map_err(|status| Failure::Stopped(status.message().to_owned()))?;
+
     let checks = Checks::new(disk.monitor(), tls.as_ref());
     let server =
         server.add_grpc_service(KeyValueServer::new(MeasuredStore(store.clone(), operations.clone())));
@@ -88,6 +95,7 @@ pub(crate) async fn run(
     if let Some(tls) = tls {
         (server, configuration) = (tls.accept(server)?, tls.connect(configuration)?);
     }
+
     let system = System::builder().own(id).node_map(members).server(server).configuration(configuration);
     let node = Options { repair_rate: options.repair_rate << 20, ..Options::default() };
     let member =
@@ -95,6 +103,7 @@ pub(crate) async fn run(
     if options.data.is_none() {
         tracing::warn!("node {id}: the data is only in memory; set --data to store it on disk");
     }
+
     let http = http(http_endpoint, &member, operations, checks.clone());
     // Other programs wait for this line, and read the address from it.
     output::result(&format!("listening on {address}"));
@@ -107,19 +116,22 @@ pub(crate) async fn run(
         never = checks.log() => match never {},
         reason = member.node.failed() => Some(Failure::Stopped(reason)),
     };
+
     tracing::info!("stopping");
     let stopped = member.stop().await;
-    // By now, the gRPC calls have ended. Nodes that have missed their writes still get hints.
+    // All gRPC calls have ended by now. Closing the store leaves hints for any nodes that missed their
+    // writes.
     store.close().await;
     stopped?;
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-/// Keeps the client for gRPC calls with the store of this node, whoever answers at the addresses in --nodes.
+/// Keeps the gateway's view in sync with this node's, so that it uses this node's store no matter who answers
+/// at the addresses in `--nodes`.
 async fn follow(store: &Store, member: &Member) {
     let mut views = member.node.members().changes();
     while let Some(view) = views.next().await {
-        // The node has checked the addresses.
+        // The node has already validated the addresses, so this cannot fail.
         let _ = store.members().adopt(&view);
     }
 }
@@ -133,6 +145,7 @@ fn http(
 ) -> impl Future<Output = ()> + use<> {
     let [health, ready, metrics] = [(); 3].map(|()| member.node.reporter());
     let failed = |status: Status| status.message().to_owned();
+
     let [of_health, of_ready, disk] = [(); 3].map(|()| member.node.monitor().clone());
     let pages = move |exporter: Arc<Exporter>| Pages {
         health: Box::new(move || {
@@ -152,6 +165,7 @@ fn http(
                 + &metrics::text(&metrics().map_err(failed)?, &operations))
         }),
     };
+
     async {
         match endpoint {
             Some((listener, exporter)) => http::serve(listener, pages(exporter)).await,
@@ -160,16 +174,18 @@ fn http(
     }
 }
 
-/// The number of members, and that after each change. During a change, it includes the next members.
+/// Yields the current number of members, and the new number after each change. During a change, the count
+/// includes the next members.
 fn sizes(member: &Member) -> impl Stream<Item = usize> + Unpin + use<> {
     let members = member.node.members().clone();
     members.changes().map(move |_| members.configuration().len())
 }
 
-/// Logs which nodes are connected, whenever that or the number of nodes changes.
+/// Logs which nodes are connected, whenever that set or the total number of nodes changes.
 pub(crate) async fn report_peers(system: &System, mut sizes: impl Stream<Item = usize> + Unpin) {
     let (mut size, mut changes, mut logged) =
         (system.configuration().len(), system.peer_changes(), String::new());
+
     loop {
         tokio::select! {
             biased;
@@ -177,9 +193,11 @@ pub(crate) async fn report_peers(system: &System, mut sizes: impl Stream<Item = 
             Some(_) = changes.next() => {}
             else => pending().await,
         }
+
         let ids: Vec<_> = system.peers().node_ids().map(|id| id.to_string()).collect();
         let line = format!("{} of {size} nodes are connected: {}", ids.len(), ids.join(", "));
-        // The server learns of a change a moment later, and may still count a node that has left.
+        // The server learns of a membership change slightly later, so it may still count a node that has
+        // left.
         if size > 1 && ids.len() <= size && line != logged {
             tracing::info!("node {}: {line}", system.id());
             logged = line;

@@ -1,11 +1,13 @@
-//! Stops a node that runs on an old copy of its directory. It would answer without writes that it has acknowledged.
+//! Stops a node that is running on an old copy of its directory. Such a node would serve data that lacks
+//! writes it has acknowledged.
 //!
-//! Each commit that changes a key or the state of the membership also raises a number on the disk, the *checkpoint*. The node
-//! tells it to its peers. At its start, it asks them before it answers clients. If a peer knows a higher checkpoint than the disk
-//! had, the directory has gone back in time. Other commits leave the number alone, so a copy that lacks only those is accepted.
+//! Each commit that changes a key or the membership state also increments a counter on disk, the
+//! *checkpoint*. The node reports this counter to its peers. At startup, it asks them for the last value
+//! before it serves clients. If a peer knows a higher checkpoint than the one on disk, the directory has been
+//! rolled back. Other commits do not increment the counter, so a copy that lacks only those is accepted.
 //!
-//! Peers pass the checkpoints of all members on, but keep them only in memory. Thus a whole store can be stopped and put back on
-//! copies of its directories.
+//! Peers gossip the checkpoints of all members, but keep them only in memory. This allows a whole store to be
+//! stopped and restored from copies of its directories.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,35 +22,35 @@ use crate::replica::Replica;
 use crate::replica::repair::wait_until;
 use crate::tables::{self, CHECKPOINT, DIRECTORY, OLD_COPY};
 
-/// The least time between two checkpoints that the peers are told. Each costs a call to each peer.
+/// The minimum interval between publishing two checkpoints. Each checkpoint costs one call per peer.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// How long a node waits for the answer of a peer. A hung peer delays its start by this much.
+/// How long a node waits for a peer to answer. A hung peer delays startup by this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The highest known checkpoint of each member, and whether this node runs on an old copy.
+/// Tracks each member's highest known checkpoint, and whether this node is running on an old copy.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
-    /// The checkpoint on the disk at the start, with the `run` of this start.
+    /// The checkpoint that was on disk at startup, with the current `run`.
     start: Checkpoint,
-    /// By node and directory: the id of a node that has left may come back with a new directory. It notifies only of new
-    /// checkpoints of this node.
+    /// Keyed by node and directory, because a node that has left may rejoin with the same id and a new
+    /// directory. Receivers are notified only of the local node's new checkpoints.
     highest: watch::Sender<BTreeMap<(u32, u64), Checkpoint>>,
     verdict: watch::Sender<Verdict>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The node is asking its peers.
+    /// The node is still asking its peers.
     Pending,
-    /// No peer has objected so far.
+    /// No peer has reported a higher checkpoint so far.
     Current,
     OldCopy,
 }
 
-/// Releases up to 0.1.3 do not have this service.
+/// Exchanges checkpoints between peers. Releases up to 0.1.3 do not have this service.
 #[gorums::service(package = "storage")]
 trait Witness {
-    /// Adds the table of the caller. Returns the table of this node as it was before.
+    /// Merges the caller's table, and returns this node's table from before the merge.
     #[rpc]
     async fn exchange(&self, theirs: Table) -> Result<Table, Status>;
 }
@@ -66,7 +68,8 @@ struct Checkpoint {
     /// A random number that a directory shares with its copies.
     #[prost(fixed64, tag = "2")]
     directory: u64,
-    /// A random number for each start. A copy that starts out of reach may make the same numbers again.
+    /// A random number chosen at each startup. A copy that starts while partitioned may reuse checkpoint
+    /// numbers.
     #[prost(fixed64, tag = "3")]
     run: u64,
     #[prost(uint64, tag = "4")]
@@ -74,18 +77,20 @@ struct Checkpoint {
 }
 
 impl Checkpoints {
-    /// Fails if the directory was found to be an old copy before.
+    /// Loads the checkpoint from disk. Fails if an earlier run found the directory to be an old copy.
     pub(super) fn open(id: NodeId, disk: &Disk) -> Result<Self, Status> {
         let read = |name| disk.read(|disk| tables::number(disk, name));
         if read(OLD_COPY)? > 0 {
             return Err(old_copy(id));
         }
+
         let (number, run) = (read(CHECKPOINT)?, common::unique_number());
-        // Peers know nothing of a directory that has no random number yet.
+        // If the directory has no random number yet, peers cannot have a checkpoint for it.
         let (directory, verdict) = match read(DIRECTORY)? {
             0 => (common::unique_number(), Verdict::Current),
             directory => (directory, Verdict::Pending),
         };
+
         Ok(Self {
             start: Checkpoint { node: id.get(), directory, run, number },
             highest: watch::Sender::default(),
@@ -93,7 +98,7 @@ impl Checkpoints {
         })
     }
 
-    /// Whether the node has asked its peers, and none has objected.
+    /// Returns whether the node has asked its peers, and none reported a higher checkpoint.
     pub(super) fn is_current(&self) -> bool {
         *self.verdict.borrow() == Verdict::Current
     }
@@ -102,7 +107,8 @@ impl Checkpoints {
         Table { checkpoints: self.highest.borrow().values().copied().collect() }
     }
 
-    /// Whether this node made the checkpoint in an earlier run, and its disk lacks it.
+    /// Returns whether `other` is a checkpoint from an earlier run of this node that is missing from its
+    /// disk.
     fn has_lost(&self, other: &Checkpoint) -> bool {
         let Checkpoint { node, directory, run, number } = self.start;
         (other.node, other.directory) == (node, directory) && other.run != run && other.number > number
@@ -110,15 +116,15 @@ impl Checkpoints {
 }
 
 impl Replica {
-    /// The service that answers the peers.
+    /// Returns the service through which peers exchange checkpoints with this node.
     pub(crate) fn witness(&self) -> impl Service + use<> {
         WitnessServer::new(self.clone())
     }
 
-    /// Waits until the node has asked its peers. Fails if it runs on an old copy.
+    /// Waits until the node has asked its peers. Fails if it is running on an old copy.
     pub(crate) async fn check_current(&self) -> Result<(), Status> {
         let mut verdict = self.inner.checkpoints.verdict.subscribe();
-        // The replica has the sender.
+        // This cannot fail, because the replica holds the sender.
         let _ = verdict.wait_for(|verdict| *verdict != Verdict::Pending).await;
         if self.inner.checkpoints.is_current() { Ok(()) } else { Err(old_copy(self.id())) }
     }
@@ -129,12 +135,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Adds the table of a peer, and stops this node if that proves a rollback.
+    /// Merges a peer's table, and stops this node if the table proves that it was rolled back.
     async fn merge(&self, theirs: Table) {
         let (checkpoints, members) = (&self.inner.checkpoints, self.members().configuration());
         if theirs.checkpoints.iter().any(|other| checkpoints.has_lost(other)) {
             return self.fail_as_old_copy().await;
         }
+
+        // The closure returns `false`, because only local checkpoints should wake receivers.
         checkpoints.highest.send_if_modified(|highest| {
             for other in theirs.checkpoints {
                 let known = highest.entry((other.node, other.directory)).or_insert(other);
@@ -147,10 +155,11 @@ impl Replica {
         });
     }
 
-    /// Refuses clients at once. Then marks the directory, so that a restart beside other peers does not hide the rollback.
+    /// Starts rejecting clients immediately, then marks the directory so that restarting with different peers
+    /// does not hide the rollback.
     async fn fail_as_old_copy(&self) {
         self.inner.checkpoints.verdict.send_replace(Verdict::OldCopy);
-        // If this fails, so has the disk.
+        // An error here means that the disk has already failed.
         let _ = self.disk().write(|disk| tables::set(disk, OLD_COPY, 1)).await;
         self.disk().fail(old_copy(self.id()).message().to_owned());
     }
@@ -164,12 +173,13 @@ impl Witness for Replica {
     }
 }
 
-/// Asks the peers about this node. Then publishes the checkpoints of its disk for [`share_checkpoints`].
+/// Checks this node's checkpoint with its peers, then publishes each new checkpoint for
+/// [`share_checkpoints`].
 pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
     let Checkpoints { start, highest, verdict } = &replica.inner.checkpoints;
     if *verdict.borrow() == Verdict::Pending {
         let peers = replica.members().configuration().without([replica.id()]);
-        // A peer that does not answer tells it later.
+        // A peer that does not answer in time can still report a rollback later.
         let _ = timeout(PATIENCE, join_all(peers.iter().map(|peer| replica.exchange_with(peer)))).await;
         verdict.send_modify(|verdict| {
             if *verdict == Verdict::Pending {
@@ -177,19 +187,23 @@ pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
             }
         });
     }
-    // A node that waits for its store has acknowledged nothing.
+
+    // A node that is still waiting for its store to start has not acknowledged any writes.
     let _ = replica.ready().wait_for(|ready| *ready).await;
     replica.check_current().await?;
+
     let (disk, directory) = (replica.disk(), start.directory);
     let name = move |disk: &redb::WriteTransaction| {
         tables::set(disk, DIRECTORY, directory)?;
-        // Release 0.1.4 takes a directory with checkpoint 0 for one without a random number.
+        // Release 0.1.4 assumes that a directory with checkpoint 0 has no random number yet.
         tables::raise(disk, CHECKPOINT, 1)
     };
     disk.write(name).await?;
     let mut told = None;
+
     loop {
         replica.check_current().await?;
+
         let syncs = disk.syncs();
         let checkpoint = Checkpoint { number: disk.read(|disk| tables::number(disk, CHECKPOINT))?, ..*start };
         if told.replace(checkpoint) != Some(checkpoint) {
@@ -200,12 +214,14 @@ pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
     }
 }
 
-/// Tells a peer each checkpoint of this node. Also exchanges tables whenever the peer is back, as it may have restarted.
+/// Sends each of this node's checkpoints to `peer`. Also exchanges tables whenever the peer reconnects,
+/// because it may have restarted.
 pub(crate) async fn share_checkpoints(replica: Replica, peer: Node) -> Result<(), Status> {
     let mut made = replica.inner.checkpoints.highest.subscribe();
     loop {
         wait_until(&peer, true).await;
         made.mark_unchanged();
+
         match replica.exchange_with(&peer).await {
             Ok(()) => tokio::select! {
                 biased;

@@ -1,4 +1,5 @@
-//! Automatic repairs: a node sends other nodes the writes that they have missed, and copies those that it has missed.
+//! Automatic repair. A node sends its peers the writes that they missed, and copies the writes that it missed
+//! itself.
 
 use std::time::Duration;
 
@@ -20,31 +21,34 @@ use crate::tables::{self, Value, missed_by};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The pause after a failure.
+/// The delay before retrying after a failure.
 const PAUSE: Duration = Duration::from_secs(1);
-/// After a longer absence, a node may have missed writes for which there are no hints.
+/// A node that is disconnected for longer than this may have missed writes for which there are no hints.
 const LONG: Duration = Duration::from_secs(60);
-/// Regular comparisons find missed writes without a hint.
+/// The interval between periodic comparisons, which find missed writes that have no hint.
 const COMPARE_EVERY: Duration = Duration::from_secs(60 * 60);
-/// The least number of bytes that a run of neighbouring entries counts as: a page of the disk on either side.
+/// The minimum number of bytes charged for a run of adjacent entries: one disk page on each node.
 const RUN_BYTES: usize = 2 * 4096;
-/// Hints are sent in portions that the repair rate allows in this time. Clients wait while a portion is read and written.
+/// Each batch of hints holds as much data as the repair rate allows in this time. Clients have to wait while
+/// a batch is read and written.
 const PORTION: Duration = Duration::from_millis(32);
-/// If a copy fails so often in a row, the change fails.
+/// A membership change fails after this many consecutive failed attempts to copy.
 const ATTEMPTS: u32 = 20;
 /// The time limit for a node to copy all keys.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Sends a peer the writes that it has missed, whenever it is connected.
+/// Sends `peer` the writes that it missed, whenever it is connected.
 pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Status> {
     let (list, mut hints) = (missed_by(peer.id().get()), replica.inner.hints.subscribe());
     let (mut round_trip, mut delivered, mut logged) = (Duration::ZERO, 0, None::<Instant>);
+
     loop {
         wait_until(&peer, true).await;
+
         let (begun, most) = (Instant::now(), portion(replica.inner.repair_rate, round_trip));
         let missed = replica.disk().read(|disk| tables::listed(disk, &list, &[], most))?;
         if missed.entries.is_empty() {
-            // Under load, a slow peer misses a few writes all the time.
+            // Rate-limit this message, because a slow peer constantly misses a few writes under load.
             if delivered > 0 && logged.is_none_or(|at| at.elapsed() > LONG) {
                 tracing::info!(
                     "node {}: sent node {} the {delivered} writes that it had missed",
@@ -53,20 +57,24 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
                 );
                 (delivered, logged) = (0, Some(Instant::now()));
             }
-            // Never an error, because the replica holds the sender.
+
+            // This cannot fail, because the replica holds the sender.
             let _ = hints.changed().await;
             continue;
         }
+
         let sent = missed.entries.clone();
-        // Forgotten keys have no version.
+        // Skip keys whose tombstones have been removed, which have no version.
         let entries = missed.entries.into_iter().filter(|entry| entry.version.is_some()).collect();
         let request = WriteRequest { entries, generation: missed.generation };
+
         match replica.members().configuration().only([peer.id()]).write(request).all().await {
             Ok(()) => {
                 let list = list.clone();
                 delivered += sent.len();
                 let bytes = sent.chunks(1).map(size).sum();
                 replica.disk().write(move |disk| tables::remove(disk, &list, &sent)).await?;
+
                 round_trip = begun.elapsed();
                 sleep_until(begun + time_for(&replica, bytes)).await;
             }
@@ -78,15 +86,17 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
     }
 }
 
-/// Compares this node with a peer, and copies newer entries: at the start, after a long absence, and every hour.
+/// Compares this node with `peer` and copies any newer entries. Runs at startup, after a long disconnection,
+/// and every hour.
 pub(crate) async fn keep_up(replica: Replica, peer: Node) -> Result<(), Status> {
     loop {
         wait_until(&peer, true).await;
-        // If others cannot send their hints, the comparison replaces them.
+        // If peers cannot deliver their hints in time, the comparison copies those writes instead.
         let _ = timeout(LONG, all_hints(&replica)).await;
+
         match compare(&replica, &peer).await {
             Ok(()) => {
-                // Waits for whichever comes first.
+                // Wait until the next periodic comparison is due, or the peer returns from a long absence.
                 let _ = timeout(COMPARE_EVERY, long_absence(&replica, &peer)).await;
             }
             Err(error) => {
@@ -97,49 +107,56 @@ pub(crate) async fn keep_up(replica: Replica, peer: Node) -> Result<(), Status> 
     }
 }
 
-/// Copies to the next members what they lack. Runs on the node that makes the change.
+/// Copies any missing data to the next members. Runs on the node that drives the membership change.
 pub(crate) async fn transfer(members: Members) -> Result<(), Error> {
     let mut attempts = ATTEMPTS;
     loop {
         let begun = Instant::now();
         let Err(error) = copy_to_next(&members).await else { return Ok(()) };
-        // An attempt that took long has copied something.
+
+        // A long attempt must have made progress, so reset the count.
         attempts = if begun.elapsed() > LONG { ATTEMPTS } else { attempts - 1 };
         if attempts == 0 {
             return Err(error.into());
         }
+
         tracing::debug!("the copy to the next members starts again: {error}");
         sleep(PAUSE).await;
     }
 }
 
-/// Makes sure that each write that a majority of the members has is also on a majority of the next members.
+/// Ensures that every write stored on a majority of the current members is also on a majority of the next
+/// members.
 ///
-/// If a node joins, it is enough that this node copies all keys: it takes the place of the one holder that may leave. If a node
-/// only leaves, the write may be left on too few nodes, for example on one of two. So a majority of the next members copies what
-/// it has missed. This includes writes for which only the leaving node has hints.
+/// If a node joins, it is enough for that node to copy all keys, because it makes up for the one holder that
+/// may leave. If a node only leaves, a write may end up on too few nodes, such as one of two. In that case, a
+/// majority of the next members copy what they missed, including writes for which only the leaving node has
+/// hints.
 async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
     let joining = |view: &View| -> Vec<_> {
         let is_new = |id: &NodeId| !view.members().any(|(member, _)| member == *id);
         view.next_members().map(|(id, _)| id).filter(is_new).collect()
     };
-    // The majorities after the change.
     let next = |view: &View| View::first(view.next_members()).quorums(Quorum::Majority);
+
     if !members.view().is_changing() {
         return Ok(());
     }
-    // A write that a member is still handling in an older view may count there. The members that answer this call have
-    // finished such writes, and accept no more of them.
+
+    // A write that a member is still handling may yet count towards a quorum in an older view. The members
+    // that answer this call have finished all such writes, and reject new ones.
     let finished = reports(members, Quorum::Majority).await?;
-    // This node may have left since the change began, and then its own generation is old.
+    // Use the members' generation. This node's own is stale if it has left since the change began.
     let generation = finished.iter().map(|(_, status)| status.generation).max().unwrap_or_default();
     let sources: Vec<_> = finished.into_iter().map(|(id, _)| id.get()).collect();
+
     let call = members.call(|nodes| {
         let (request, view) = (CatchUpRequest { generation, sources: sources.clone() }, members.view());
         let joining = joining(&view);
         if joining.is_empty() {
             let staying = nodes.only(view.next_members().map(|(id, _)| id));
-            // Others may copy for hours meanwhile, and need not be waited for.
+            // Retry each node separately, so that a failed one need not wait for the others, which may copy
+            // for hours.
             return staying.catch_up(request).timeout(DAY).retry(Retry::up_to(ATTEMPTS));
         }
         nodes.only(joining).catch_up(request).timeout(DAY)
@@ -148,13 +165,13 @@ async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
     Ok(())
 }
 
-/// Asks the members for their status. Those that have missed a change learn the newest view from this call.
+/// Asks the members for their status. Any member that missed a change learns the latest view from this call.
 pub(crate) async fn reports(members: &Members, quorum: Quorum) -> Result<Successes<NodeStatus>, QuorumError> {
     members.call(|nodes| nodes.report(())).decide(|view| gather(view.quorums(quorum))).await
 }
 
-/// Copies all entries from so many of these members that every majority contains one of them, or this node itself. Meanwhile,
-/// this node also receives new writes.
+/// Copies all entries from enough of the `sources` that every majority includes one of them or this node.
+/// This node keeps receiving new writes during the copy.
 pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Result<(), Status> {
     let (view, nodes) = (replica.members().view(), replica.members().configuration());
     let (own, others): (Vec<_>, Vec<_>) =
@@ -170,17 +187,19 @@ pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Res
             Err(error) => failure = format!("node {}: {error}", peer.id()),
         }
     }
+
     if copied == count - count / 2 {
         return Ok(());
     }
     Err(Status::unavailable(format!("cannot copy from enough members: {failure}")))
 }
 
-/// Compares all keys, range by range. If the hashes of a range differ, copies the newer entries.
+/// Compares all keys, range by range, and copies the newer entries from any range whose hashes differ.
 async fn compare(replica: &Replica, peer: &Node) -> Result<(), Error> {
-    // It is never closed.
+    // This cannot fail, because the semaphore is never closed.
     let _turn = replica.inner.turn.acquire().await;
     let _shown = Shown(replica);
+
     let copied = compare_all(replica, peer).await?;
     if copied > 0 {
         tracing::info!("node {}: copied {copied} entries from node {}", replica.id(), peer.id());
@@ -188,7 +207,7 @@ async fn compare(replica: &Replica, peer: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// The comparison that the status of the node shows, until it ends or is given up.
+/// Removes the comparison from the node's status when it finishes or is cancelled.
 struct Shown<'a>(&'a Replica);
 
 impl Drop for Shown<'_> {
@@ -199,7 +218,9 @@ impl Drop for Shown<'_> {
 
 async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
     let (mut range, mut done, mut copied) = (Range::default(), 0, 0);
+
     loop {
+        // Hash the next page of local entries.
         let (mut known, mut hash, mut room) = (Vec::new(), EMPTY, Room::default());
         let has_more = replica.disk().read(|disk| {
             tables::visit(disk, &range, |key, version, value| {
@@ -211,15 +232,19 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
                 Ok(true)
             })
         })?;
+
         range.end = if has_more { after(&known) } else { Bytes::new() };
         let mut bytes: usize = known.iter().map(|entry| entry.key.len() + size_of::<Entry>()).sum();
         let mut compared = known.len();
+
         let options = || replica.members().cluster_options();
-        // With nothing to compare, the node asks only for the peer's numbers, so that the peer does not read the values twice.
+        // If there is nothing to compare, request an empty range. The peer then reports its key count and generation
+        // without reading the values twice.
         let nothing = Range { start: Bytes::from_static(&[0]), end: Bytes::from_static(&[0]) };
         let digest =
             peer.digest(if known.is_empty() { nothing } else { range.clone() }).options(options()).await?;
         replica.check_generation(digest.generation).await?;
+
         if known.is_empty() || digest.hash != hash {
             let newer = peer
                 .newer(NewerRequest { range: Some(range.clone()), known: known.clone() })
@@ -228,6 +253,8 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
             if newer.more {
                 range.end = after(&newer.entries);
             }
+
+            // Entries with no local key between them form one run.
             let gap = |entry: &Entry| known.partition_point(|known| known.key < entry.key);
             bytes += newer.entries.chunk_by(|one, next| gap(one) == gap(next)).map(size).sum::<usize>();
             compared = compared.max(newer.entries.len());
@@ -236,31 +263,35 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
                 replica.copy(newer).await?;
             }
         }
+
         if range.end.is_empty() {
             replica.copy(Part { generation: digest.generation, ..Part::default() }).await?;
             return Ok(copied);
         }
+
         done += compared as u64;
         let total = digest.keys.max(done);
         replica.set_comparison(Some(Comparison { node: peer.id().get(), done, total }));
+
         range = Range { start: range.end, end: Bytes::new() };
         sleep(time_for(replica, bytes)).await;
     }
 }
 
-/// The number of bytes that a run of copied entries counts as.
+/// Returns the number of bytes that a run of copied entries counts against the repair rate.
 fn size(run: &[Entry]) -> usize {
     let size =
         |entry: &Entry| size_of::<Entry>() + entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len);
     run.iter().map(size).sum::<usize>().max(RUN_BYTES)
 }
 
-/// How long a repair takes for these bytes. Its rate is limited, so that clients do not notice it.
+/// Returns how long repairing `bytes` should take. The rate is limited so that repairs do not slow down
+/// clients.
 fn time_for(replica: &Replica, bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64) / replica.inner.repair_rate
 }
 
-/// The number of hints to send at once. A distant peer gets more, to keep up the rate.
+/// Returns the number of hints per batch. A distant peer gets larger batches, to sustain the repair rate.
 fn portion(rate: u32, round_trip: Duration) -> usize {
     let bytes = u128::from(rate) * round_trip.max(PORTION).as_millis() / 1000;
     (bytes as usize / RUN_BYTES).max(1)
@@ -279,13 +310,15 @@ async fn all_hints(replica: &Replica) {
     }
 }
 
-/// Waits until the peer is back after a long absence.
+/// Waits until the peer reconnects after a long absence.
 async fn long_absence(replica: &Replica, peer: &Node) {
     loop {
         wait_until(peer, false).await;
         let gone = Instant::now();
         wait_until(peer, true).await;
-        // If it has lost its disk, it learns this now, and stops serving an empty copy: see `founding`.
+
+        // If the peer has lost its disk, this call makes it notice and stop serving an empty copy. See
+        // `founding`.
         let _ = reports(replica.members(), Quorum::All).await;
         if gone.elapsed() > LONG {
             return;
@@ -293,8 +326,8 @@ async fn long_absence(replica: &Replica, peer: &Node) {
     }
 }
 
-/// Waits until the peer is connected and keeps up, or until it no longer does, if `connected` is false. Never returns if this
-/// node closes.
+/// Waits until the peer is connected and keeping up or, if `connected` is false, until it no longer is. Never
+/// returns once the connection to the peer is closed.
 pub(super) async fn wait_until(peer: &Node, connected: bool) {
     let mut states = peer.states();
     while let Some(state) = states.next().await {

@@ -1,4 +1,4 @@
-//! From format 1, which has all values in their rows, to format 2.
+//! Migrates a database from format 1, which stores all values inline, to format 2.
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle, WriteTransaction};
 
@@ -6,14 +6,15 @@ use super::values::{self, INLINE};
 use super::{ENTRIES, MESSAGES, Result, message, remove_message, set_message, visit};
 use crate::proto::{Range, Version};
 
-/// The message with the range of keys that may have large values in their rows.
+/// The message that holds the range of keys whose large values may still be inline.
 const UNMOVED: &str = "unmoved";
-/// So many bytes move in one transaction. Later ones use the space that it frees.
+/// The number of bytes moved per transaction. Later transactions reuse the space that earlier ones free.
 const STEP: usize = 4 << 20;
 
-/// Changes the tables. After this, all data can be read.
+/// Converts the tables to the new schema. After this, all data can be read.
 pub(crate) fn begin(transaction: &WriteTransaction) -> Result<()> {
-    // Release 0.1.1 ignores the mark, and would serve large values as empty ones. It does refuse a table of another type.
+    // Release 0.1.1 ignores the format marker, and would serve large values as empty ones. It does reject a
+    // table of an unexpected type, so change this table's key type to lock it out.
     let old = TableDefinition::<&str, &[u8]>::new("messages of format 1");
     transaction.rename_table(TableDefinition::<&str, &[u8]>::new(MESSAGES.name()), old)?;
     for row in transaction.open_table(old)?.iter()? {
@@ -21,27 +22,31 @@ pub(crate) fn begin(transaction: &WriteTransaction) -> Result<()> {
         transaction.open_table(MESSAGES)?.insert(name.value().as_bytes(), message.value())?;
     }
     transaction.delete_table(old)?;
+
     values::clear(transaction)?;
     set_message(transaction, UNMOVED, &Range::default())
 }
 
-/// Moves the large values out of their rows. After a crash, it goes on where it was.
+/// Moves large values out of their rows. After a crash, resumes where it left off.
 pub(crate) fn finish(database: &Database) -> Result<()> {
     while step(database)? {}
     Ok(())
 }
 
-/// Returns false if nothing was left to do.
+/// Moves one batch of values. Returns `false` if there was nothing left to move.
 fn step(database: &Database) -> Result<bool> {
     let before = database.begin_read()?;
     let Some(range) = message(&before, UNMOVED)? else { return Ok(false) };
+
     let (transaction, mut moved) = (database.begin_write()?, 0);
     remove_message(&transaction, UNMOVED)?;
+
     visit(&before, &range, |key, Version { generation, number, writer }, value| {
         if moved >= STEP {
             set_message(&transaction, UNMOVED, &Range { start: key.to_vec().into(), ..Range::default() })?;
             return Ok(false);
         }
+
         if let Some(value) = value.filter(|value| value.length() > INLINE) {
             let value = value.read()?;
             let inline = values::insert(&transaction, key, &value)?;
@@ -50,6 +55,7 @@ fn step(database: &Database) -> Result<bool> {
         }
         Ok(true)
     })?;
+
     drop(before);
     transaction.commit()?;
     Ok(true)
@@ -67,8 +73,11 @@ mod tests {
     #[test]
     fn a_migration_survives_a_power_failure_and_keeps_the_old_release_out() {
         const OLD: TableDefinition<&str, &[u8]> = TableDefinition::new("messages");
+
         let (power, lengths) = (Power::new(), [0, 2 << 20, INLINE, 2 << 20, INLINE + 1, 100_000]);
         let entries = || (0..).zip(lengths).map(|(key, length)| ([key], vec![key; length]));
+
+        // Write a database in format 1.
         let old = database::on(power.backend()).unwrap();
         let disk = old.begin_write().unwrap();
         set(&disk, NODE, 1).unwrap();
@@ -86,18 +95,24 @@ mod tests {
                 let held = get(disk, &key, true)?;
                 assert!(held.version == version && held.value.unwrap() == value, "{key:?}");
             }
+
             let rows = disk.open_table(ENTRIES)?;
             assert_eq!(
                 rows.iter()?.flatten().filter(|(_, row)| row.value().3.unwrap().len() > INLINE).count(),
                 unmoved
             );
+
             disk.open_table(OLD).unwrap_err();
             Ok(())
         };
+
+        // Run only the first step of the migration.
         let file = common::format::Unchecked::on(power.backend()).unwrap();
         let begun = file.accept(&FORMAT, |disk, _| begin(disk)).unwrap();
         assert!(step(&begun).unwrap());
         check(&begun.begin_read().unwrap(), 2).unwrap();
+
+        // Reopening the disk after a power failure finishes the migration.
         power.lose_power();
         drop(begun);
         crate::Disk::on(power.backend(), NodeId::new(1).unwrap())

@@ -1,20 +1,21 @@
-//! Large values, which are stored apart from their versions.
+//! Large values, which are stored separately from their versions.
 //!
-//! redb reads whole pages, and rounds their size up to a power of two. In its row, a value of 2 MiB would take 4 MiB, and be read
-//! for each look at its version or at the next key. So the row has an empty value, and the bytes are in pieces that fill pages.
+//! redb reads whole pages, and rounds their size up to a power of two. Stored inline, a 2 MiB value would
+//! take 4 MiB, and would be read on every lookup of its version or of an adjacent key. Instead, the row holds
+//! an empty value, and the bytes are split into page-sized pieces.
 
 use bytes::Bytes;
 use redb::{ReadTransaction, TableDefinition, WriteTransaction};
 
 use super::Result;
 
-/// Longer values are stored apart.
+/// The maximum length of a value stored inline. Longer values are stored separately.
 pub(super) const INLINE: usize = 4000;
-/// With the longest key, this fits into a page of 64 KiB.
+/// The size of a piece. Even with the longest key, a piece fits in a 64 KiB page.
 const PIECE: usize = 62 << 10;
 
 const LENGTHS: TableDefinition<&[u8], u32> = TableDefinition::new("lengths");
-/// By key and offset.
+/// The pieces of large values, indexed by key and offset.
 const PIECES: TableDefinition<(&[u8], u32), &[u8]> = TableDefinition::new("pieces");
 
 /// A value that has not been read yet.
@@ -27,7 +28,7 @@ pub(crate) struct Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// The value of a key whose row has `inline`.
+    /// Creates a handle to the value of `key`, given the `inline` bytes in its row.
     pub(super) fn new(transaction: &'a ReadTransaction, key: &'a [u8], inline: &'a [u8]) -> Result<Self> {
         let length = match inline {
             [] => transaction.open_table(LENGTHS)?.get(key)?.map_or(0, |length| length.value() as usize),
@@ -44,6 +45,7 @@ impl<'a> Value<'a> {
         if self.inline.len() == self.length {
             return Ok(Bytes::copy_from_slice(self.inline));
         }
+
         let (pieces, mut value) = (self.transaction.open_table(PIECES)?, Vec::with_capacity(self.length));
         for offset in (0..self.length as u32).step_by(PIECE) {
             let missing =
@@ -54,11 +56,13 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Stores a value if it is large. Returns what belongs into its row. An earlier one must have been [removed](remove).
+/// Stores `value` separately if it is large, and returns the bytes to store in its row. Any previous large
+/// value must have been [removed](remove).
 pub(super) fn insert<'a>(transaction: &WriteTransaction, key: &[u8], value: &'a [u8]) -> Result<&'a [u8]> {
     if value.len() <= INLINE {
         return Ok(value);
     }
+
     transaction.open_table(LENGTHS)?.insert(key, value.len() as u32)?;
     let mut pieces = transaction.open_table(PIECES)?;
     for (offset, piece) in (0..).step_by(PIECE).zip(value.chunks(PIECE)) {
@@ -98,6 +102,8 @@ mod tests {
     #[test]
     fn any_value_replaces_any_other_and_leaves_no_piece() {
         let disk = Disk::in_memory(NodeId::new(1).unwrap()).unwrap();
+
+        // Each case is a value length (`None` for a deletion) and the expected number of pieces.
         let kinds = [
             (None, 0),
             (Some(0), 0),
@@ -108,6 +114,7 @@ mod tests {
         ];
         let pairs = kinds.into_iter().flat_map(|first| kinds.map(|second| [first, second]));
         let pieces = || disk.read(|disk| Ok(disk.open_table(PIECES)?.len()?)).unwrap();
+
         for (number, (length, expected)) in (1..).zip(pairs.flatten()) {
             let value = length.map(|length| (number..).take(length).map(|byte| (byte % 251) as u8).collect());
             let entry = |number, value| Entry {
@@ -115,14 +122,17 @@ mod tests {
                 version: Some(Version { number, ..Version::default() }),
                 value,
             };
+
             let entries = [entry(number, value.clone()), entry(0, Some(vec![0; PIECE].into()))];
             disk.write_now(move |disk| tables::put(disk, &entries, 0)).unwrap();
+
             assert!(
                 disk.read(|disk| tables::get(disk, b"k", true)).unwrap().value == value,
                 "write {number}"
             );
             assert_eq!(pieces(), expected);
         }
+
         disk.write_now(tables::clear).unwrap();
         assert_eq!(pieces(), 0);
     }

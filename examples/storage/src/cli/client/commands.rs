@@ -1,4 +1,4 @@
-//! Parses the words of a command. A command that parses can be run.
+//! Parses a list of words into a command. Any command that parses is valid to run.
 
 use clap::{Arg, ArgAction, Args, FromArgMatches, Subcommand};
 
@@ -7,14 +7,14 @@ use crate::cli::client::grammar::{Position, kind};
 use crate::cli::client::parse_error;
 use crate::cli::client::parser::{choice_of_nodes, node_id};
 
-/// A command of the prompt. The node ids in it exist.
+/// A command entered at the prompt. Its node ids have been validated.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum Command {
     #[command(flatten)]
     Store(StoreCommand),
     #[command(flatten)]
     Fault(Fault),
-    /// Show or hide which nodes have answered an operation, and how quickly.
+    /// Show or hide which nodes answered each operation, and how quickly.
     Replies {
         /// `on` or `off`.
         #[arg(value_name = "on|off", action = ArgAction::Set, value_parser = on_or_off)]
@@ -52,7 +52,7 @@ pub(crate) enum Command {
     Multicast(Write),
     /// List the nodes and the state of their connections.
     Nodes,
-    /// Show or hide the reads and writes of `rpc`, `qc` and the like that the nodes handle.
+    /// Show or hide the reads and writes that nodes handle for `rpc`, `qc` and similar commands.
     Log {
         /// `on` or `off`.
         #[arg(value_name = "on|off", action = ArgAction::Set, value_parser = on_or_off)]
@@ -65,7 +65,7 @@ pub(crate) enum Command {
     Exit,
 }
 
-/// A command for a node in this process.
+/// A command that stops, pauses or starts an in-process node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum Fault {
     /// Shut a node down; it keeps its data.
@@ -78,7 +78,7 @@ pub(crate) enum Fault {
         /// The id of a node.
         node: u32,
     },
-    /// Let a node run again, and watch its repair.
+    /// Restart or resume a node, and watch it catch up.
     #[command(alias = "resume")]
     Start {
         /// The id of a node.
@@ -86,7 +86,8 @@ pub(crate) enum Fault {
     },
 }
 
-/// At least one, ascending. By the name `Vec`, clap would expect a word for each.
+/// One or more node ids, in ascending order. The alias hides the `Vec` from clap, which would otherwise
+/// expect one word per id.
 type Ids = Vec<u32>;
 
 /// A call to one node.
@@ -116,14 +117,14 @@ pub(crate) enum QuorumOperation {
     NestedWrite(Write),
 }
 
-/// What to read.
+/// The arguments of a read.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub(crate) struct Read {
     /// A key.
     pub(crate) key: String,
 }
 
-/// What to write.
+/// The arguments of a write.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub(crate) struct Write {
     /// A key.
@@ -133,7 +134,7 @@ pub(crate) struct Write {
 }
 
 impl Command {
-    /// All commands, for nodes with these ids.
+    /// Builds the grammar for all commands, accepting only the given node ids.
     pub(crate) fn grammar(ids: &[u32]) -> clap::Command {
         let with_ids = |argument: Arg| {
             let (argument, ids) = (argument.allow_hyphen_values(true), ids.to_vec());
@@ -143,20 +144,24 @@ impl Command {
                 _ => argument,
             }
         };
+
         let prompt =
             clap::Command::new("").no_binary_name(true).disable_help_flag(true).disable_help_subcommand(true);
         Self::augment_subcommands(prompt).mut_subcommands(|command| command.mut_args(with_ids))
     }
 
-    /// Parses the words of one command, for nodes with these ids. Returns `None` if there are no words.
+    /// Parses the words of one command, accepting only the given node ids. Returns `None` if there are no
+    /// words.
     pub(crate) fn parse(words: &[String], ids: &[u32]) -> Result<Option<Self>, String> {
         let Some(name) = words.first() else { return Ok(None) };
         let grammar = Self::grammar(ids);
         let position =
             Position::new(&grammar, words).ok_or_else(|| parse_error::unknown_command(&grammar, name))?;
-        // There are no options: `-1`, `--help` and `--` are keys and values like any other.
+
+        // The prompt has no options, so treat `-1`, `--help` and `--` as ordinary keys and values.
         let mut escaped: Vec<_> = words.iter().map(String::as_str).collect();
         escaped.insert(words.len() - position.arguments.len(), "--");
+
         match grammar.clone().try_get_matches_from(escaped).and_then(|found| Self::from_arg_matches(&found)) {
             Ok(Self::Help { command: Some(name) }) if grammar.find_subcommand(&name).is_none() => {
                 Err(parse_error::unknown_command(&grammar, &name))
@@ -196,6 +201,7 @@ mod tests {
         use QuorumOperation as Op;
         let cfg = |nodes: &[u32], operation| Command::Subset { nodes: nodes.to_vec(), operation };
         let read = |key: &str| Read { key: key.into() };
+
         for (line, expected) in [
             ("rpc 1 read foo", Command::Rpc { node: 1, operation: RpcOperation::Read(read("foo")) }),
             ("rpc 3 write k v", Command::Rpc { node: 3, operation: RpcOperation::Write(write("k", "v")) }),

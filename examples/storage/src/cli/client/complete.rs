@@ -1,31 +1,34 @@
-//! Completion with the Tab key.
+//! Tab completion.
 
 use crate::cli::client::commands::Command;
 use crate::cli::client::grammar::{Position, kind, names};
 use crate::cli::client::parser::{Line, Open, Word};
 
-/// Completes the last word of a line, for nodes with these ids and a store with these members. Returns the byte offset of that word, and the
-/// candidates.
+/// Completes the last word of `line`, given the known node `ids` and the store's `members`. Returns the
+/// word's byte offset and the candidates.
 pub(crate) fn complete(line: &str, ids: &[u32], members: &[u32]) -> (usize, Vec<String>) {
     let cut = Line::cut(line);
     let mut words = cut.commands.into_iter().next_back().unwrap_or_default();
     let goes_on = !words.is_empty() && (cut.open.is_some() || !line.ends_with(char::is_whitespace));
     let last = if goes_on { words.pop() } else { None };
     let Word { text, start } = last.unwrap_or(Word { text: String::new(), start: line.len() });
-    // No name has quotes.
+
+    // No candidate contains a quote or a backslash.
     if matches!(cut.open, Some(Open::Quote(_) | Open::Escape)) {
         return (start, Vec::new());
     }
+
     let mut candidates = candidates(&words, ids, members);
     candidates.retain(|candidate| candidate.starts_with(&text));
     (start, candidates)
 }
 
-/// The words that can follow these words.
+/// Returns the words that can follow `words`.
 fn candidates(words: &[Word], ids: &[u32], members: &[u32]) -> Vec<String> {
     let (grammar, words) =
         (Command::grammar(ids), words.iter().map(|word| word.text.clone()).collect::<Vec<_>>());
     let names = |command| names(command).map(str::to_owned).collect();
+
     let Some(position) = Position::new(&grammar, &words) else {
         return if words.is_empty() { names(&grammar) } else { Vec::new() };
     };

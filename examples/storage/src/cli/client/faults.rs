@@ -12,11 +12,12 @@ use crate::cli::client::run::CallFailure;
 use crate::cli::local::{LocalCluster, RunState};
 use crate::cli::output;
 
-/// How long `start` waits for the repair, which then goes on in the background. A paused node delays it by a few timeouts.
+/// How long `start` waits for the repair before leaving it to finish in the background. A paused node can
+/// delay the repair by a few timeouts.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// Runs a command. `nodes` are the connections of the prompt.
+/// Runs a `stop`, `pause` or `start` command. `nodes` holds the prompt's connections.
 pub(super) async fn run(
     fault: Fault,
     cluster: &mut LocalCluster,
@@ -36,8 +37,11 @@ pub(super) async fn run(
         (Fault::Start { .. }, RunState::Paused | RunState::Stopped) => {
             let begun = Instant::now();
             let behind = cluster.resume(node).await.map_err(CallFailure::Start)?;
-            // The next command should find the node. If it does not, its error says why.
+
+            // Wait for the connection, so that the next command can reach the node. If this fails, that
+            // command reports why.
             let _ = nodes.only([node]).wait_connected().await;
+
             if behind > 0 && view.members().any(|(id, _)| id == node) {
                 let keys = if behind == 1 { "key" } else { "keys" };
                 output::done(&format!("node {node} is running, {behind} {keys} behind the others"));
@@ -59,6 +63,7 @@ async fn watch_repair(cluster: &LocalCluster, node: u32, begun: Instant) -> Resu
         output::done(&format!("node {node} is repaired after {}", render::duration(begun.elapsed())));
         Ok(())
     };
+
     timeout(REPAIR_TIMEOUT, repair).await.unwrap_or_else(|_| {
         output::done(&format!("node {node} is not repaired yet: `status` shows its progress"));
         Ok(())

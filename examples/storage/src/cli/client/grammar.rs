@@ -1,12 +1,12 @@
-//! Where words lead in clap's tree of commands. Parsing, completion and help share this.
+//! Looks up a list of words in clap's command tree. Used by parsing, completion and help.
 
 use clap::{Arg, Command};
 
-/// The end of some words, of which the first is a command.
+/// The position in the command tree that a list of words leads to. The first word names a command.
 pub(crate) struct Position<'a> {
     pub(crate) command: &'a Command,
     pub(crate) operation: Option<&'a Command>,
-    /// The words after the name of the operation, or else of the command.
+    /// The words that follow the operation's name, or the command's name if there is no operation.
     pub(crate) arguments: &'a [String],
 }
 
@@ -14,12 +14,14 @@ impl<'a> Position<'a> {
     pub(crate) fn new(grammar: &'a Command, words: &'a [String]) -> Option<Self> {
         let (name, rest) = words.split_first()?;
         let command = grammar.find_subcommand(name)?;
+
+        // The operation, if any, follows the command's own arguments.
         let place = command.get_positionals().count();
         let operation = rest.get(place).and_then(|name| command.find_subcommand(name));
         Some(Self { command, operation, arguments: &rest[operation.map_or(0, |_| place + 1)..] })
     }
 
-    /// The operation, or else the command.
+    /// Returns the operation if there is one, and the command otherwise.
     pub(crate) fn innermost(&self) -> &'a Command {
         self.operation.unwrap_or(self.command)
     }
@@ -28,23 +30,24 @@ impl<'a> Position<'a> {
         self.innermost().get_positionals().nth(self.arguments.len())
     }
 
-    /// The first word that is neither an argument nor an operation.
+    /// Returns the first word that is neither an argument nor an operation.
     pub(crate) fn stray_word(&self) -> Option<&'a String> {
         self.arguments.get(self.innermost().get_positionals().count())
     }
 }
 
-/// The names of the commands of the grammar, or of the operations of a command.
+/// Returns the subcommand names: the grammar's commands, or a command's operations.
 pub(crate) fn names(command: &Command) -> impl Iterator<Item = &str> {
     command.get_subcommands().map(Command::get_name)
 }
 
-/// What an argument is, as `NODE`.
+/// Returns an argument's value name, such as `NODE`.
 pub(crate) fn kind(argument: &Arg) -> &str {
     argument.get_value_names().and_then(<[_]>::first).map_or("", |name| name)
 }
 
-/// As `rpc <node> <operation>`, or as `rpc <node> read <key>` with an operation.
+/// Formats a usage line, such as `rpc <node> <operation>`, or `rpc <node> read <key>` if `operation` is
+/// given.
 pub(crate) fn usage(command: &Command, operation: Option<&Command>) -> String {
     let arguments = command.get_positionals().map(|argument| match kind(argument).to_lowercase() {
         choices if choices.contains('|') => choices,

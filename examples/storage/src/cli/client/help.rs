@@ -1,12 +1,13 @@
-//! What `help` prints.
+//! The `help` command.
 
 use crate::cli::client::commands::Command;
 use crate::cli::client::grammar::usage;
 use crate::cli::client::render::{NAME, TITLE};
 
-/// The help for one command, or for all.
+/// Returns the help text for the command named by `topic`, or for all commands.
 pub(crate) fn help(topic: Option<&str>) -> String {
     let (grammar, mut lines) = (Command::grammar(&[]), Vec::new());
+
     if let Some(command) = topic.and_then(|name| grammar.find_subcommand(name)) {
         lines.push(entry(command));
         lines.extend(command.get_all_aliases().map(|alias| format!("  Also: {NAME}{alias}{NAME:#}")));
@@ -21,6 +22,7 @@ pub(crate) fn help(topic: Option<&str>) -> String {
         );
         lines.push(NOTES.to_owned());
     }
+
     lines.join("\n")
 }
 

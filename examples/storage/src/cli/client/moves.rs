@@ -1,7 +1,8 @@
-//! Checks the new address of a member before `join` saves it.
+//! Checks a member's new address before `join` saves it.
 //!
-//! The member that makes a change calls the new address, too. But the only member of a store, or one of an older release, may move itself, and
-//! reaches itself at any address. So it would accept a typo, which cuts it off, and may cost the store its majority.
+//! The member that runs a change also calls the new address. However, a store's only member, or a member
+//! running an older release, may be moving itself, and a call to itself succeeds at any address. It would
+//! therefore accept a typo, which makes it unreachable and may cost the store its majority.
 
 use gorums::{NodeError, Status};
 use storage::Store;
@@ -10,18 +11,19 @@ use storage::proto::RegistersNodeClient;
 use crate::cli::args::Connection;
 use crate::cli::client::run::CallFailure;
 
-/// Fails if node `id` is a member with another address, and does not answer at this one.
+/// Fails if node `id` is a member with a different saved address, and does not answer at `address`.
 pub(super) async fn check(
     store: &Store,
     connection: &Connection,
     id: u32,
     address: &str,
 ) -> Result<(), CallFailure> {
-    // Without a majority, the change fails too, and says why.
+    // Without a majority, the change itself will fail and report why.
     let Ok(view) = store.members().refresh().await else { return Ok(()) };
     if !view.members().any(|(member, saved)| member == id && saved != address) {
         return Ok(());
     }
+
     let moved = connection.configuration(vec![(id, address.to_owned())]).map_err(CallFailure::Start)?;
     for node in moved.nodes() {
         let report = node.report(()).options(store.members().cluster_options());

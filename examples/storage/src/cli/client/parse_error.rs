@@ -1,4 +1,4 @@
-//! Errors in commands, with a hint and the usage.
+//! Error messages for invalid commands, including hints and usage.
 
 use std::error::Error;
 
@@ -6,13 +6,15 @@ use clap::Command;
 
 use crate::cli::client::grammar::{Position, names, usage};
 
-/// Puts an error of clap into the terms of the prompt, which has no options.
+/// Rewrites a clap error for the prompt, where commands have no options.
 pub(crate) fn explain(error: &clap::Error, position: &Position<'_>) -> String {
     if let Some(invalid) = error.source() {
         return format!("{invalid}\nusage: {}", usage(position.command, None));
     }
+
     let command = position.innermost();
     let (name, operations) = (command.get_name(), names(command).collect::<Vec<_>>().join(", "));
+
     let message = match (position.stray_word(), position.next_argument()) {
         (Some(word), _) if command.has_subcommands() => {
             unknown("operation", word, names(command), &format!("there are {operations}"))
@@ -29,10 +31,11 @@ pub(crate) fn explain(error: &clap::Error, position: &Position<'_>) -> String {
         _ if command.has_subcommands() => format!("`{name}` needs an operation, one of {operations}"),
         _ => error.kind().to_string(),
     };
+
     format!("{message}\nusage: {}", usage(position.command, position.operation))
 }
 
-/// The error for a name that is not a command.
+/// Returns the error message for an unknown command.
 pub(crate) fn unknown_command(grammar: &Command, name: &str) -> String {
     if let Some(operation) = grammar.find_subcommand("qc").and_then(|qc| qc.find_subcommand(name)) {
         return format!("`{name}` is an operation: specify the nodes, as in `qc {}`", usage(operation, None));
@@ -41,16 +44,16 @@ pub(crate) fn unknown_command(grammar: &Command, name: &str) -> String {
     unknown("command", name, names(grammar).chain(aliases), "`help` lists all commands")
 }
 
-/// Suggests a similar name, or else gives the hint.
+/// Formats an error that suggests a similar name, or falls back to `hint` if there is none.
 fn unknown<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>, hint: &str) -> String {
     let hint = closest(name, known).map_or(hint.to_owned(), |known| format!("did you mean `{known}`?"));
     format!("there is no {what} `{}`; {hint}", name.escape_debug())
 }
 
-/// The known name that is most similar to `name`.
+/// Returns the known name that is most similar to `name`, if any is close enough.
 fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let limit = if name.chars().count() <= 3 { 1 } else { 2 };
-    // The start of a very long word is enough to rule out all known names.
+    // Truncate long input, since 32 characters are already too many to match any known name.
     let name: String = name.chars().take(32).collect();
     let distances = known.map(|known| (strsim::osa_distance(&name, known), known));
     distances.filter(|&(distance, _)| distance <= limit).min().map(|(_, known)| known)

@@ -1,4 +1,4 @@
-//! Splits a line into commands and words, with quotes and backslashes. Parses selections of nodes.
+//! Splits a line into commands and words, handling quotes and backslashes. Also parses node selections.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use crate::cli::args;
 /// A line, split into commands and words.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    /// At least one. A command can be empty.
+    /// The commands on the line. There is always at least one, but it may be empty.
     pub(crate) commands: Vec<Vec<Word>>,
-    /// The quote or escape that is not complete at the end of the line.
+    /// The quote or escape that is still open at the end of the line.
     pub(crate) open: Option<Open>,
-    /// The first character after a backslash that needs none. The writer probably meant to keep that backslash.
+    /// The first character that was escaped unnecessarily. The user probably meant a literal backslash.
     pub(crate) needlessly_escaped: Option<char>,
-    /// Whether a carriage return separates words. It was probably meant to end a line.
+    /// Whether a carriage return appears between words, where it was probably meant to end a line.
     pub(crate) has_bare_return: bool,
 }
 
@@ -21,11 +21,11 @@ pub(crate) struct Line {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Word {
     pub(crate) text: String,
-    /// Its byte offset in the line.
+    /// The word's byte offset in the line.
     pub(crate) start: usize,
 }
 
-/// A quote or escape that is not complete.
+/// An unterminated quote or escape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Open {
     Quote(char),
@@ -75,6 +75,7 @@ impl Cutter {
             self.word(at).push(c);
             return;
         }
+
         match (self.quote, c) {
             (_, '\\') => {
                 self.escaped = true;
@@ -94,7 +95,7 @@ impl Cutter {
         }
     }
 
-    /// The text of the current word, or of a new one that starts here.
+    /// Returns the current word's text, starting a new word at offset `at` if necessary.
     fn word(&mut self, at: usize) -> &mut String {
         &mut self.word.get_or_insert_with(|| Word { text: String::new(), start: at }).text
     }
@@ -116,8 +117,8 @@ impl Cutter {
     }
 }
 
-/// Selects from the nodes with these ids, in ascending order: `a:b` selects those from a to b, both of which are optional;
-/// `a,b,c` selects exactly these.
+/// Parses a selection from `ids`, and returns it in ascending order. `a:b` selects the inclusive range from
+/// `a` to `b`, where either bound may be omitted. `a,b,c` selects exactly the listed nodes.
 pub(crate) fn choice_of_nodes(text: &str, ids: &[u32]) -> Result<Vec<u32>, String> {
     if let Some((first, last)) = text.split_once(':') {
         let bound = |text: &str, default| if text.is_empty() { Ok(default) } else { args::id(text) };
@@ -129,6 +130,7 @@ pub(crate) fn choice_of_nodes(text: &str, ids: &[u32]) -> Result<Vec<u32>, Strin
             Ok(chosen)
         };
     }
+
     let mut chosen = text.split(',').map(|text| node_id(text, ids)).collect::<Result<Vec<_>, _>>()?;
     chosen.sort_unstable();
     match chosen.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -137,7 +139,7 @@ pub(crate) fn choice_of_nodes(text: &str, ids: &[u32]) -> Result<Vec<u32>, Strin
     }
 }
 
-/// One of these ids.
+/// Parses a node id, which must be one of `ids`.
 pub(crate) fn node_id(text: &str, ids: &[u32]) -> Result<u32, String> {
     let id = args::id(text)?;
     if ids.contains(&id) {
@@ -217,6 +219,7 @@ mod tests {
         ] {
             assert_eq!(choice_of_nodes(text, &[1, 2, 3, 7]).as_deref(), Ok(expected), "{text}");
         }
+
         for text in ["", ",", "4", "0", "1,1", "3:1", "4:6", "8:", "-1", "a", "1:b", "1:2:3", "1,", "1 ,2"] {
             assert!(choice_of_nodes(text, &[1, 2, 3, 7]).is_err(), "{text}");
         }

@@ -27,7 +27,7 @@ use crate::cli::output;
 
 const PROMPT: &str = "> ";
 
-/// Reads commands and runs them, until the user leaves.
+/// Reads and runs commands until the user exits.
 pub(crate) fn run(
     runtime: &Runtime,
     session: &mut Session,
@@ -38,7 +38,9 @@ pub(crate) fn run(
     if let Some(path) = history {
         load(&mut editor, path);
     }
+
     let result = read(runtime, session, logs, &mut editor);
+
     if let Some(path) = history
         && let Err(error) = editor.save_history(path)
     {
@@ -58,6 +60,7 @@ fn read(
         let ids = session.runner.configuration().node_ids().map(NodeId::get).collect();
         let members = session.runner.store().members().clone();
         editor.set_helper(Some(PromptHelper { ids, members, logs: logs.clone() }));
+
         let text = editor.readline(PROMPT);
         logs.forget_prompt();
         let text = match text {
@@ -69,14 +72,16 @@ fn read(
             }
             Err(error) => return Err(Failure::Prompt(error)),
         };
+
         let mut interrupted = pin!(terminate::interrupted());
         for line in pasted_lines(&text, |line| Line::cut(line).open.is_none()) {
-            // This fails only for a history in a database.
+            // This can only fail with a database-backed history.
             let _ = editor.add_history_entry(line);
             match runtime.block_on(session.line(line, Source::Prompt, interrupted.as_mut())) {
                 Next::Continue => {}
                 Next::Interrupted => {
-                    // As in a shell, the lines that were pasted or typed ahead are dropped. The editor has some of them.
+                    // Like a shell, discard any lines that were pasted or typed ahead. The editor has
+                    // buffered some of them, so replace it.
                     let history = std::mem::take(editor.history_mut());
                     let new = config().and_then(|config| Editor::with_history(config, history));
                     *editor = new.map_err(Failure::Prompt)?;
@@ -107,7 +112,7 @@ fn load(editor: &mut PromptEditor, path: &Path) {
     }
 }
 
-/// Completes commands at the prompt, and tells the log what the prompt shows.
+/// Provides tab completion, and tells the logger what the prompt currently shows so that it can be redrawn.
 struct PromptHelper {
     ids: Vec<u32>,
     members: Members,

@@ -21,18 +21,18 @@ pub(crate) const NAME: Style = AnsiColor::Cyan.on_default();
 pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
 const FAINT: Style = Style::new().dimmed();
 
-/// The result of a read.
+/// Formats the result of a read.
 pub(crate) fn reply(key: &str, reply: &ReadResponse) -> String {
     let key = printable(key);
     if reply.ok { format!("{key} = {}", printable(&reply.value)) } else { format!("{key} was not found") }
 }
 
-/// The level of a correctable read.
+/// Formats the level that a correctable read has reached.
 pub(crate) fn level(level: usize, last: usize) -> String {
     format!("{FAINT}(level {level} of {last}){FAINT:#}")
 }
 
-/// A key or a value of the store: readable on a terminal, and otherwise unchanged.
+/// Formats a key or value for output. It is made printable on a terminal, and left unchanged otherwise.
 pub(crate) fn bytes(bytes: &[u8]) -> Cow<'_, [u8]> {
     if !output::is_terminal() {
         return Cow::Borrowed(bytes);
@@ -40,7 +40,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(printable(&String::from_utf8_lossy(bytes)).into_owned().into_bytes())
 }
 
-/// A key and its value as a JSON object. Bytes that are not UTF-8 go into `key_base64` or `value_base64`.
+/// Formats a key and its value as a JSON object. Non-UTF-8 data goes in `key_base64` or `value_base64`.
 pub(crate) fn json(key: &[u8], value: &[u8]) -> Vec<u8> {
     let fields = [("key", key), ("value", value)].map(|(name, bytes)| match str::from_utf8(bytes) {
         Ok(text) => (name.to_owned(), text.to_owned()),
@@ -49,7 +49,7 @@ pub(crate) fn json(key: &[u8], value: &[u8]) -> Vec<u8> {
     serde_json::Value::from_iter(fields).to_string().into_bytes()
 }
 
-/// The nodes that have answered an operation, and the members for which it did not wait.
+/// Lists the nodes that answered an operation, and the members that it did not wait for.
 pub(crate) fn replies(times: &BTreeMap<NodeId, Duration>, view: &View) -> String {
     let answered: Vec<_> = times.iter().map(|(id, time)| format!("{id} ({})", duration(*time))).collect();
     let others: Vec<_> =
@@ -59,7 +59,7 @@ pub(crate) fn replies(times: &BTreeMap<NodeId, Duration>, view: &View) -> String
     format!("{FAINT}  answered by {}{others}{FAINT:#}", answered.join(", "))
 }
 
-/// A table of the nodes and their connections.
+/// Formats a table of the nodes and their connection states.
 pub(crate) fn nodes(configuration: &Configuration, local: Option<&LocalCluster>) -> String {
     let row = |node: &Node| {
         let state = match local.map(|local| local.state(node.id().get())) {
@@ -78,15 +78,17 @@ pub(crate) fn nodes(configuration: &Configuration, local: Option<&LocalCluster>)
                 .map_or_else(|| "-".to_owned(), |kind| in_short(&kind)),
         ]
     };
+
     table(
         &["id", "address", "state", "latency", "pending", "last error"],
         configuration.iter().map(row).collect(),
     )
 }
 
-/// Whether a node has answered with its view of the members. A client learns them in this way, so it is no fault.
+/// Returns whether a node rejected a call by replying with its membership view. That is how clients learn the
+/// members, so it is not a real error.
 fn is_new_view(kind: &NodeErrorKind) -> bool {
-    // The view is in the details. The store's own errors with this code have none.
+    // The view is carried in the status details. The store's own errors with this code have no details.
     matches!(kind, NodeErrorKind::Status(status) if status.code() == Code::FailedPrecondition && !status.details().is_empty())
 }
 
@@ -95,6 +97,7 @@ pub(crate) fn table(headings: &[&str], mut rows: Vec<Vec<String>>) -> String {
     if !output::is_terminal() {
         return rows.iter().map(|row| row.join("\t")).collect::<Vec<_>>().join("\n");
     }
+
     rows.insert(0, headings.iter().map(ToString::to_string).collect());
     let table = common::output::table(&rows);
     let (headings, rows) = table.split_once('\n').unwrap_or((&table, ""));
@@ -106,7 +109,7 @@ pub(crate) fn duration(duration: Duration) -> String {
     if millis < 10.0 { format!("{millis:.2} ms") } else { format!("{millis:.0} ms") }
 }
 
-/// A short form of an error, for the table.
+/// Returns a short description of an error, for use in a table.
 pub(crate) fn in_short(kind: &NodeErrorKind) -> String {
     let text = match kind {
         NodeErrorKind::Status(status) => return format!("answered {:?}", status.code()),
@@ -171,16 +174,17 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
     }
 }
 
-/// Whether a call on the members has failed because --nodes leads to no single store.
+/// Returns whether a call failed because the nodes in `--nodes` belong to different stores.
 pub(crate) fn is_mixed(error: &QuorumError) -> bool {
     matches!(error.reason(), Some(Reason::Other(_)))
 }
 
-/// Says which quorum a call has missed in this view, with a line for each node that failed.
+/// Describes the quorum that a call failed to reach in `view`, with a line for each node that failed.
 pub(crate) fn quorum_error(error: &QuorumError, view: &View) -> String {
     if let Some(Reason::Other(reason)) = error.reason() {
         return printable(reason).into_owned();
     }
+
     let (replies, size) = (error.replies(), error.size());
     let needed = if error.needed() > 0 { error.needed() } else { majority(size) };
     let in_time = if is_late(error) { " in time" } else { "" };
@@ -196,26 +200,28 @@ pub(crate) fn quorum_error(error: &QuorumError, view: &View) -> String {
         ),
         _ => format!("no quorum{in_time}: {replies} of {size} nodes answered, {needed} are needed"),
     };
+
     let lines = error.nodes().iter().map(node_error);
     lines.fold(outcome, |text, line| text + "\n  " + &line)
 }
 
-/// Whether more time might have helped.
+/// Returns whether any node timed out, in which case a longer timeout might have helped.
 fn is_late(error: &QuorumError) -> bool {
     error.nodes().iter().any(|error| matches!(error.kind(), NodeErrorKind::DeadlineExceeded))
 }
 
 fn node_error(error: &NodeError) -> String {
-    // The error of a nested call has a line for each node.
     let reason = match error.kind() {
         NodeErrorKind::Unavailable => common::diagnosis::cause(error),
         _ => reason(error),
     };
+
+    // A nested call's error has one line per node.
     let lines: Vec<_> = reason.lines().map(printable).collect();
     format!("node {} ({}): {}", error.node(), error.address(), lines.join("\n    "))
 }
 
-/// Escapes control characters on a terminal, because the text may come from others.
+/// Escapes control characters when writing to a terminal, because the text may be untrusted.
 fn printable(text: &str) -> Cow<'_, str> {
     if !output::is_terminal() || !text.contains(char::is_control) {
         return Cow::Borrowed(text);

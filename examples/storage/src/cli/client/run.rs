@@ -30,35 +30,36 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) enum CallFailure {
     Quorum(QuorumError),
     Node(NodeError),
-    /// Nodes have a newer value: for a quorum call, these nodes.
+    /// The write was rejected because a newer value exists. For a quorum call, `newer` lists the nodes that
+    /// have one.
     Outdated {
         key: String,
         newer: Option<Vec<NodeId>>,
     },
     /// `log` works only for nodes in this process.
     ServersElsewhere,
-    /// So do `stop`, `pause` and `start`.
+    /// `stop`, `pause` and `start` work only for nodes in this process.
     FaultElsewhere,
-    /// A value cannot be written to its file.
+    /// The value could not be written to the output file.
     Output {
         file: PathBuf,
         error: io::Error,
     },
-    /// An operation of the store has failed.
+    /// A store operation failed.
     Store(storage::Error),
     /// The key has no value.
     NoValue(String),
-    /// No node has reported its status.
+    /// No node reported its status.
     NoStatus,
-    /// A change of the members failed, or did not finish.
+    /// A membership change failed, or did not finish.
     Change(QuorumError),
-    /// A member does not answer at the address to which it should move.
+    /// A member that is being moved does not answer at its new address.
     NotMoved(NodeError),
-    /// The address of a node outside of this process is missing.
+    /// No address was given for a node outside this process.
     NoAddress(u32),
     /// A node in this process did not start, or an address cannot be used.
     Start(Failure),
-    /// Ctrl-C.
+    /// The user pressed Ctrl-C.
     Interrupted,
 }
 
@@ -90,7 +91,7 @@ impl From<NodeError> for CallFailure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     Continue,
-    /// Ctrl-C has ended the command, so those that came with it are skipped.
+    /// Ctrl-C interrupted the command, so any commands queued after it are skipped.
     Interrupted,
     Exit,
 }
@@ -99,14 +100,15 @@ pub(crate) enum Next {
 #[derive(Debug)]
 pub(crate) struct Runner {
     store: Store,
-    /// The nodes for the tour of the calls: the initial ones, and those that `join` and `replace` have started here.
+    /// The nodes that the demo calls use: the initial ones, plus any that `join` and `replace` started in
+    /// this process.
     nodes: Configuration,
     connection: Connection,
     local: Option<LocalCluster>,
     logs: Logs,
     dialled: bool,
     json: bool,
-    /// Whether each operation prints the nodes that have answered.
+    /// Whether to print which nodes answered each operation.
     pub(crate) shows_replies: bool,
 }
 
@@ -135,7 +137,7 @@ impl Runner {
         &self.nodes
     }
 
-    /// The members of the store, as far as they are known.
+    /// Returns the store's last known members.
     pub(crate) fn view(&self) -> View {
         self.store.members().view()
     }
@@ -144,18 +146,18 @@ impl Runner {
         &self.store
     }
 
-    /// Asks for the members in the background, for completion.
+    /// Fetches the members in the background, for tab completion.
     pub(crate) fn learn_members(&self) {
         let members = self.store.members().clone();
         tokio::spawn(boxed(async move { drop(members.refresh().await) }));
     }
 
-    /// A table of the nodes and their connections.
+    /// Formats a table of the nodes and their connection states.
     pub(crate) fn node_table(&self) -> String {
         render::nodes(&self.nodes, self.local.as_ref())
     }
 
-    /// Whether the data is deleted at the end.
+    /// Returns whether the data is deleted on exit.
     pub(crate) fn is_temporary(&self) -> bool {
         self.local.as_ref().is_some_and(LocalCluster::is_temporary)
     }
@@ -170,11 +172,12 @@ impl Runner {
         }
     }
 
-    /// Connects to every node that answers in time. Without this, the first call to a node connects.
+    /// Connects to every node that answers in time. Otherwise, each connection is opened by the first call to
+    /// that node.
     pub(crate) async fn dial(&mut self) {
         if !self.dialled {
             self.dialled = true;
-            // Each node keeps its error.
+            // The result can be ignored, because each node records its own last error.
             let _ = timeout(self.connection.timeout, self.configuration().wait_connected()).await;
         }
     }
@@ -186,8 +189,10 @@ impl Runner {
                 if let StoreCommand::Join { node: new } | StoreCommand::Replace { new, .. } = &mut command {
                     self.start(new).await.map_err(CallFailure::Start)?;
                 }
+
                 let times = ReplyTimes::default();
                 store(&self.store.clone().timed(times.clone()), &self.connection, command, self.json).await?;
+
                 let times = times.by_node();
                 if self.shows_replies && !times.is_empty() {
                     output::notice(&render::replies(&times, &self.view()));
@@ -242,7 +247,7 @@ impl Runner {
     }
 }
 
-/// Runs an operation of the store.
+/// Runs a store operation and prints its result.
 pub(crate) async fn store(
     store: &Store,
     connection: &Connection,
@@ -279,6 +284,7 @@ pub(crate) async fn store(
             if let Some(error) = status.mixed {
                 return Err(CallFailure::Quorum(error));
             }
+
             let problems = status.problems(store).await;
             if json {
                 output::result(&status.json(&problems));
@@ -286,6 +292,7 @@ pub(crate) async fn store(
                 output::result(&status.table(None));
                 status::print_problems(&problems);
             }
+
             if status.told().next().is_none() {
                 return Err(CallFailure::NoStatus);
             }
@@ -368,10 +375,11 @@ fn written(key: String, outcome: WriteOutcome, success: &str) -> Result<(), Call
     Ok(())
 }
 
-/// Prints the newest value so far at each level, up to a majority.
+/// Prints the newest value seen so far after each reply, until a majority has replied.
 async fn correctable_read(nodes: &Configuration, key: String) -> Result<(), QuorumError> {
     let last = majority(nodes.len());
     let mut call = nodes.read_correctable(ReadRequest { key: key.clone() }).correctable(last);
+
     let mut newest = ReadResponse::default();
     for level in 1..=last {
         let reply = call.wait_for(level).await?;
@@ -390,7 +398,7 @@ impl From<QuorumError> for CallFailure {
 }
 
 impl Write {
-    /// A request with the current time.
+    /// Builds a request stamped with the current time.
     fn into_request(self) -> WriteRequest {
         WriteRequest { key: self.key, value: self.value, time: Some(SystemTime::now().into()) }
     }

@@ -1,4 +1,4 @@
-//! Commands from `-e` and stdin.
+//! Runs commands from `-e` and stdin.
 
 use std::future::pending;
 use std::io::{self, BufRead};
@@ -11,7 +11,7 @@ use crate::cli::client::parser::Line;
 use crate::cli::client::run::Next;
 use crate::cli::client::session::{Session, Source};
 
-/// Runs the commands of `-e`.
+/// Runs the commands passed with `-e`.
 pub(crate) fn run_options(runtime: &Runtime, session: &mut Session, commands: &[String]) {
     for line in commands.iter().flat_map(|commands| commands.lines()) {
         if run_line(runtime, session, line, Source::Option) == Next::Exit {
@@ -24,6 +24,7 @@ pub(crate) fn run_options(runtime: &Runtime, session: &mut Session, commands: &[
 pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
     let mut stdin = io::stdin().lock();
     let mut bytes = Vec::new();
+
     for number in 1.. {
         bytes.clear();
         match stdin.read_until(b'\n', &mut bytes) {
@@ -31,12 +32,15 @@ pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
             Ok(_) => {}
             Err(error) => return session.fail(Source::Script(number), "", &format!("cannot read: {error}")),
         }
+
         let source = Source::Script(number);
         let Ok(line) = std::str::from_utf8(&bytes) else {
             session.fail(source, &String::from_utf8_lossy(bytes.trim_ascii()), "this is not UTF-8");
             continue;
         };
-        // Some editors begin a file with a byte order mark, and files may have been joined.
+
+        // Some editors start a file with a byte order mark. Check every line, because files may have been
+        // concatenated.
         let line = line.trim_start_matches('\u{feff}');
         if run_line(runtime, session, line, source) == Next::Exit {
             return;
@@ -60,6 +64,7 @@ fn run_line(runtime: &Runtime, session: &mut Session, line: &str, source: Source
     if is_comment {
         return Next::Continue;
     }
-    // Ctrl-C ends the process.
+
+    // Scripts do not handle Ctrl-C, which simply ends the process.
     runtime.block_on(session.line(line, source, pin!(pending())))
 }

@@ -12,18 +12,18 @@ use crate::cli::client::render::{self, ERROR};
 use crate::cli::client::run::{CallFailure, Next, Runner};
 use crate::cli::output;
 
-/// Where a command comes from. Error messages name it.
+/// Where a command came from, for use in error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Source {
-    /// The prompt, where the user sees the command.
+    /// The prompt, where the user can already see the command.
     Prompt,
-    /// `-e`.
+    /// The `-e` option.
     Option,
-    /// This line of stdin.
+    /// The given line of stdin.
     Script(usize),
 }
 
-/// Runs lines, and remembers the exit code.
+/// Runs lines of commands, and tracks the exit code.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) runner: Runner,
@@ -36,13 +36,14 @@ impl Session {
         Self { runner, code: 0, has_changed_store: false }
     }
 
-    /// The exit code of the worst failure; 0 if there was none. The codes are listed in `args.rs`.
+    /// Returns the exit code for the most severe failure, or 0 if there was none. The codes are listed in
+    /// `args.rs`.
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(if self.code == 1 && self.has_changed_store { 5 } else { self.code })
     }
 
-    /// Runs the commands of a line. If one fails, the next one still runs. When `interrupted` resolves, the rest of the
-    /// line is skipped.
+    /// Runs the commands on a line. A failed command does not stop the next one. When `interrupted` resolves,
+    /// the rest of the line is skipped.
     pub(crate) async fn line(
         &mut self,
         line: &str,
@@ -61,9 +62,10 @@ impl Session {
                 "warning: {place}the backslash before `{next}` is dropped, also within quotes: write \\\\ to keep a backslash"
             ));
         }
+
         for words in cut.commands {
             let words: Vec<_> = words.into_iter().map(|word| word.text).collect();
-            // A command may have started another node.
+            // The previous command may have started another node.
             let ids: Vec<_> = self.runner.configuration().node_ids().map(NodeId::get).collect();
             let command = match Command::parse(&words, &ids) {
                 Ok(Some(command)) => command,
@@ -73,13 +75,15 @@ impl Session {
                     continue;
                 }
             };
+
             let changes_store = matches!(&command, Command::Store(command) if command.changes_store());
             let result = tokio::select! {
-                // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
+                // Start listening for Ctrl-C before the command runs, or an early signal would be lost.
                 biased;
                 () = &mut interrupted => Err(CallFailure::Interrupted),
                 result = self.runner.run(command) => result,
             };
+
             match result {
                 Ok(Next::Continue) if changes_store => self.note_change(source),
                 Ok(Next::Continue) => {}
@@ -92,6 +96,7 @@ impl Session {
                     }
                 }
             }
+
             if output::has_failed() {
                 self.set_code(1);
                 return Next::Exit;
@@ -116,7 +121,7 @@ impl Session {
     }
 
     fn set_code(&mut self, code: u8) {
-        // A missing value hides no failure, and no failure hides a change that may still take effect.
+        // In increasing severity: success, missing value, failure, and a change that may still take effect.
         let severity = |code: &u8| [0, 4, 1, 3].iter().position(|known| known == code);
         self.code = std::cmp::max_by_key(self.code, code, severity);
     }

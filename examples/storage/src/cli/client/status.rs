@@ -1,4 +1,4 @@
-//! The status of the nodes of the store.
+//! Collects and displays the status of the store's nodes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,7 +20,7 @@ use crate::cli::output;
 const HEADINGS: [&str; 11] =
     ["node", "address", "state", "epoch", "latency", "keys", "lag", "hints", "reads", "writes", "repair"];
 
-/// The problems of the nodes, by their ids.
+/// Each node's problems, keyed by node id.
 type Problems = BTreeMap<u32, Vec<String>>;
 
 /// The status of all nodes.
@@ -30,25 +30,28 @@ pub(crate) struct Status {
     nodes: Vec<Node>,
     replies: BTreeMap<NodeId, Result<NodeStatus, NodeError>>,
     at: Instant,
-    /// The error if --nodes has nodes of several stores. Then no node is asked.
+    /// The error if `--nodes` lists nodes from several stores, in which case no node is queried.
     pub(crate) mixed: Option<QuorumError>,
 }
 
 impl Status {
     pub(crate) async fn ask(store: &Store) -> Self {
-        // Without a majority, this shows the last known members.
+        // If no majority answers, fall back to the last known members.
         let mixed = store.members().refresh().await.err().filter(render::is_mixed);
         let nodes = store.members().configuration().nodes().to_vec();
-        // Ask each node separately, because a call to one node works even if the node knows other members.
+
+        // Call each node separately, because a single-node call succeeds even if that node has a different
+        // view.
         let replies = nodes
             .iter()
             .filter(|_| mixed.is_none())
             .map(async |node| (node.id(), node.report(()).options(store.members().cluster_options()).await));
         let replies = join_all(replies).await.into_iter().collect();
+
         Self { view: store.members().view(), nodes, replies, at: Instant::now(), mixed }
     }
 
-    /// The problems of each node: why it has not answered, or else those of its machine.
+    /// Returns each node's problems: why it did not answer or, if it did, any problems with its machine.
     pub(crate) async fn problems(&self, store: &Store) -> Problems {
         let answered = self.replies.iter().filter(|(_, reply)| reply.is_ok()).map(|(id, _)| *id);
         let mut problems = diagnosis::problems(&store.members().configuration().only(answered)).await;
@@ -57,7 +60,7 @@ impl Status {
         problems
     }
 
-    /// The state of a node, also during a change of the members.
+    /// Returns a node's state, taking into account any membership change in progress.
     fn state(&self, status: &NodeStatus) -> &'static str {
         let is_member = self.view.members().any(|(id, _)| id == status.node);
         let stays = self.view.next_members().any(|(id, _)| id == status.node);
@@ -69,22 +72,24 @@ impl Status {
         }
     }
 
-    /// The replies of the nodes that have answered.
+    /// Returns the reports from the nodes that answered.
     pub(crate) fn told(&self) -> impl Iterator<Item = &NodeStatus> {
         self.replies.values().filter_map(|reply| reply.as_ref().ok())
     }
 
-    /// A table with a row for each node. `lag` is the number of keys that the node is known to have missed, and `hints` the
-    /// number that it keeps for others. Reads and writes are totals since the node started, or rates since `before`.
+    /// Formats a table with one row per node. `lag` is the number of keys that the node is known to have
+    /// missed, and `hints` is the number that it holds for other nodes. Reads and writes are totals since the
+    /// node started, or rates since `before`.
     pub(crate) fn table(&self, before: Option<&Self>) -> String {
         render::table(&HEADINGS, self.nodes.iter().map(|node| self.row(node, before)).collect())
     }
 
-    /// The same as one JSON object, with the cluster id and the whole errors.
+    /// Formats the status as a single JSON object, including the cluster id and full error messages.
     pub(crate) fn json(&self, problems: &Problems) -> String {
         let node = |node: &Node| {
             let (id, address, lag) = (node.id().get(), node.address(), self.lag(node.id()));
             let problems = problems.get(&id).cloned().unwrap_or_default();
+
             Some(match self.replies.get(&node.id())? {
                 Ok(status) => json!({
                     "node": id, "address": address, "state": self.state(status), "epoch": status.epoch,
@@ -100,6 +105,7 @@ impl Status {
                 }),
             })
         };
+
         let nodes: Vec<_> = self.nodes.iter().filter_map(node).collect();
         let cluster = self.view.cluster_id().map(|id| id.to_string());
         json!({ "cluster": cluster, "epoch": self.view.epoch(), "nodes": nodes }).to_string()
@@ -116,6 +122,7 @@ impl Status {
     fn row(&self, node: &Node, before: Option<&Self>) -> Vec<String> {
         let (id, lag) = (node.id(), self.lag(node.id()));
         let unknown = || "-".to_owned();
+
         let mut row = vec![id.to_string(), node.address().to_owned()];
         match self.replies.get(&id) {
             Some(Ok(status)) => {
@@ -129,6 +136,7 @@ impl Status {
                     }
                 };
                 let hints: u64 = status.peers.iter().map(|peer| peer.hints).sum();
+
                 row.extend([
                     self.state(status).to_owned(),
                     status.epoch.to_string(),
@@ -143,7 +151,7 @@ impl Status {
             }
             reply => {
                 let state = match reply {
-                    // A longer state would not fit into 80 columns. The cause follows below the table.
+                    // A longer state would not fit in 80 columns. The cause is printed below the table.
                     Some(Err(_)) if output::is_terminal() => "down".to_owned(),
                     Some(Err(error)) => render::in_short(error.kind()),
                     _ => unknown(),
@@ -156,7 +164,7 @@ impl Status {
     }
 }
 
-/// Prints to stderr, because scripts expect only rows on stdout.
+/// Prints problems to stderr, because scripts expect only table rows on stdout.
 pub(crate) fn print_problems(problems: &Problems) {
     diagnosis::lines(problems).for_each(|line| output::notice(&line));
 }
@@ -169,15 +177,19 @@ fn progress(comparison: Comparison) -> String {
     format!("{} % of node {}", percent(comparison), comparison.node)
 }
 
-/// Shows the progress of the node that has most left to copy, or else what the change waits for.
+/// Shows the progress of the node that is furthest from finishing its copy. If no node is copying, shows what
+/// the change is waiting for.
 pub(crate) async fn tell_progress(store: &Store) -> Infallible {
     let (bar, mut done) = (output::ProgressBar::new(), 0);
+
     loop {
         sleep(bar.interval()).await;
+
         let all = Status::ask(store).await;
         let copying = all.told().filter_map(|status| Some((status.node, status.comparison?)));
         let silent: Vec<_> =
             all.replies.iter().filter(|(_, reply)| reply.is_err()).map(|(id, _)| *id).collect();
+
         let text = match copying.min_by_key(|(_, comparison)| percent(*comparison)) {
             Some((node, comparison)) => {
                 done = percent(comparison);
@@ -194,10 +206,12 @@ pub(crate) async fn tell_progress(store: &Store) -> Infallible {
 pub(crate) async fn top(store: &Store, every: Duration) {
     let (mut before, mut ticks) = (Status::ask(store).await, interval(every));
     ticks.tick().await;
+
     while !output::has_failed() {
         ticks.tick().await;
         let now = Status::ask(store).await;
         let problems = now.problems(store).await;
+
         // On a terminal, each table replaces the previous one.
         let clear = if output::is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         output::result(&format!("{clear}{}", now.table(Some(&before))));
@@ -205,6 +219,7 @@ pub(crate) async fn top(store: &Store, every: Duration) {
         if let Some(reason) = now.mixed.as_ref().and_then(QuorumError::reason) {
             output::notice(&format!("error: {reason}"));
         }
+
         before = now;
     }
 }
@@ -224,8 +239,10 @@ mod tests {
             at: Instant::now(),
             mixed: None,
         };
+
         let report = NodeStatus { reads: 1_000_000, ..NodeStatus::default() };
         let (missed, now) = (status(BTreeMap::new()), status([(nodes[0].id(), Ok(report))].into()));
+
         let reads = |before| now.row(&nodes[0], before)[8].clone();
         assert_eq!([None, Some(&missed), Some(&now)].map(reads), ["1000000", "-", "0/s"]);
     }

@@ -10,13 +10,13 @@ use gorums::{Decision, NodeError, NodeId, QuorumFunction, ReplySet, Versioned};
 use crate::cli::demo::proto::{ReadResponse, WriteResponse};
 use crate::cli::demo::store::{self, version};
 
-/// The size of a majority of `size` nodes.
+/// Returns the number of nodes that make up a majority of `size`.
 pub(crate) fn majority(size: usize) -> usize {
     size / 2 + 1
 }
 
-/// The newest reply is the one with the latest time. A reply without a value counts, too. Of two values with the same time, the
-/// greater is the newer, so that all readers choose the same.
+/// Orders replies by timestamp. A reply without a value counts as the oldest. Ties are broken by the greater
+/// value, so that all readers choose the same one.
 impl Versioned for ReadResponse {
     type Version = (bool, store::Version, String);
 
@@ -25,18 +25,18 @@ impl Versioned for ReadResponse {
     }
 }
 
-/// Decides writes: whether a majority of the nodes has stored the value.
+/// The quorum function for writes, which checks whether a majority stored the value.
 #[derive(Debug)]
 pub(crate) struct Taken;
 
-/// The outcome of a write on a majority.
+/// The outcome of a quorum write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WriteOutcome {
     /// A majority has the value.
     Written,
     /// A majority replied, but too many nodes already had a newer value.
     Outdated {
-        /// The nodes with a newer value, in order.
+        /// The nodes with a newer value, sorted by id.
         newer: Vec<NodeId>,
     },
 }
@@ -52,7 +52,8 @@ impl QuorumFunction<WriteResponse> for Taken {
     }
 }
 
-/// Decides a write to `size` nodes, if this many have replied and failed, and those in `newer` have a newer value.
+/// Decides the outcome of a write to `size` nodes, given how many have replied or failed so far, and which
+/// ones have a `newer` value.
 fn decide(size: usize, replied: usize, failed: usize, newer: Vec<NodeId>) -> Decision<WriteOutcome> {
     let (needed, outstanding) = (majority(size), size.saturating_sub(replied + failed));
     let taken = replied.saturating_sub(newer.len());
@@ -69,10 +70,10 @@ fn decide(size: usize, replied: usize, failed: usize, newer: Vec<NodeId>) -> Dec
     }
 }
 
-/// The error of a node, with its cause if there is one.
+/// Formats a node's error, including its cause if there is one.
 pub(crate) fn reason(error: &NodeError) -> String {
     let kind = match error.status() {
-        // The status of a nested call has a line for each node, which the error itself would print as one.
+        // A nested call's status has one line per node, but the error's `Display` would join them into one.
         Some(status) if status.message().contains('\n') => {
             format!("the node answered {:?}: {}", status.code(), status.message())
         }
@@ -101,10 +102,11 @@ mod tests {
 
     #[test]
     fn newer_replies_have_higher_versions() {
-        // A value from before 1970 is still more than none.
+        // Even a value from before 1970 is newer than no value.
         let replies = [ReadResponse::default(), reply("ancient", -1), reply("old", 1), reply("new", 2)];
         assert!(replies.is_sorted_by(|old, new| old.version() < new.version()));
-        // All readers agree on one of two values of the same time.
+
+        // Ties are broken by value, so that all readers pick the same one.
         assert_ne!(reply("a", 1).version(), reply("b", 1).version());
     }
 
@@ -114,18 +116,21 @@ mod tests {
         let decide = |replied, failed, newer: &[u32]| {
             decide(4, replied, failed, newer.iter().copied().map(node).collect())
         };
+
         assert_eq!(decide(3, 0, &[]), Decision::Reached(WriteOutcome::Written));
         assert_eq!(decide(4, 0, &[2]), Decision::Reached(WriteOutcome::Written));
         assert_eq!(decide(2, 1, &[]), Decision::Pending);
         assert_eq!(decide(3, 0, &[1]), Decision::Pending);
         assert_eq!(decide(2, 2, &[]), Decision::Impossible);
+
         let outdated = |newer: &[u32]| {
             let newer = newer.iter().copied().map(node).collect();
             Decision::Reached(WriteOutcome::Outdated { newer })
         };
         assert_eq!(decide(4, 0, &[1, 3]), outdated(&[1, 3]));
         assert_eq!(decide(3, 1, &[1]), outdated(&[1]));
-        // Two refusals settle it, but not before a majority has replied.
+
+        // Two rejections doom the write, but the outcome is not reported until a majority has replied.
         assert_eq!(decide(2, 0, &[1, 3]), Decision::Pending);
     }
 }

@@ -1,4 +1,4 @@
-//! The values of one server.
+//! A demo server's in-memory key-value map.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -8,7 +8,7 @@ use prost_types::Timestamp;
 
 use crate::cli::demo::proto::{ReadResponse, WriteRequest, WriteResponse};
 
-/// Values by key, each with the time of its write.
+/// Maps each key to its value and the time at which it was written.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     values: Mutex<HashMap<String, Versioned>>,
@@ -54,10 +54,10 @@ impl Store {
 /// The time of a write, in seconds and nanoseconds since 1970. The newest write wins.
 pub(crate) type Version = (i64, i32);
 
-/// The version of a message with this time. As in Go, a missing time means the start of 1970.
+/// Converts a message's timestamp to a version. As in Go, a missing timestamp means the Unix epoch.
 pub(crate) fn version(time: Option<Timestamp>) -> Version {
     let mut time = time.unwrap_or_default();
-    // Peers may send invalid nanoseconds.
+    // Peers may send out-of-range nanoseconds.
     time.normalize();
     (time.seconds, time.nanos)
 }
@@ -75,10 +75,12 @@ mod tests {
     fn the_newest_value_stays() {
         let store = Store::default();
         assert!(!store.read("k").ok);
+
         assert!(write(&store, "first", 10, 5));
         assert!(!write(&store, "older", 10, 4));
         assert!(!write(&store, "much older", 9, 999_999_999));
         assert_eq!(store.read("k").value, "first");
+
         assert!(write(&store, "as old", 10, 5));
         assert!(write(&store, "newer", 11, 0));
         let reply = store.read("k");

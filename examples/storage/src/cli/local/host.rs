@@ -1,4 +1,4 @@
-//! A runtime for one node, which can be frozen as SIGSTOP freezes a process.
+//! A per-node runtime that can be frozen, much as SIGSTOP freezes a process.
 
 use std::io;
 use std::sync::mpsc;
@@ -7,13 +7,13 @@ use common::boxed;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// Runs the tasks of a node on one thread.
+/// Runs a node's tasks on a single thread.
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) handle: Handle,
-    /// `None` only during the shutdown.
+    /// `None` only during shutdown.
     runtime: Option<Runtime>,
-    /// The thread is blocked until this is dropped.
+    /// While the node is paused, its thread is blocked until this sender is dropped.
     pause: Option<mpsc::Sender<()>>,
 }
 
@@ -27,11 +27,12 @@ impl Host {
         self.pause.is_some()
     }
 
-    /// Returns once no task runs any more.
+    /// Blocks the node's thread, and returns once none of its tasks is running.
     pub(super) async fn pause(&mut self) {
         let ((pause, resumed), (blocked, on_blocked)) = (mpsc::channel(), oneshot::channel::<()>());
         self.pause = Some(pause);
-        // Both channels signal by being closed.
+
+        // Neither channel carries a message. Each signals by being closed.
         self.handle.spawn(boxed(async move {
             drop(blocked);
             let _ = resumed.recv();
@@ -43,7 +44,7 @@ impl Host {
         self.pause = None;
     }
 
-    /// Returns once all tasks are dropped, so that their files and sockets are closed.
+    /// Waits until all tasks have been dropped, and their files and sockets closed.
     pub(super) async fn shutdown(mut self) {
         self.resume();
         let runtime = self.runtime.take();
@@ -54,7 +55,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // A plain drop would block, which panics within a task.
+        // Dropping a runtime normally blocks, which panics inside a task.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
