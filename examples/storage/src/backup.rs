@@ -137,9 +137,11 @@ pub async fn save_to(
     report: impl Fn(Progress<'_>),
 ) -> Result<Size, BackupError> {
     let store = store.clone().read_quorum(Quorum::Majority);
-    let (mut file, mut next) = (Writer::create(to)?, Some(Bytes::new()));
+    let mut file = Writer::create(to)?;
+
+    let mut next = Some(Bytes::new());
     while let Some(start) = next {
-        let page = persist(&report, || store.scan("", start.clone())).await?;
+        let page = with_retries(&report, || store.scan("", start.clone())).await?;
         page.entries.iter().try_for_each(|(key, value)| file.add(key, value))?;
         report(Progress::Copied(file.size, None));
         next = page.next;
@@ -168,7 +170,9 @@ pub fn save_directory_to(
     to: Destination<'_>,
     report: impl Fn(Progress<'_>),
 ) -> Result<Size, BackupError> {
-    let (mut file, mut written) = (Writer::create(to)?, Ok(()));
+    let mut file = Writer::create(to)?;
+
+    let mut written = Ok(());
     read_stopped(directory, |disk, is_member| {
         let (keys, deleted) = tables::count(disk, tables::DELETED)?;
         if file.endangers_earlier && (!is_member || keys == deleted) {
@@ -234,11 +238,12 @@ async fn check_store(
     mut file: Reader<'_>,
     report: &impl Fn(Progress<'_>),
 ) -> Result<Version, BackupError> {
-    let (mut newest, mut next) = (None, Some(Bytes::new()));
+    let mut newest = None;
+    let mut next = Some(Bytes::new());
     while let Some(start) = next {
         let entries;
         (entries, next) =
-            persist(report, || store.list(Range { start: start.clone(), end: Bytes::new() })).await?;
+            with_retries(report, || store.list(Range { start: start.clone(), end: Bytes::new() })).await?;
 
         for entry in entries {
             newest = newest.max(entry.version);
@@ -259,7 +264,7 @@ async fn check_store(
 
     // The generation increases before tombstones are removed, so it reveals deletions that the scan above
     // missed.
-    if persist(report, || store.generation()).await? > 0 {
+    if with_retries(report, || store.generation()).await? > 0 {
         return Err(BackupError::NotNew);
     }
     Ok(newest.unwrap_or_default())
@@ -274,20 +279,21 @@ async fn fill(
 ) -> Result<(), BackupError> {
     let mut next = file.next()?;
     while next.is_some() {
-        let (mut page, mut room) = (Vec::new(), Room::default());
+        let mut page = Vec::new();
+        let mut room = Room::default();
         while let Some(entry) = next.take_if(|(key, value)| room.take(key, Some(value.len()))) {
             page.push(entry);
             next = file.next()?;
         }
 
-        persist(report, || store.put_page(&page, newest)).await?;
+        with_retries(report, || store.put_page(&page, newest)).await?;
         report(Progress::Copied(file.size, Some(keys)));
     }
     Ok(())
 }
 
 /// Retries a failed call, so that a brief outage does not abort a long copy.
-async fn persist<T, F: Future<Output = Result<T, Error>>>(
+async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
     report: &impl Fn(Progress<'_>),
     call: impl Fn() -> F,
 ) -> Result<T, Error> {

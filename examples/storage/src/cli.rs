@@ -42,8 +42,8 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
 
     // Nodes log at `INFO` by default, while other commands log only warnings and errors.
     let is_node = matches!(command, Some(Command::Serve(_))) || args.compat.listen.is_some();
-    let usual = if is_node { 3 } else { 2 };
-    let logs = Logs::start(log_level(usual, args.verbose, args.quiet), is_node);
+    let default_level = if is_node { 3 } else { 2 };
+    let logs = Logs::start(log_level(default_level, args.verbose, args.quiet), is_node);
 
     match command {
         None if args.compat.are_used() => block_on(&runtime, compat::run(&args)),

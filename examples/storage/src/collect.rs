@@ -67,12 +67,14 @@ async fn forget(replica: &Replica, start: &mut Bytes, pause: Duration) -> Result
 
         let generations: BTreeSet<_> = replies.iter().map(|(_, reply)| reply.generation).collect();
         let missing: BTreeSet<_> = replies.into_iter().flat_map(|(_, reply)| reply.missing).collect();
-        let held = (0..).zip(request.deleted).filter(|(place, _)| !missing.contains(place));
+        let held = (0..).zip(request.deleted).filter(|(index, _)| !missing.contains(index));
         Ok::<_, Status>((generations, held.map(|(_, entry)| entry).collect::<Vec<_>>()))
     };
 
     // Step 1: find the tombstones that all nodes have.
-    let (mut deleted, mut generations, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+    let mut deleted = Vec::new();
+    let mut generations = BTreeSet::new();
+    let mut bytes = 0;
     while bytes < ROOM {
         let page = replica.disk().read(|disk| tables::listed(disk, DELETED, start, PAGE))?.entries;
         *start = after(&page);

@@ -296,7 +296,8 @@ pub(crate) fn read_stopped<T>(
             && view.members().any(|(id, _)| u64::from(id.get()) == own);
 
         if !is_member {
-            if tables::count(&disk, tables::DELETED)?.0 == 0 {
+            let (keys, _) = tables::count(&disk, tables::DELETED)?;
+            if keys == 0 {
                 return Err(format!(
                     "node {own} is no member of a store, and has no keys: use the directory of a member"
                 )
@@ -435,7 +436,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_disk_that_has_failed_takes_no_more_writes() {
+    async fn failed_disk_rejects_writes() {
         let disk = Disk::in_memory(NodeId::new(1).unwrap()).unwrap();
         disk.write(|_| Ok(())).await.unwrap();
 

@@ -84,13 +84,14 @@ impl Founders {
     /// must not take part in the store.
     fn learn(&mut self, own: u32, others: &[Self]) -> Result<(), String> {
         // If a running store includes most of the nodes in our list, it is the store that the operator intended.
-        let is_meant = |other: &&Self| {
+        let is_intended = |other: &&Self| {
             let shared = self.ids().into_iter().filter(|id| self.agrees_on(other, *id)).count();
             other.missing().is_empty() && 2 * shared > self.nodes.len().min(other.nodes.len())
         };
-        if let Some(other) = others.iter().find(is_meant) {
+        if let Some(other) = others.iter().find(is_intended) {
             if !other.ids().contains(&own) {
-                let (theirs, ours) = (other.ids(), self.ids());
+                let theirs = other.ids();
+                let ours = self.ids();
                 return Err(format!(
                     "the store was started by nodes {theirs:?}, not {ours:?}: to join it, start this node with --listen and \
                      without itself in --nodes, and then run `storage join`. To take over from a failed node, \
@@ -123,7 +124,7 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
     if let Some(known) = disk.read(|disk| tables::message::<Founders>(disk, FOUNDERS))? {
         let last_id = disk.read(|disk| tables::number(disk, NODE))?;
         let has_same_list = founders.nodes.is_empty() || known.view() == founders.view();
-        if disk.read(tables::has_begun)? || last_id == u64::from(own) && has_same_list {
+        if disk.read(tables::has_begun)? || (last_id == u64::from(own) && has_same_list) {
             return Ok(known);
         }
 
@@ -156,9 +157,11 @@ pub(crate) fn check_disk(replica: &mut Replica) {
 /// no epoch, because there is none yet.
 pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), Status> {
     let own = replica.id().get();
-    let alone: Founders = replica.disk().read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
-    let (mut missing, mut strangers) = (Vec::new(), Vec::new());
-    while !alone.missing().is_empty() {
+    let saved: Founders = replica.disk().read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
+    let mut missing = Vec::new();
+    let mut mismatched = Vec::new();
+
+    while !saved.missing().is_empty() {
         // Call each node separately, because they may belong to different stores.
         let peers = nodes.without([own]);
         let answers = join_all(peers.iter().map(async |node| node.founding(()).await)).await;
@@ -167,18 +170,18 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
         // Find the peers whose store is already running, and was not started with this disk.
         let started = peers.iter().zip(&answers).filter_map(|(peer, answer)| {
             let other = answer.as_ref().ok()?;
-            (other.missing().is_empty() && other.disk(own) != alone.disk(own)).then(|| peer.clone())
+            (other.missing().is_empty() && other.disk(own) != saved.disk(own)).then(|| peer.clone())
         });
         let started: Vec<_> = started.collect();
-        let witnesses = count_listing(&started, own).await;
+        let witnesses = count_witnesses(&started, own).await;
 
-        let mut founders = alone.clone();
+        let mut founders = saved.clone();
         let (joined, others): (Vec<_>, Vec<_>) =
             answers.into_iter().flatten().partition(|other| other.nodes.is_empty());
         let mut learned = founders.learn(own, &others);
 
         // A single witness may belong to an unrelated store, whose address is in the list by mistake.
-        let is_our_store = learned.is_err() || joined.len() == asked || 2 * witnesses > alone.nodes.len();
+        let is_our_store = learned.is_err() || joined.len() == asked || 2 * witnesses > saved.nodes.len();
         if witnesses > 0 && is_our_store {
             learned = Err(lost_disk(own));
         }
@@ -204,16 +207,16 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
             return Ok(());
         }
 
-        for other in others.into_iter().filter(|other| other.view() != alone.view()) {
-            if !strangers.contains(&other) {
-                warn_of_other_list(own, &alone, &other);
-                strangers.push(other);
+        for other in others.into_iter().filter(|other| other.view() != saved.view()) {
+            if !mismatched.contains(&other) {
+                warn_of_other_list(own, &saved, &other);
+                mismatched.push(other);
             }
         }
 
         if founders.missing() != missing {
             missing = founders.missing();
-            let view = alone.view();
+            let view = saved.view();
             let addresses = node_list(view.members().filter(|(id, _)| missing.contains(&id.get())));
             tracing::info!("node {own}: waiting for nodes {missing:?} to start the store: {addresses}");
         }
@@ -224,14 +227,15 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
 }
 
 /// Counts the peers that are ready and list node `own` as a member.
-async fn count_listing(peers: &[Node], own: u32) -> usize {
+async fn count_witnesses(peers: &[Node], own: u32) -> usize {
     let reports = join_all(peers.iter().map(async |peer| peer.report(()).await)).await;
     let ready = reports.into_iter().flatten().filter(|status| status.ready);
     ready.filter(|status| status.peers.iter().any(|peer| peer.node == own)).count()
 }
 
 fn warn_of_other_list(own: u32, founders: &Founders, other: &Founders) {
-    let (theirs, ours) = (node_list(other.view().members()), node_list(founders.view().members()));
+    let theirs = node_list(other.view().members());
+    let ours = node_list(founders.view().members());
 
     // If every list had the same wrong address for one node, that node alone could reach all its peers, and
     // has started a store.
@@ -254,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_disk_is_found_out() {
+    fn detects_lost_disk() {
         let first = View::first([(1, "a:1"), (2, "b:1"), (3, "c:1")]);
         let [one, two, three] = [1, 2, 3].map(|id| Founders::of(&first, id));
 

@@ -134,7 +134,7 @@ impl Node {
         tasks.spawn(boxed(make_checkpoints(replica.clone())));
         tasks.spawn(boxed(found(replica.clone(), nodes)));
         tasks.spawn(boxed(collect(replica.clone(), options.forget_every)));
-        tasks.spawn(boxed(look_after_others(replica.clone())));
+        tasks.spawn(boxed(supervise_repairs(replica.clone())));
         tasks.spawn(boxed(resume_joining(replica.clone())));
 
         let mut checked = replica.clone();
@@ -147,8 +147,8 @@ impl Node {
 
                 // The same calls make the members agree on a cluster id, so poll faster until there is one.
                 let view = checked.members().view();
-                sleep(if view.epoch() > 0 && view.cluster_id().is_none() { REFRESH / 20 } else { REFRESH })
-                    .await;
+                let awaits_cluster_id = view.epoch() > 0 && view.cluster_id().is_none();
+                sleep(if awaits_cluster_id { REFRESH / 20 } else { REFRESH }).await;
             }
         }));
 
@@ -215,11 +215,12 @@ impl Service for Services {
     const NAME: &'static str = RegistersServer::<Replica>::NAME;
 
     fn register(self, methods: &mut Methods) {
-        let (monitor, may_name) = (self.replica.disk().monitor().clone(), self.may_name);
+        let monitor = self.replica.disk().monitor().clone();
+        let may_name = self.may_name;
         let replica = self.replica.clone();
 
         *methods = std::mem::take(methods).interceptor(move |call: ServerCall, next: Next| {
-            let is_held = call.method() == NAMING && !*may_name.borrow();
+            let is_naming_blocked = call.method() == NAMING && !*may_name.borrow();
             let monitor = (call.method() == CHANGE).then(|| monitor.clone());
             let voter = (call.method() == VOTE).then(|| replica.clone());
 
@@ -230,7 +231,7 @@ impl Service for Services {
                     call.context().release();
                     voter.check_current().await?;
                 }
-                if is_held {
+                if is_naming_blocked {
                     return Err(Status::unavailable("a founder of this store has to be upgraded first"));
                 }
 
@@ -285,7 +286,9 @@ async fn resume_joining(replica: Replica) -> Result<(), Status> {
 async fn log_changes(replica: Replica) -> Result<(), Status> {
     let mut views = replica.members().changes();
     while let Some(view) = views.next().await {
-        let (id, epoch, members) = (replica.id(), view.epoch(), node_list(view.members()));
+        let id = replica.id();
+        let epoch = view.epoch();
+        let members = node_list(view.members());
 
         if view.is_changing() {
             let next = node_list(view.next_members());
@@ -299,7 +302,7 @@ async fn log_changes(replica: Replica) -> Result<(), Status> {
 
 /// Runs the repair tasks for each peer, starting and stopping them as the members change. Also deletes the
 /// hints for nodes that have left, because those nodes copy all keys before they rejoin.
-async fn look_after_others(replica: Replica) -> Result<(), Status> {
+async fn supervise_repairs(replica: Replica) -> Result<(), Status> {
     let _ = replica.ready().wait_for(|ready| *ready).await;
 
     let mut repairs: BTreeMap<NodeId, (gorums::Node, JoinSet<_>)> = BTreeMap::new();

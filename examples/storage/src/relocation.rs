@@ -32,7 +32,7 @@ impl Disk {
         let before = node_list(saved.view.members());
 
         if saved.awaits_relocated_peers() && ids(nodes) == ids(&saved.view) && *nodes != saved.view {
-            return refuse(format!(
+            return reject(format!(
                 "this directory was relocated to {before}, where no store has started, and --nodes differs: start each node \
                  with --relocate and the same --nodes"
             ));
@@ -55,8 +55,8 @@ impl Disk {
 
         if !saved.is_member() {
             // A node that has left has no saved address to compare.
-            let says_nothing = nodes.members().count() == 0 && saved.addresses().all(|(id, _)| id != own);
-            return if says_nothing { Ok(()) } else { refuse(saved.no_member()) };
+            let is_unknown = nodes.members().count() == 0 && saved.addresses().all(|(id, _)| id != own);
+            return if is_unknown { Ok(()) } else { reject(saved.not_a_member_message()) };
         }
 
         // A single-node store has no peers to conflict with.
@@ -64,7 +64,7 @@ impl Disk {
             return self.relocate(own, listen, nodes);
         }
 
-        refuse(format!(
+        reject(format!(
             "this directory belongs to the store at {before}, and neither --listen nor --nodes has one of these. If it is a copy, \
              or all nodes have moved, start each node with --relocate and all new addresses in --nodes: they become a separate \
              store. Otherwise, list the members in --nodes, and if this node has moved, run `storage join {own}=<its address>`"
@@ -84,28 +84,29 @@ impl Disk {
         let before = node_list(saved.view.members());
 
         if !saved.is_member() {
-            return refuse(saved.no_member());
+            return reject(saved.not_a_member_message());
         }
         if saved.view.members().eq(nodes.members()) && (saved.is_relocated() || saved.is_at(listen)) {
             return Ok(());
         }
 
-        let (members, given) = (ids(&saved.view), ids(nodes));
+        let members = ids(&saved.view);
+        let given = ids(nodes);
         if !given.contains(&own.get()) {
-            return refuse(format!(
+            return reject(format!(
                 "--relocate needs the new addresses of all members in --nodes, also that of node {own}: give each node the \
                  same list. This directory knows the members {members:?}"
             ));
         }
         if saved.is_named_in(nodes) && !saved.is_relocated() {
-            return refuse(format!(
+            return reject(format!(
                 "this directory belongs to the store at {before}, and --nodes has some of these. For a separate store, list \
                  only new addresses. To stay in that store, start without --relocate, and if this node has moved, run `storage \
                  join {own}=<its address>`"
             ));
         }
         if members != given {
-            return refuse(format!(
+            return reject(format!(
                 "this directory knows the members {members:?} of epoch {}, not {given:?}. Give each node the same --nodes: the \
                  members of the directory with the highest epoch. If this node has missed a change, leave it stopped, and once \
                  the others run, replace it with a new node and `storage replace`. If they are no majority, use `storage backup \
@@ -143,7 +144,8 @@ impl Saved {
         // There is no saved view if the node stopped after relocating but before starting.
         let view =
             state.map(|state| View::from_saved(&state)).transpose()?.unwrap_or_else(|| founders.view());
-        Ok(Self { own, view, founders, is_ready: disk.read(|disk| tables::number(disk, READY))? > 0 })
+        let is_ready = disk.read(|disk| tables::number(disk, READY))? > 0;
+        Ok(Self { own, view, founders, is_ready })
     }
 
     fn has_begun(&self) -> bool {
@@ -172,19 +174,21 @@ impl Saved {
 
     /// Returns whether calls to the node's saved address would reach a socket bound to `listen`.
     fn is_at(&self, listen: SocketAddr) -> bool {
-        let is_local = |was: SocketAddr| UdpSocket::bind((was.ip(), 0)).is_ok();
-        let mut own = self.addresses().filter(|(id, _)| *id == self.own).flat_map(|(_, was)| resolve(was));
-        own.any(|was| {
-            was == listen || listen.ip().is_unspecified() && was.port() == listen.port() && is_local(was)
+        let is_local = |saved: SocketAddr| UdpSocket::bind((saved.ip(), 0)).is_ok();
+        let mut own =
+            self.addresses().filter(|(id, _)| *id == self.own).flat_map(|(_, saved)| resolve(saved));
+        own.any(|saved| {
+            saved == listen
+                || (listen.ip().is_unspecified() && saved.port() == listen.port() && is_local(saved))
         })
     }
 
     /// Returns this node's address in `nodes`, if the node is a member and its saved address is different.
     fn other_address_in<'n>(&self, nodes: &'n View) -> Option<&'n str> {
         let (_, given) = nodes.members().find(|(id, _)| *id == self.own)?;
-        let (_, was) = self.view.members().find(|(id, _)| *id == self.own)?;
-        let is_alias = || resolve(was).iter().any(|was| resolve(given).contains(was));
-        (self.has_begun() && was != given && !is_alias()).then_some(given)
+        let (_, saved) = self.view.members().find(|(id, _)| *id == self.own)?;
+        let is_alias = || resolve(saved).iter().any(|saved| resolve(given).contains(saved));
+        (self.has_begun() && saved != given && !is_alias()).then_some(given)
     }
 
     /// Returns whether this is a single-node store whose saved address is unreachable from other machines,
@@ -192,7 +196,7 @@ impl Saved {
     fn is_corrected_by(&self, nodes: &View) -> bool {
         self.is_member()
             && ids(nodes) == [self.own.get()]
-            && self.addresses().all(|(id, was)| id == self.own && is_local_only(was))
+            && self.addresses().all(|(id, saved)| id == self.own && is_local_only(saved))
             && self.other_address_in(nodes).is_some()
     }
 
@@ -201,19 +205,22 @@ impl Saved {
         // A node that joined later may have been given a list with the wrong ids.
         let has_ids = nodes.members().any(|(id, _)| id == self.own);
         let pairs = || {
-            self.addresses().flat_map(|(id, was)| {
-                nodes.members().filter(move |node| node.0 == id || !has_ids).map(move |(_, is)| (was, is))
+            self.addresses().flat_map(|(id, saved)| {
+                nodes
+                    .members()
+                    .filter(move |node| node.0 == id || !has_ids)
+                    .map(move |(_, given)| (saved, given))
             })
         };
-        let is_alias = |(was, is): (&str, &str)| {
-            let is = resolve(is);
-            resolve(was).iter().any(|was| is.contains(was))
+        let is_alias = |(saved, given): (&str, &str)| {
+            let given = resolve(given);
+            resolve(saved).iter().any(|saved| given.contains(saved))
         };
 
-        pairs().any(|(was, is)| was == is) || pairs().any(is_alias)
+        pairs().any(|(saved, given)| saved == given) || pairs().any(is_alias)
     }
 
-    fn no_member(&self) -> String {
+    fn not_a_member_message(&self) -> String {
         format!(
             "this is not the directory of a member, so it cannot move to other addresses: check --data. If node {} has left or \
              not joined yet, start a node with a new id and an empty directory, without --relocate, and run `storage join`",
@@ -230,6 +237,6 @@ fn resolve(address: &str) -> Vec<SocketAddr> {
     address.to_socket_addrs().into_iter().flatten().collect()
 }
 
-fn refuse(reason: String) -> Result<(), Status> {
+fn reject(reason: String) -> Result<(), Status> {
     Err(Status::failed_precondition(reason))
 }

@@ -157,9 +157,9 @@ impl Replica {
 
     /// Returns whether the node is a member in its latest view, and that view's epoch is at least
     /// `min_epoch`. In epoch 0, the members are simply the nodes in `--nodes`.
-    pub(crate) fn is_listed(&self, least: u64) -> bool {
+    pub(crate) fn is_listed(&self, min_epoch: u64) -> bool {
         let view = self.members().view();
-        view.epoch() >= least && view.members().any(|(id, _)| id == self.id())
+        view.epoch() >= min_epoch && view.members().any(|(id, _)| id == self.id())
     }
 
     /// Returns whether the node is a current or joining member in `view`.
@@ -231,7 +231,7 @@ impl Replica {
     /// Waits until this node is ready and has verified its [`checkpoints`], so that a store that is starting
     /// up delays clients instead of rejecting them. There is no epoch check here, because the membership
     /// service rejects requests from other epochs.
-    async fn take_part(&self, ctx: &ServerContext) -> Result<(), Status> {
+    async fn wait_until_serving(&self, ctx: &ServerContext) -> Result<(), Status> {
         let mut ready = self.ready();
         if *ready.borrow() && self.inner.checkpoints.is_current() {
             return Ok(());
@@ -242,12 +242,12 @@ impl Replica {
 
         // Leave time for the reply to reach the caller before its deadline.
         let patience = ctx.remaining().map_or(PATIENCE, |remaining| remaining * 9 / 10);
-        let takes_part = async {
+        let serving = async {
             // This cannot fail, because `self` holds the sender.
             let _ = ready.wait_for(|ready| *ready).await;
             self.check_current().await
         };
-        match timeout(patience, takes_part).await {
+        match timeout(patience, serving).await {
             Ok(checked) => checked,
             Err(_) => Err(Status::unavailable(format!("node {} is not ready yet", self.id()))),
         }
@@ -312,15 +312,17 @@ fn io_error(status: Status) -> io::Error {
 
 impl Registers for Replica {
     async fn read(&self, ctx: &ServerContext, request: ReadRequest) -> Result<Held, Status> {
-        self.take_part(ctx).await?;
+        self.wait_until_serving(ctx).await?;
         self.inner.reads.fetch_add(1, Relaxed);
         self.inner.disk.read(|disk| tables::get(disk, &request.key, !request.version_only))
     }
 
     async fn write(&self, ctx: &ServerContext, request: WriteRequest) -> Result<(), Status> {
-        self.take_part(ctx).await?;
-        request.entries.iter().try_for_each(check)?;
-        let _room = self.reserve_room(&request.entries, ctx.metadata().contains_key(WRITE_BACK))?;
+        self.wait_until_serving(ctx).await?;
+        request.entries.iter().try_for_each(validate)?;
+
+        let is_write_back = ctx.metadata().contains_key(WRITE_BACK);
+        let _room = self.reserve_room(&request.entries, is_write_back)?;
 
         self.inner.writes.fetch_add(request.entries.len() as u64, Relaxed);
         let written =
@@ -329,14 +331,16 @@ impl Registers for Replica {
     }
 
     async fn list(&self, ctx: &ServerContext, range: Range) -> Result<Part, Status> {
-        self.take_part(ctx).await?;
+        self.wait_until_serving(ctx).await?;
         self.inner.reads.fetch_add(1, Relaxed);
         self.inner.disk.read(|disk| tables::newer(disk, &range, &[]))
     }
 
     async fn hint(&self, _: &ServerContext, request: HintRequest) -> Result<(), Status> {
-        request.entries.iter().try_for_each(check)?;
-        let (own, members) = (self.id(), self.members().clone());
+        request.entries.iter().try_for_each(validate)?;
+
+        let own = self.id();
+        let members = self.members().clone();
         let add = move |disk: &redb::WriteTransaction| {
             // Check membership inside the transaction, because a node's hints are deleted when it leaves.
             let nodes = members.configuration();
@@ -350,10 +354,11 @@ impl Registers for Replica {
     }
 
     async fn digest(&self, ctx: &ServerContext, range: Range) -> Result<DigestReply, Status> {
-        self.take_part(ctx).await?;
+        self.wait_until_serving(ctx).await?;
 
         self.inner.disk.read(|disk| {
-            let (mut hash, mut room) = (EMPTY, Room::default());
+            let mut hash = EMPTY;
+            let mut room = Room::default();
             let has_more = tables::visit(disk, &range, |key, version, value| {
                 hash = add_entry(hash, key, version);
                 Ok(room.take(key, value.map(Value::length)))
@@ -367,7 +372,7 @@ impl Registers for Replica {
     }
 
     async fn newer(&self, ctx: &ServerContext, request: NewerRequest) -> Result<Part, Status> {
-        self.take_part(ctx).await?;
+        self.wait_until_serving(ctx).await?;
         self.inner.disk.read(|disk| tables::newer(disk, &request.range.unwrap_or_default(), &request.known))
     }
 
@@ -390,13 +395,13 @@ impl Registers for Replica {
 
         // The node cannot take part in a later change until this handler returns, so stop copying once the
         // current change is completed or undone.
-        let (mut views, goes_on) =
-            (self.members().changes(), |view: View| view.is_changing() && self.is_in(&view));
+        let mut views = self.members().changes();
+        let is_ongoing = |view: View| view.is_changing() && self.is_in(&view);
         tokio::select! {
             biased;
             copied = copy_from_members(self, &request.sources) => copied,
             () = ctx.cancelled() => Err(Status::cancelled("the caller no longer waits for the copy")),
-            () = async { while views.next().await.is_some_and(goes_on) {} } => {
+            () = async { while views.next().await.is_some_and(is_ongoing) {} } => {
                 Err(Status::aborted("the change is over"))
             }
         }
@@ -407,7 +412,7 @@ impl Registers for Replica {
     }
 
     async fn collect(&self, ctx: &ServerContext, request: CollectRequest) -> Result<CollectReply, Status> {
-        self.take_part(ctx).await?;
+        self.wait_until_serving(ctx).await?;
         self.check_generation(request.generation).await?;
         self.inner.disk.write(move |disk| tables::collect(disk, &request)).await
     }
@@ -425,8 +430,9 @@ fn in_time(stored: bool) -> Result<(), Status> {
 }
 
 /// Rejects entries that are invalid or too long for a message.
-fn check(entry: &Entry) -> Result<(), Status> {
-    let (key, value) = (entry.key.len(), entry.value.as_ref().map_or(0, Bytes::len));
+fn validate(entry: &Entry) -> Result<(), Status> {
+    let key = entry.key.len();
+    let value = entry.value.as_ref().map_or(0, Bytes::len);
 
     if entry.version.is_none() {
         return Err(Status::invalid_argument("an entry has no version"));

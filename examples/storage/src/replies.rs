@@ -30,7 +30,9 @@ impl ReplyTimes {
         &self,
         call: QuorumCall<Req, Resp>,
     ) -> QuorumCall<Req, Resp> {
-        let (round, sent, mut number) = (self.0.clone(), Instant::now(), 0);
+        let round = self.0.clone();
+        let sent = Instant::now();
+        let mut number = 0;
         round.send_modify(|round| {
             number = round.number + 1;
             *round = Round { number, times: BTreeMap::new() };

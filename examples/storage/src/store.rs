@@ -165,7 +165,7 @@ impl Store {
     ///
     /// Fails if no quorum answers in time.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
-        Ok(self.read(key.into(), self.read_quorum, self.after_read()).await?.value)
+        Ok(self.read(key.into(), self.read_quorum, self.read_holders()).await?.value)
     }
 
     /// Sets the value of a key. Keys can be up to 1 KiB long, and values up to 2 MiB.
@@ -175,7 +175,8 @@ impl Store {
     /// Fails if no quorum answers in time, or if the key or value is too long.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
-        let (newest, _) = self.newest(key.clone(), true, Quorum::Majority, Quorum::Majority).await?;
+        let version_only = true;
+        let (newest, _) = self.newest(key.clone(), version_only, Quorum::Majority, Quorum::Majority).await?;
         self.change(key, Some(value.into()), &newest.value).await
     }
 
@@ -186,8 +187,9 @@ impl Store {
     /// Fails if no quorum answers in time.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
+        let version_only = false;
         let (newest, stragglers) =
-            self.newest(key.clone(), false, Quorum::Majority, Quorum::Majority).await?;
+            self.newest(key.clone(), version_only, Quorum::Majority, Quorum::Majority).await?;
 
         // If the key is already deleted, completing the read is enough, but that only guarantees a majority.
         if newest.value.value.is_none() && self.write_quorum == Quorum::Majority {
@@ -209,7 +211,8 @@ impl Store {
     ///
     /// Fails if no quorum answers in time.
     pub async fn scan(&self, prefix: impl AsRef<[u8]>, start: impl Into<Bytes>) -> Result<Page, Error> {
-        let (prefix, start) = (prefix.as_ref(), start.into());
+        let prefix = prefix.as_ref();
+        let start = start.into();
         let start = if *start < *prefix { Bytes::copy_from_slice(prefix) } else { start };
 
         let (entries, next) = self.list(Range { start, end: end_of(prefix) }).await?;
@@ -222,7 +225,7 @@ impl Store {
         let call = self.members.call(|nodes| self.time(nodes.list(range.clone())));
         let rule = |view: &View| {
             gather(view.quorums(self.read_quorum)).map({
-                let quorums = view.quorums(self.after_read());
+                let quorums = view.quorums(self.read_holders());
                 move |parts| (parts, quorums)
             })
         };
@@ -230,7 +233,7 @@ impl Store {
 
         // A truncated reply says nothing about that node's later keys, so the page ends where the shortest one does.
         let last = |entries: &[Entry]| entries.last().map(|entry| entry.key.clone());
-        let known =
+        let cutoff =
             parts.iter().filter(|(_, part)| part.more).filter_map(|(_, part)| last(&part.entries)).min();
         let generation = parts.iter().map(|(_, part)| part.generation).min().unwrap_or_default();
 
@@ -240,11 +243,12 @@ impl Store {
             for entry in part
                 .entries
                 .into_iter()
-                .filter(|entry| known.as_ref().is_none_or(|known| entry.key <= *known))
+                .filter(|entry| cutoff.as_ref().is_none_or(|cutoff| entry.key <= *cutoff))
             {
                 let (found, holders) = newest.entry(entry.key.clone()).or_default();
                 if entry.version > found.version {
-                    (*found, *holders) = (entry, vec![node]);
+                    *found = entry;
+                    *holders = vec![node];
                 } else if entry.version == found.version {
                     holders.push(node);
                 }
@@ -252,16 +256,17 @@ impl Store {
         }
 
         // The merged replies may be too large for one message.
-        let (found, mut room) = (newest.len(), Room::default());
+        let total = newest.len();
+        let mut room = Room::default();
         newest.retain(|key, (entry, _)| room.take(key, entry.value.as_ref().map(Bytes::len)));
-        let has_more = known.is_some() || newest.len() < found;
+        let has_more = cutoff.is_some() || newest.len() < total;
 
         // Write back any entries that are on too few nodes, so that later reads see them too.
         let is_safe = |holders: &[NodeId]| quorums.is_quorum(&[], &|node| holders.contains(&node));
-        let unsafe_ones = newest.values().filter(|(_, holders)| !is_safe(holders));
-        let unsafe_ones: Vec<_> = unsafe_ones.map(|(entry, _)| entry.clone()).collect();
-        if !unsafe_ones.is_empty() {
-            self.write_back(unsafe_ones, generation, self.after_read()).await?;
+        let under_replicated = newest.values().filter(|(_, holders)| !is_safe(holders));
+        let under_replicated: Vec<_> = under_replicated.map(|(entry, _)| entry.clone()).collect();
+        if !under_replicated.is_empty() {
+            self.write_back(under_replicated, generation, self.read_holders()).await?;
         }
 
         let entries: Vec<_> = newest.into_values().map(|(entry, _)| entry).collect();
@@ -272,7 +277,8 @@ impl Store {
     /// Returns the current [generation](crate::collect) of one of the members.
     pub(crate) async fn generation(&self) -> Result<u64, Error> {
         // Every read returns the generation, so the key does not matter.
-        let (held, _) = self.newest(Bytes::new(), true, Quorum::Majority, Quorum::Majority).await?;
+        let version_only = true;
+        let (held, _) = self.newest(Bytes::new(), version_only, Quorum::Majority, Quorum::Majority).await?;
         Ok(held.value.generation)
     }
 
@@ -281,7 +287,7 @@ impl Store {
         let generation = self.generation().await?;
         let version = Some(self.version_after(newest, generation));
         let entries = page.iter().cloned().map(|(key, value)| Entry { key, version, value: Some(value) });
-        self.write(entries.collect(), generation, self.after_write(), MetadataMap::new())
+        self.write(entries.collect(), generation, self.write_holders(), MetadataMap::new())
             .await
             .map_err(Error::Write)
     }
@@ -312,12 +318,12 @@ impl Store {
 
     /// Returns the quorum that must have a value before a read returns it: a majority, or the read quorum if
     /// that is smaller.
-    fn after_read(&self) -> impl Holders {
+    fn read_holders(&self) -> impl Holders {
         self.read_quorum.or(Quorum::Majority)
     }
 
     /// Returns the quorum that must store a change before it is acknowledged.
-    fn after_write(&self) -> impl Holders {
+    fn write_holders(&self) -> impl Holders {
         self.write_quorum.and(Quorum::Majority)
     }
 
@@ -339,7 +345,8 @@ impl Store {
     /// Returns the newest version in a quorum, once the `holders` have it. Later reads that reach any of
     /// those nodes cannot return an older version.
     async fn read(&self, key: Bytes, quorum: Quorum, holders: impl Holders) -> Result<Held, Error> {
-        let (newest, stragglers) = self.newest(key.clone(), false, quorum, holders).await?;
+        let version_only = false;
+        let (newest, stragglers) = self.newest(key.clone(), version_only, quorum, holders).await?;
         self.complete_read(key, newest, stragglers, holders).await
     }
 
@@ -369,7 +376,7 @@ impl Store {
     async fn change(&self, key: Bytes, value: Option<Bytes>, before: &Held) -> Result<(), Error> {
         let version = self.version_after(before.version.unwrap_or_default(), before.generation);
         let entry = Entry { key, version: Some(version), value };
-        self.write(vec![entry], before.generation, self.after_write(), MetadataMap::new())
+        self.write(vec![entry], before.generation, self.write_holders(), MetadataMap::new())
             .await
             .map_err(Error::Write)
     }
@@ -415,9 +422,10 @@ impl Store {
             self.members.call(|nodes| self.time(nodes.write(request.clone())).options(options.clone()));
         let (holders, stragglers) = call.decide_with_stragglers(|view| gather(view.quorums(holders))).await?;
 
-        let (members, late) = (self.members.clone(), self.is_late());
+        let members = self.members.clone();
+        let deadline = self.straggler_deadline();
         self.repairs.spawn(async move {
-            let replies: Vec<_> = stragglers.take_until(late).collect().await;
+            let replies: Vec<_> = stragglers.take_until(deadline).collect().await;
             let stored = replies.iter().filter(|reply| reply.result.is_ok()).map(|reply| reply.node);
             let holders: Vec<_> = holders.iter().map(|(node, ())| *node).chain(stored).collect();
 
@@ -438,7 +446,7 @@ impl Store {
     }
 
     /// Returns a future that resolves when it is time to stop waiting for stragglers.
-    fn is_late(&self) -> impl Future<Output = ()> + use<> {
+    fn straggler_deadline(&self) -> impl Future<Output = ()> + use<> {
         let closing = self.closing.clone();
         async move {
             closing.cancelled().await;
@@ -453,10 +461,10 @@ impl Store {
             let mut replies: Vec<_> = stragglers.take_until(sleep(LATE)).collect().await;
             replies.retain(|reply| reply.result.as_ref().is_ok_and(|held| held.version < entry.version));
 
-            let old = members.configuration().only(replies.iter().map(|reply| reply.node));
-            if !old.is_empty() {
-                // If it fails, the next reader tries again.
-                let _ = old.write(WriteRequest { entries: vec![entry], generation }).all().await;
+            let stale = members.configuration().only(replies.iter().map(|reply| reply.node));
+            if !stale.is_empty() {
+                // If this write fails, the next read repairs the node.
+                let _ = stale.write(WriteRequest { entries: vec![entry], generation }).all().await;
             }
         });
     }
@@ -483,7 +491,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_where_other_keys_begin() {
+    fn computes_exclusive_upper_bound_of_prefix() {
         for (prefix, end) in [("a", "b"), ("ab", "ac"), ("", "")] {
             assert_eq!(end_of(prefix.as_bytes()), end);
         }

@@ -162,7 +162,7 @@ pub(crate) fn get(transaction: &ReadTransaction, key: &[u8], with_value: bool) -
 pub(crate) fn visit(
     transaction: &ReadTransaction,
     range: &Range,
-    mut look: impl FnMut(&[u8], Version, Option<Value<'_>>) -> Result<bool>,
+    mut visitor: impl FnMut(&[u8], Version, Option<Value<'_>>) -> Result<bool>,
 ) -> Result<bool> {
     let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&*range.end) };
     if matches!(end, Bound::Excluded(end) if end <= &*range.start) {
@@ -173,7 +173,7 @@ pub(crate) fn visit(
         let (key, row) = row?;
         let (generation, number, writer, value) = row.value();
         let value = value.map(|inline| Value::new(transaction, key.value(), inline)).transpose()?;
-        if !look(key.value(), Version { generation, number, writer }, value)? {
+        if !visitor(key.value(), Version { generation, number, writer }, value)? {
             return Ok(true);
         }
     }
@@ -184,7 +184,8 @@ pub(crate) fn visit(
 pub(crate) fn newer(transaction: &ReadTransaction, range: &Range, known: &[Entry]) -> Result<Part> {
     let known: HashMap<_, _> = known.iter().map(|entry| (&*entry.key, entry.version)).collect();
 
-    let (mut entries, mut room) = (Vec::new(), Room::default());
+    let mut entries = Vec::new();
+    let mut room = Room::default();
     let more = visit(transaction, range, |key, version, value| {
         if known.get(key).is_some_and(|known| *known >= Some(version)) {
             return Ok(true);
@@ -202,9 +203,10 @@ pub(crate) fn newer(transaction: &ReadTransaction, range: &Range, known: &[Entry
 
 /// Returns the entries for one page of the keys in `list`, beginning at `start`, along with the node's
 /// generation. The page has at most `limit` entries. A key without an entry is returned without a version.
-pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8], most: usize) -> Result<Part> {
+pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8], limit: usize) -> Result<Part> {
     let generation = number(transaction, GENERATION)?;
-    let (mut entries, mut room) = (Vec::new(), Room::default());
+    let mut entries = Vec::new();
+    let mut room = Room::default();
 
     let keys = match transaction.open_table(List::new(list)) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(Part { entries, more: false, generation }),
@@ -214,7 +216,7 @@ pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8], mo
 
     for row in keys.range(start..)? {
         let entry = lookup(transaction, &table, row?.0.value(), true)?;
-        if entries.len() == most || !room.take(&entry.key, entry.value.as_ref().map(Bytes::len)) {
+        if entries.len() == limit || !room.take(&entry.key, entry.value.as_ref().map(Bytes::len)) {
             return Ok(Part { entries, more: true, generation });
         }
         entries.push(entry);
@@ -229,8 +231,8 @@ pub(crate) fn put(transaction: &WriteTransaction, entries: &[Entry], generation:
         return Ok(false);
     }
 
-    let (mut table, mut deleted) =
-        (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(DELETED))?);
+    let mut table = transaction.open_table(ENTRIES)?;
+    let mut deleted = transaction.open_table(List::new(DELETED))?;
     let mut has_changed = false;
     for entry in entries {
         let Some(version) = entry.version else { continue };
@@ -270,7 +272,8 @@ pub(crate) fn add(transaction: &WriteTransaction, list: &str, entries: &[Entry])
 
 /// Removes keys from a list, unless their entries have changed.
 pub(crate) fn remove(transaction: &WriteTransaction, list: &str, entries: &[Entry]) -> Result<()> {
-    let (table, mut keys) = (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(list))?);
+    let table = transaction.open_table(ENTRIES)?;
+    let mut keys = transaction.open_table(List::new(list))?;
     for entry in entries {
         if version(&table, &entry.key)? == entry.version {
             keys.remove(&*entry.key)?;
@@ -294,13 +297,13 @@ pub(crate) fn keep_missed(transaction: &WriteTransaction, nodes: &[u32]) -> Resu
 /// removes the ones that it has.
 pub(crate) fn collect(transaction: &WriteTransaction, request: &CollectRequest) -> Result<CollectReply> {
     let generation = raise(transaction, GENERATION, request.generation)?;
-    let (mut table, mut deleted) =
-        (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(DELETED))?);
+    let mut table = transaction.open_table(ENTRIES)?;
+    let mut deleted = transaction.open_table(List::new(DELETED))?;
 
     let mut missing = Vec::new();
-    for (place, entry) in (0..).zip(&request.deleted) {
+    for (index, entry) in (0..).zip(&request.deleted) {
         if version(&table, &entry.key)? != entry.version {
-            missing.push(place);
+            missing.push(index);
         } else if request.forget {
             table.remove(&*entry.key)?;
             deleted.remove(&*entry.key)?;

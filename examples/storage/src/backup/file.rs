@@ -49,7 +49,8 @@ impl Sink<'_> {
 
 impl<'a> Writer<'a> {
     pub(super) fn create(to: Destination<'a>) -> Result<Self, BackupError> {
-        let endangers_earlier = matches!(to, Destination::File(path) if path.metadata().is_ok_and(|earlier| earlier.len() > EMPTY as u64));
+        let has_keys = |path: &Path| path.metadata().is_ok_and(|earlier| earlier.len() > EMPTY as u64);
+        let endangers_earlier = matches!(to, Destination::File(path) if has_keys(path));
 
         let sink = match to {
             Destination::File(path) | Destination::ForcedFile(path) => {
@@ -61,7 +62,7 @@ impl<'a> Writer<'a> {
                 let file = tempfile::Builder::new()
                     .prefix("backup-")
                     .suffix(".partial")
-                    .tempfile_in(folder(&path))?;
+                    .tempfile_in(parent_directory(&path))?;
                 Sink::File(BufWriter::new(file), path)
             }
             Destination::Stream(stream) => Sink::Stream(BufWriter::new(stream)),
@@ -97,7 +98,7 @@ impl<'a> Writer<'a> {
                 file.as_file().sync_all()?;
                 file.persist(&path)?;
                 #[cfg(unix)]
-                File::open(folder(&path))?.sync_all()?;
+                File::open(parent_directory(&path))?.sync_all()?;
             }
             Sink::Stream(mut stream) => stream.flush()?,
         }
@@ -105,7 +106,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-fn folder(path: &Path) -> &Path {
+fn parent_directory(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 

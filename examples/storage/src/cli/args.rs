@@ -260,7 +260,7 @@ impl Connection {
     /// Returns the id and address of each node in `--nodes`.
     pub(crate) fn members(&self) -> Vec<(u32, String)> {
         let nodes = (1..).zip(self.nodes.iter().cloned());
-        nodes.map(|(place, (id, address))| (id.unwrap_or(place), address)).collect()
+        nodes.map(|(position, (id, address))| (id.unwrap_or(position), address)).collect()
     }
 
     /// Connects to the nodes. Must be called in a Tokio runtime.
@@ -326,8 +326,8 @@ fn new_node(text: &str) -> Result<NewNode, String> {
 }
 
 /// Adjusts `default_level` by the number of `-v` and `-q` flags. Levels range from 0 (off) to 5 (`TRACE`).
-pub(crate) fn log_level(usual: u8, verbose: u8, quiet: u8) -> LevelFilter {
-    let level = usual.saturating_add(verbose).saturating_sub(quiet).min(5);
+pub(crate) fn log_level(default_level: u8, verbose: u8, quiet: u8) -> LevelFilter {
+    let level = default_level.saturating_add(verbose).saturating_sub(quiet).min(5);
     // `LevelFilter` parses every number from 0 to 5.
     level.to_string().parse().unwrap_or(LevelFilter::TRACE)
 }
@@ -370,13 +370,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         use clap::CommandFactory;
         Args::command().debug_assert();
     }
 
     #[test]
-    fn levels_stay_within_bounds() {
+    fn log_level_is_clamped() {
         assert_eq!(log_level(3, 0, 0), LevelFilter::INFO);
         assert_eq!(log_level(2, 255, 0), LevelFilter::TRACE);
         assert_eq!(log_level(2, 0, 255), LevelFilter::OFF);

@@ -29,7 +29,8 @@ fn destination<'a>(file: &'a Path, force: bool, stdout: &'a mut Stdout) -> Resul
 pub(crate) async fn save(connection: &Connection, file: &Path, force: bool) -> Result<ExitCode, Failure> {
     let mut stdout = io::stdout();
     let to = destination(file, force, &mut stdout)?;
-    let (store, interrupted) = (connection.store()?, terminate::requested()?);
+    let store = connection.store()?;
+    let interrupted = terminate::requested()?;
 
     // The status is only used to estimate progress. If this call fails, the backup fails too, and reports
     // why.
@@ -101,7 +102,8 @@ fn reason(error: &BackupError, view: &View) -> String {
 /// Returns a callback that shows a progress bar. `estimate` is the approximate number of keys, used if the
 /// exact total is unknown.
 fn bar(estimate: u64) -> impl Fn(Progress<'_>) {
-    let (bar, percent) = (ProgressBar::new(), Cell::new(0));
+    let bar = ProgressBar::new();
+    let percent = Cell::new(0);
 
     move |progress| {
         let amount = |size: Size| format!("{} keys, {} MiB", size.keys, size.bytes >> 20);

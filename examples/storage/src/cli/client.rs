@@ -183,7 +183,8 @@ pub(crate) async fn top(connection: &Connection, every: Duration) -> Result<Exit
 pub(crate) async fn bench(load: Load, connection: &Connection) -> Result<ExitCode, Failure> {
     let store = connection.store()?;
 
-    let (reader, writer) = (store.clone(), store.clone());
+    let reader = store.clone();
+    let writer = store.clone();
     let get = move |key: String| {
         let store = reader.clone();
         async move { store.get(key).await.map(drop) }

@@ -60,7 +60,8 @@ impl Flags {
             peers.sort();
         }
 
-        Ok((1 + peers.iter().take_while(|peer| **peer != own).count() as u32, peers))
+        let index = peers.iter().take_while(|peer| **peer != own).count();
+        Ok((1 + index as u32, peers))
     }
 }
 
@@ -93,7 +94,8 @@ async fn serve(address: &str, args: &Args) -> Result<ExitCode, Failure> {
     let mut server = interceptors::add(Server::builder(), &args.interceptors);
     let mut configuration = Configuration::builder().timeout(args.connection.timeout);
     if let Some(tls) = args.connection.tls.of_node().map_err(Failure::usage)? {
-        (server, configuration) = (tls.accept(server)?, tls.connect(configuration)?);
+        server = tls.accept(server)?;
+        configuration = tls.connect(configuration)?;
     }
 
     let listener = listen(address).await?;

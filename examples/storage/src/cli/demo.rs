@@ -48,7 +48,8 @@ impl Replica {
     }
 
     fn write(&self, request: WriteRequest) -> WriteResponse {
-        let (key, value) = (request.key.escape_debug(), request.value.escape_debug());
+        let key = request.key.escape_debug();
+        let value = request.value.escape_debug();
         tracing::info!("node {}: Write '{key}' = '{value}'", self.id);
         self.store.write(request)
     }
@@ -92,7 +93,7 @@ impl Storage for Replica {
         if let Some(time) = time_for_nested_call(ctx) {
             call = call.timeout(time);
         }
-        call.newest().await.map_err(|error| refusal(&error))
+        call.newest().await.map_err(|error| nested_call_status(&error))
     }
 
     async fn write_nested_multicast(
@@ -109,7 +110,7 @@ impl Storage for Replica {
         }
 
         // A write must succeed even if a minority of the servers is down.
-        call.majority().await.map_err(|error| refusal(&error))?;
+        call.majority().await.map_err(|error| nested_call_status(&error))?;
         Ok(WriteResponse { new: true })
     }
 
@@ -125,7 +126,7 @@ impl Storage for Replica {
 
 /// Converts a failed nested call into a status. It identifies the failed nodes by address, because the caller
 /// may know them by different ids.
-fn refusal(error: &QuorumError) -> Status {
+fn nested_call_status(error: &QuorumError) -> Status {
     let outcome = format!("its nested call succeeded on {} of {} nodes", error.replies(), error.size());
     let nodes = error.nodes().iter().map(|error| format!("\n{}: {}", error.address(), reason(error)));
     let text = nodes.fold(outcome, |text, line| text + &line);
@@ -146,7 +147,7 @@ mod tests {
     use gorums::testing::{MockMethod, MockNodes};
     use gorums::{CallType, Method, Methods, NodeError, QuorumTarget, Service};
 
-    use super::refusal;
+    use super::nested_call_status;
 
     static WRITE: Method<String, ()> = Method::prost("demo.Test.Write", CallType::QuorumCall);
 
@@ -168,16 +169,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_nested_call_that_was_lost_stays_ambiguous() {
+    async fn lost_nested_call_stays_ambiguous() {
         let nodes = MockNodes::<Peer>::new(1);
-        let (mut held, peers) = (nodes[0].0.hold(), nodes.configuration().clone());
+        let mut held = nodes[0].0.hold();
+        let peers = nodes.configuration().clone();
 
         let replies = QuorumTarget::quorum_call(&peers, &WRITE, "x".to_owned()).send();
         held.request().await;
         nodes.faults(1).reset();
         let lost = replies.all().await.unwrap_err();
 
-        let heard = NodeError::from_status(&peers.nodes()[0], refusal(&lost));
-        assert!(heard.is_ambiguous(), "{heard}");
+        let error = NodeError::from_status(&peers.nodes()[0], nested_call_status(&lost));
+        assert!(error.is_ambiguous(), "{error}");
     }
 }

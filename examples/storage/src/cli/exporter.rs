@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn series_keep_their_names_labels_and_values() {
+    fn exports_metric_names_labels_and_values() {
         let exporter = Exporter::new();
         metrics::with_local_recorder(&exporter, || {
             metrics::describe_counter!("calls_total", "Calls");

@@ -47,7 +47,8 @@ async fn logging(call: ServerCall, next: Next) -> Result<Reply, Status> {
         Ok(_) => "ok".to_owned(),
         Err(status) => format!("{:?}: {}", status.code(), status.message()),
     };
-    let (mark, took) = (mark.unwrap_or_default(), started.elapsed());
+    let mark = mark.unwrap_or_default();
+    let took = started.elapsed();
     tracing::info!("{method} from {from}{mark}: {outcome}, {took:.1?}");
     result
 }

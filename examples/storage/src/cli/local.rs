@@ -82,7 +82,8 @@ impl LocalCluster {
         let is_new = known.is_none();
         let known = known.unwrap_or_else(|| (1..=SIZE).map(|id| (id, ANY_PORT.to_owned())).collect());
 
-        let (mut nodes, mut listeners) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut listeners = Vec::new();
         for (id, address) in known {
             let listener = listen(&address).await?;
             nodes.push((id, listener.local_addr()?.to_string()));
@@ -172,7 +173,8 @@ impl LocalCluster {
             return Ok(address.to_owned());
         }
 
-        let (listener, disk) = (listen(ANY_PORT).await?, self.open(id)?);
+        let listener = listen(ANY_PORT).await?;
+        let disk = self.open(id)?;
         let address = listener.local_addr()?.to_string();
 
         self.nodes.push((id, address.clone()));
@@ -217,7 +219,8 @@ impl LocalCluster {
         if let Some(running) = self.running.get_mut(&id) {
             running.host.resume();
         } else if let Some(address) = self.address(id) {
-            let (listener, disk) = (listen(address).await?, self.open(id)?);
+            let listener = listen(address).await?;
+            let disk = self.open(id)?;
             behind = self.compare(&disk)?;
             self.serve(id, listener, disk)?;
         }
@@ -269,7 +272,8 @@ impl Member {
         founders: &View,
         options: Options,
     ) -> Result<Self, Failure> {
-        let (id, nodes) = (bound.id(), bound.configuration().clone());
+        let id = bound.id();
+        let nodes = bound.configuration().clone();
         let started = Node::start(id, disk, nodes.clone(), founders, options);
         let (node, services) = started.map_err(|status| Failure::Stopped(status.message().to_owned()))?;
 

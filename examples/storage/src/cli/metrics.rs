@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_names_are_those_of_the_releases() {
+    fn metric_names_match_earlier_releases() {
         let peers = vec![PeerStatus { node: 2, connected: true, hints: 7 }];
         let text =
             text(&NodeStatus { keys: 3, syncs: 4, peers, ..NodeStatus::default() }, &Operations::default());

@@ -53,15 +53,15 @@ impl Operations {
         method: &str,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let result = call.await;
-        self.record(method, begun, result.as_ref().err().map(Status::code));
+        self.record(method, started, result.as_ref().err().map(Status::code));
         result
     }
 
-    fn record(&self, method: &str, begun: Instant, error: Option<Code>) {
+    fn record(&self, method: &str, started: Instant, error: Option<Code>) {
         let method = || ("method", method.to_owned());
-        self.seconds.get_or_create(&[method()]).observe(begun.elapsed().as_secs_f64());
+        self.seconds.get_or_create(&[method()]).observe(started.elapsed().as_secs_f64());
         if let Some(code) = error {
             self.errors.get_or_create(&[method(), ("code", format!("{code:?}"))]).inc();
         }
@@ -74,23 +74,26 @@ pub(crate) fn latency_histogram() -> Histogram {
 }
 
 /// Measures the end-to-end operations that this node performs on behalf of plain gRPC clients.
-pub(crate) struct MeasuredStore(pub(crate) Store, pub(crate) Operations);
+pub(crate) struct MeasuredStore {
+    pub(crate) store: Store,
+    pub(crate) operations: Operations,
+}
 
 #[tonic::async_trait]
 impl KeyValue for MeasuredStore {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetReply>, Status> {
-        self.1.measure("Get", KeyValue::get(&self.0, request)).await
+        self.operations.measure("Get", KeyValue::get(&self.store, request)).await
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<()>, Status> {
-        self.1.measure("Put", KeyValue::put(&self.0, request)).await
+        self.operations.measure("Put", KeyValue::put(&self.store, request)).await
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<()>, Status> {
-        self.1.measure("Delete", KeyValue::delete(&self.0, request)).await
+        self.operations.measure("Delete", KeyValue::delete(&self.store, request)).await
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<ScanReply>, Status> {
-        self.1.measure("Scan", KeyValue::scan(&self.0, request)).await
+        self.operations.measure("Scan", KeyValue::scan(&self.store, request)).await
     }
 }

@@ -79,7 +79,7 @@ pub(crate) fn waiting_for(nodes: impl Iterator<Item = NodeId>) -> String {
 /// lines.
 pub(crate) struct ProgressBar {
     is_drawn: bool,
-    shown: Cell<Instant>,
+    last_shown: Cell<Instant>,
 }
 
 /// The escape sequence that erases the current line.
@@ -87,7 +87,7 @@ const ERASE: &str = "\r\x1b[K";
 
 impl ProgressBar {
     pub(crate) fn new() -> Self {
-        Self { is_drawn: io::stderr().is_terminal(), shown: Cell::new(Instant::now()) }
+        Self { is_drawn: io::stderr().is_terminal(), last_shown: Cell::new(Instant::now()) }
     }
 
     /// Returns the time between progress updates.
@@ -97,11 +97,11 @@ impl ProgressBar {
 
     /// Returns whether it is time for the next update.
     pub(crate) fn is_due(&self) -> bool {
-        self.shown.get().elapsed() >= self.interval()
+        self.last_shown.get().elapsed() >= self.interval()
     }
 
     pub(crate) fn show(&self, percent: u64, text: &str) {
-        self.shown.set(Instant::now());
+        self.last_shown.set(Instant::now());
         if self.is_drawn {
             let _ = write!(io::stderr(), "{ERASE}{}", bar(percent, text, common::output::width().into()));
         } else {
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_fits_the_terminal_and_keeps_its_reason() {
+    fn progress_bar_shrinks_to_fit_text_and_terminal() {
         assert_eq!(bar(40, "copied", 80), "[==========               ] copied");
 
         let reason = waiting_for((1001..=1005).filter_map(NodeId::new));

@@ -36,7 +36,7 @@ pub(crate) async fn run(
     let tls = connection.tls.of_node().map_err(Failure::usage)?;
     let mut members = connection.members();
     let own = members.iter().position(|(id, _)| *id == options.id);
-    let own = own.map(|place| members.remove(place).1);
+    let own = own.map(|index| members.remove(index).1);
     let Some(listen_on) = options.listen.as_ref().or(own.as_ref()) else {
         return Err(Failure::Usage(format!("node {id} is not in --nodes, so it needs --listen")));
     };
@@ -89,17 +89,18 @@ pub(crate) async fn run(
     check(&disk, id, address, &listed).map_err(|status| Failure::Stopped(status.message().to_owned()))?;
 
     let checks = Checks::new(disk.monitor(), tls.as_ref());
-    let server =
-        server.add_grpc_service(KeyValueServer::new(MeasuredStore(store.clone(), operations.clone())));
+    let measured = MeasuredStore { store: store.clone(), operations: operations.clone() };
+    let server = server.add_grpc_service(KeyValueServer::new(measured));
     let mut server = interceptors::add(server, interceptors);
     if let Some(tls) = tls {
-        (server, configuration) = (tls.accept(server)?, tls.connect(configuration)?);
+        server = tls.accept(server)?;
+        configuration = tls.connect(configuration)?;
     }
 
     let system = System::builder().own(id).node_map(members).server(server).configuration(configuration);
-    let node = Options { repair_rate: options.repair_rate << 20, ..Options::default() };
-    let member =
-        Member::serve(system.with_listener(listener)?.add_service(checks.service()), disk, &founders, node)?;
+    let node_options = Options { repair_rate: options.repair_rate << 20, ..Options::default() };
+    let bound = system.with_listener(listener)?.add_service(checks.service());
+    let member = Member::serve(bound, disk, &founders, node_options)?;
     if options.data.is_none() {
         tracing::warn!("node {id}: the data is only in memory; set --data to store it on disk");
     }
@@ -144,22 +145,22 @@ fn http(
     checks: Checks,
 ) -> impl Future<Output = ()> + use<> {
     let [health, ready, metrics] = [(); 3].map(|()| member.node.reporter());
+    let [health_monitor, ready_monitor, metrics_monitor] = [(); 3].map(|()| member.node.monitor().clone());
     let failed = |status: Status| status.message().to_owned();
 
-    let [of_health, of_ready, disk] = [(); 3].map(|()| member.node.monitor().clone());
     let pages = move |exporter: Arc<Exporter>| Pages {
         health: Box::new(move || {
-            of_health.check()?;
+            health_monitor.check()?;
             health().map(|_| "serving\n".to_owned()).map_err(failed)
         }),
         ready: Box::new(move || {
-            of_ready.check()?;
+            ready_monitor.check()?;
             let is_ready = ready().map_err(failed)?.ready;
-            let waits = || "the node is not a member".to_owned();
-            is_ready.then(|| "ready\n".to_owned()).ok_or_else(waits)
+            let not_a_member = || "the node is not a member".to_owned();
+            is_ready.then(|| "ready\n".to_owned()).ok_or_else(not_a_member)
         }),
         metrics: Box::new(move || {
-            Ok(disk.metrics("storage")
+            Ok(metrics_monitor.metrics("storage")
                 + &checks.metrics("storage")
                 + &exporter.text()
                 + &metrics::text(&metrics().map_err(failed)?, &operations))
@@ -183,8 +184,9 @@ fn sizes(member: &Member) -> impl Stream<Item = usize> + Unpin + use<> {
 
 /// Logs which nodes are connected, whenever that set or the total number of nodes changes.
 pub(crate) async fn report_peers(system: &System, mut sizes: impl Stream<Item = usize> + Unpin) {
-    let (mut size, mut changes, mut logged) =
-        (system.configuration().len(), system.peer_changes(), String::new());
+    let mut size = system.configuration().len();
+    let mut changes = system.peer_changes();
+    let mut logged = String::new();
 
     loop {
         tokio::select! {

@@ -84,7 +84,8 @@ impl Checkpoints {
             return Err(old_copy(id));
         }
 
-        let (number, run) = (read(CHECKPOINT)?, common::unique_number());
+        let number = read(CHECKPOINT)?;
+        let run = common::unique_number();
         // If the directory has no random number yet, peers cannot have a checkpoint for it.
         let (directory, verdict) = match read(DIRECTORY)? {
             0 => (common::unique_number(), Verdict::Current),
@@ -137,7 +138,8 @@ impl Replica {
 
     /// Merges a peer's table, and stops this node if the table proves that it was rolled back.
     async fn merge(&self, theirs: Table) {
-        let (checkpoints, members) = (&self.inner.checkpoints, self.members().configuration());
+        let checkpoints = &self.inner.checkpoints;
+        let members = self.members().configuration();
         if theirs.checkpoints.iter().any(|other| checkpoints.has_lost(other)) {
             return self.fail_as_old_copy().await;
         }
@@ -192,21 +194,22 @@ pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
     let _ = replica.ready().wait_for(|ready| *ready).await;
     replica.check_current().await?;
 
-    let (disk, directory) = (replica.disk(), start.directory);
-    let name = move |disk: &redb::WriteTransaction| {
+    let disk = replica.disk();
+    let directory = start.directory;
+    let save_directory = move |disk: &redb::WriteTransaction| {
         tables::set(disk, DIRECTORY, directory)?;
         // Release 0.1.4 assumes that a directory with checkpoint 0 has no random number yet.
         tables::raise(disk, CHECKPOINT, 1)
     };
-    disk.write(name).await?;
-    let mut told = None;
+    disk.write(save_directory).await?;
+    let mut published = None;
 
     loop {
         replica.check_current().await?;
 
         let syncs = disk.syncs();
         let checkpoint = Checkpoint { number: disk.read(|disk| tables::number(disk, CHECKPOINT))?, ..*start };
-        if told.replace(checkpoint) != Some(checkpoint) {
+        if published.replace(checkpoint) != Some(checkpoint) {
             highest.send_modify(|highest| _ = highest.insert((start.node, directory), checkpoint));
             sleep(INTERVAL).await;
         }
@@ -217,15 +220,15 @@ pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
 /// Sends each of this node's checkpoints to `peer`. Also exchanges tables whenever the peer reconnects,
 /// because it may have restarted.
 pub(crate) async fn share_checkpoints(replica: Replica, peer: Node) -> Result<(), Status> {
-    let mut made = replica.inner.checkpoints.highest.subscribe();
+    let mut updates = replica.inner.checkpoints.highest.subscribe();
     loop {
         wait_until(&peer, true).await;
-        made.mark_unchanged();
+        updates.mark_unchanged();
 
         match replica.exchange_with(&peer).await {
             Ok(()) => tokio::select! {
                 biased;
-                _ = made.changed() => {}
+                _ = updates.changed() => {}
                 () = wait_until(&peer, false) => {}
             },
             Err(error) if error.status().is_some_and(|status| status.code() == Code::Unimplemented) => {

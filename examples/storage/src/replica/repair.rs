@@ -39,23 +39,28 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Sends `peer` the writes that it missed, whenever it is connected.
 pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Status> {
-    let (list, mut hints) = (missed_by(peer.id().get()), replica.inner.hints.subscribe());
-    let (mut round_trip, mut delivered, mut logged) = (Duration::ZERO, 0, None::<Instant>);
+    let list = missed_by(peer.id().get());
+    let mut hints = replica.inner.hints.subscribe();
+    let mut round_trip = Duration::ZERO;
+    let mut delivered = 0;
+    let mut last_logged = None::<Instant>;
 
     loop {
         wait_until(&peer, true).await;
 
-        let (begun, most) = (Instant::now(), portion(replica.inner.repair_rate, round_trip));
-        let missed = replica.disk().read(|disk| tables::listed(disk, &list, &[], most))?;
+        let started = Instant::now();
+        let batch_size = portion(replica.inner.repair_rate, round_trip);
+        let missed = replica.disk().read(|disk| tables::listed(disk, &list, &[], batch_size))?;
         if missed.entries.is_empty() {
             // Rate-limit this message, because a slow peer constantly misses a few writes under load.
-            if delivered > 0 && logged.is_none_or(|at| at.elapsed() > LONG) {
+            if delivered > 0 && last_logged.is_none_or(|at| at.elapsed() > LONG) {
                 tracing::info!(
                     "node {}: sent node {} the {delivered} writes that it had missed",
                     replica.id(),
                     peer.id()
                 );
-                (delivered, logged) = (0, Some(Instant::now()));
+                delivered = 0;
+                last_logged = Some(Instant::now());
             }
 
             // This cannot fail, because the replica holds the sender.
@@ -72,11 +77,11 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
             Ok(()) => {
                 let list = list.clone();
                 delivered += sent.len();
-                let bytes = sent.chunks(1).map(size).sum();
+                let bytes = sent.chunks(1).map(run_cost).sum();
                 replica.disk().write(move |disk| tables::remove(disk, &list, &sent)).await?;
 
-                round_trip = begun.elapsed();
-                sleep_until(begun + time_for(&replica, bytes)).await;
+                round_trip = started.elapsed();
+                sleep_until(started + time_for(&replica, bytes)).await;
             }
             Err(error) => {
                 tracing::debug!("hints wait: {error}");
@@ -92,7 +97,7 @@ pub(crate) async fn keep_up(replica: Replica, peer: Node) -> Result<(), Status> 
     loop {
         wait_until(&peer, true).await;
         // If peers cannot deliver their hints in time, the comparison copies those writes instead.
-        let _ = timeout(LONG, all_hints(&replica)).await;
+        let _ = timeout(LONG, wait_for_hints(&replica)).await;
 
         match compare(&replica, &peer).await {
             Ok(()) => {
@@ -111,11 +116,11 @@ pub(crate) async fn keep_up(replica: Replica, peer: Node) -> Result<(), Status> 
 pub(crate) async fn transfer(members: Members) -> Result<(), Error> {
     let mut attempts = ATTEMPTS;
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         let Err(error) = copy_to_next(&members).await else { return Ok(()) };
 
         // A long attempt must have made progress, so reset the count.
-        attempts = if begun.elapsed() > LONG { ATTEMPTS } else { attempts - 1 };
+        attempts = if started.elapsed() > LONG { ATTEMPTS } else { attempts - 1 };
         if attempts == 0 {
             return Err(error.into());
         }
@@ -137,7 +142,7 @@ async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
         let is_new = |id: &NodeId| !view.members().any(|(member, _)| member == *id);
         view.next_members().map(|(id, _)| id).filter(is_new).collect()
     };
-    let next = |view: &View| View::first(view.next_members()).quorums(Quorum::Majority);
+    let next_majority = |view: &View| View::first(view.next_members()).quorums(Quorum::Majority);
 
     if !members.view().is_changing() {
         return Ok(());
@@ -151,7 +156,8 @@ async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
     let sources: Vec<_> = finished.into_iter().map(|(id, _)| id.get()).collect();
 
     let call = members.call(|nodes| {
-        let (request, view) = (CatchUpRequest { generation, sources: sources.clone() }, members.view());
+        let request = CatchUpRequest { generation, sources: sources.clone() };
+        let view = members.view();
         let joining = joining(&view);
         if joining.is_empty() {
             let staying = nodes.only(view.next_members().map(|(id, _)| id));
@@ -161,7 +167,7 @@ async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
         }
         nodes.only(joining).catch_up(request).timeout(DAY)
     });
-    call.decide(|view| gather(Quorums::new([joining(view)]).or(next(view)))).await?;
+    call.decide(|view| gather(Quorums::new([joining(view)]).or(next_majority(view)))).await?;
     Ok(())
 }
 
@@ -173,13 +179,17 @@ pub(crate) async fn reports(members: &Members, quorum: Quorum) -> Result<Success
 /// Copies all entries from enough of the `sources` that every majority includes one of them or this node.
 /// This node keeps receiving new writes during the copy.
 pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Result<(), Status> {
-    let (view, nodes) = (replica.members().view(), replica.members().configuration());
+    let view = replica.members().view();
+    let nodes = replica.members().configuration();
     let (own, others): (Vec<_>, Vec<_>) =
         view.members().map(|(id, _)| id).partition(|id| *id == replica.id());
     let count = own.len() + others.len();
-    let (mut copied, mut failure) = (own.len(), String::new());
+    let needed = count - count / 2;
+
+    let mut copied = own.len();
+    let mut failure = String::new();
     for peer in others.into_iter().filter(|id| sources.contains(&id.get())).filter_map(|id| nodes.node(id)) {
-        if copied == count - count / 2 {
+        if copied == needed {
             break;
         }
         match compare(replica, peer).await {
@@ -188,7 +198,7 @@ pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Res
         }
     }
 
-    if copied == count - count / 2 {
+    if copied == needed {
         return Ok(());
     }
     Err(Status::unavailable(format!("cannot copy from enough members: {failure}")))
@@ -198,7 +208,7 @@ pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Res
 async fn compare(replica: &Replica, peer: &Node) -> Result<(), Error> {
     // This cannot fail, because the semaphore is never closed.
     let _turn = replica.inner.turn.acquire().await;
-    let _shown = Shown(replica);
+    let _progress = ProgressGuard(replica);
 
     let copied = compare_all(replica, peer).await?;
     if copied > 0 {
@@ -208,20 +218,24 @@ async fn compare(replica: &Replica, peer: &Node) -> Result<(), Error> {
 }
 
 /// Removes the comparison from the node's status when it finishes or is cancelled.
-struct Shown<'a>(&'a Replica);
+struct ProgressGuard<'a>(&'a Replica);
 
-impl Drop for Shown<'_> {
+impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
         self.0.set_comparison(None);
     }
 }
 
 async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
-    let (mut range, mut done, mut copied) = (Range::default(), 0, 0);
+    let mut range = Range::default();
+    let mut done = 0;
+    let mut copied = 0;
 
     loop {
         // Hash the next page of local entries.
-        let (mut known, mut hash, mut room) = (Vec::new(), EMPTY, Room::default());
+        let mut known = Vec::new();
+        let mut hash = EMPTY;
+        let mut room = Room::default();
         let has_more = replica.disk().read(|disk| {
             tables::visit(disk, &range, |key, version, value| {
                 if !room.take(key, value.map(Value::length)) {
@@ -240,9 +254,9 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
         let options = || replica.members().cluster_options();
         // If there is nothing to compare, request an empty range. The peer then reports its key count and generation
         // without reading the values twice.
-        let nothing = Range { start: Bytes::from_static(&[0]), end: Bytes::from_static(&[0]) };
-        let digest =
-            peer.digest(if known.is_empty() { nothing } else { range.clone() }).options(options()).await?;
+        let empty_range = Range { start: Bytes::from_static(&[0]), end: Bytes::from_static(&[0]) };
+        let digest_range = if known.is_empty() { empty_range } else { range.clone() };
+        let digest = peer.digest(digest_range).options(options()).await?;
         replica.check_generation(digest.generation).await?;
 
         if known.is_empty() || digest.hash != hash {
@@ -256,7 +270,7 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
 
             // Entries with no local key between them form one run.
             let gap = |entry: &Entry| known.partition_point(|known| known.key < entry.key);
-            bytes += newer.entries.chunk_by(|one, next| gap(one) == gap(next)).map(size).sum::<usize>();
+            bytes += newer.entries.chunk_by(|one, next| gap(one) == gap(next)).map(run_cost).sum::<usize>();
             compared = compared.max(newer.entries.len());
             copied += newer.entries.len();
             if !newer.entries.is_empty() {
@@ -279,7 +293,7 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
 }
 
 /// Returns the number of bytes that a run of copied entries counts against the repair rate.
-fn size(run: &[Entry]) -> usize {
+fn run_cost(run: &[Entry]) -> usize {
     let size =
         |entry: &Entry| size_of::<Entry>() + entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len);
     run.iter().map(size).sum::<usize>().max(RUN_BYTES)
@@ -298,7 +312,7 @@ fn portion(rate: u32, round_trip: Duration) -> usize {
 }
 
 /// Waits until no other member has hints for this node. Otherwise, a comparison would copy the same entries a second time.
-async fn all_hints(replica: &Replica) {
+async fn wait_for_hints(replica: &Replica) {
     let own = replica.id();
     let has_hints = |status: NodeStatus| status.peers.iter().any(|peer| own == peer.node && peer.hints > 0);
     loop {
@@ -314,13 +328,13 @@ async fn all_hints(replica: &Replica) {
 async fn long_absence(replica: &Replica, peer: &Node) {
     loop {
         wait_until(peer, false).await;
-        let gone = Instant::now();
+        let disconnected_at = Instant::now();
         wait_until(peer, true).await;
 
         // If the peer has lost its disk, this call makes it notice and stop serving an empty copy. See
         // `founding`.
         let _ = reports(replica.members(), Quorum::All).await;
-        if gone.elapsed() > LONG {
+        if disconnected_at.elapsed() > LONG {
             return;
         }
     }
@@ -343,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn portions_are_small_unless_the_rate_needs_more() {
+    fn hint_batch_size_grows_with_round_trip_time() {
         let ms = Duration::from_millis;
         assert_eq!(portion(16 << 20, ms(1)), 65);
         assert_eq!(portion(16 << 20, ms(125)), 256);

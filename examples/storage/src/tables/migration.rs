@@ -38,7 +38,8 @@ fn step(database: &Database) -> Result<bool> {
     let before = database.begin_read()?;
     let Some(range) = message(&before, UNMOVED)? else { return Ok(false) };
 
-    let (transaction, mut moved) = (database.begin_write()?, 0);
+    let transaction = database.begin_write()?;
+    let mut moved = 0;
     remove_message(&transaction, UNMOVED)?;
 
     visit(&before, &range, |key, Version { generation, number, writer }, value| {
@@ -64,21 +65,22 @@ fn step(database: &Database) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use common::database;
-    use common::testing::Disk as Power;
+    use common::testing::Disk as TestDisk;
     use gorums::NodeId;
 
     use super::*;
     use crate::tables::{DELETED, FORMAT, List, NODE, get, set};
 
     #[test]
-    fn a_migration_survives_a_power_failure_and_keeps_the_old_release_out() {
+    fn migration_survives_power_failure_and_locks_out_old_release() {
         const OLD: TableDefinition<&str, &[u8]> = TableDefinition::new("messages");
 
-        let (power, lengths) = (Power::new(), [0, 2 << 20, INLINE, 2 << 20, INLINE + 1, 100_000]);
+        let device = TestDisk::new();
+        let lengths = [0, 2 << 20, INLINE, 2 << 20, INLINE + 1, 100_000];
         let entries = || (0..).zip(lengths).map(|(key, length)| ([key], vec![key; length]));
 
         // Write a database in format 1.
-        let old = database::on(power.backend()).unwrap();
+        let old = database::on(device.backend()).unwrap();
         let disk = old.begin_write().unwrap();
         set(&disk, NODE, 1).unwrap();
         disk.open_table(OLD).unwrap();
@@ -93,7 +95,8 @@ mod tests {
             let version = Some(Version { generation: 1, number: 2, writer: 3 });
             for (key, value) in entries() {
                 let held = get(disk, &key, true)?;
-                assert!(held.version == version && held.value.unwrap() == value, "{key:?}");
+                assert_eq!(held.version, version, "{key:?}");
+                assert!(held.value.unwrap() == value, "{key:?}");
             }
 
             let rows = disk.open_table(ENTRIES)?;
@@ -107,15 +110,15 @@ mod tests {
         };
 
         // Run only the first step of the migration.
-        let file = common::format::Unchecked::on(power.backend()).unwrap();
+        let file = common::format::Unchecked::on(device.backend()).unwrap();
         let begun = file.accept(&FORMAT, |disk, _| begin(disk)).unwrap();
         assert!(step(&begun).unwrap());
         check(&begun.begin_read().unwrap(), 2).unwrap();
 
         // Reopening the disk after a power failure finishes the migration.
-        power.lose_power();
+        device.lose_power();
         drop(begun);
-        crate::Disk::on(power.backend(), NodeId::new(1).unwrap())
+        crate::Disk::on(device.backend(), NodeId::new(1).unwrap())
             .unwrap()
             .read(|disk| check(disk, 0))
             .unwrap();

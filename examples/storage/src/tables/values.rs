@@ -46,7 +46,8 @@ impl<'a> Value<'a> {
             return Ok(Bytes::copy_from_slice(self.inline));
         }
 
-        let (pieces, mut value) = (self.transaction.open_table(PIECES)?, Vec::with_capacity(self.length));
+        let pieces = self.transaction.open_table(PIECES)?;
+        let mut value = Vec::with_capacity(self.length);
         for offset in (0..self.length as u32).step_by(PIECE) {
             let missing =
                 || redb::Error::Corrupted(format!("a piece of \"{}\" is missing", self.key.escape_ascii()));
@@ -100,7 +101,7 @@ mod tests {
     use crate::{Disk, tables};
 
     #[test]
-    fn any_value_replaces_any_other_and_leaves_no_piece() {
+    fn overwriting_a_value_leaves_no_stale_pieces() {
         let disk = Disk::in_memory(NodeId::new(1).unwrap()).unwrap();
 
         // Each case is a value length (`None` for a deletion) and the expected number of pieces.

@@ -5,7 +5,7 @@ use clap::{Arg, ArgAction, Args, FromArgMatches, Subcommand};
 use crate::cli::args::StoreCommand;
 use crate::cli::client::grammar::{Position, kind};
 use crate::cli::client::parse_error;
-use crate::cli::client::parser::{choice_of_nodes, node_id};
+use crate::cli::client::parser::{node_id, node_selection};
 
 /// A command entered at the prompt. Its node ids have been validated.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -34,7 +34,7 @@ pub(crate) enum Command {
     #[command(name = "cfg")]
     Subset {
         /// Some nodes, as `1:3` or `1,3`.
-        #[arg(value_parser = |text: &str| choice_of_nodes(text, &[]))]
+        #[arg(value_parser = |text: &str| node_selection(text, &[]))]
         nodes: Ids,
         #[command(subcommand)]
         operation: QuorumOperation,
@@ -137,10 +137,11 @@ impl Command {
     /// Builds the grammar for all commands, accepting only the given node ids.
     pub(crate) fn grammar(ids: &[u32]) -> clap::Command {
         let with_ids = |argument: Arg| {
-            let (argument, ids) = (argument.allow_hyphen_values(true), ids.to_vec());
+            let argument = argument.allow_hyphen_values(true);
+            let ids = ids.to_vec();
             match kind(&argument) {
                 "NODE" => argument.value_parser(move |text: &str| node_id(text, &ids)),
-                "NODES" => argument.value_parser(move |text: &str| choice_of_nodes(text, &ids)),
+                "NODES" => argument.value_parser(move |text: &str| node_selection(text, &ids)),
                 _ => argument,
             }
         };
@@ -188,7 +189,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn parse(line: &str) -> Result<Option<Command>, String> {
-        let words: Vec<_> = Line::cut(line).commands[0].iter().map(|word| word.text.clone()).collect();
+        let words: Vec<_> = Line::split(line).commands[0].iter().map(|word| word.text.clone()).collect();
         Command::parse(&words, &[1, 2, 3, 4])
     }
 
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command() {
+    fn parses_every_command() {
         use QuorumOperation as Op;
         let cfg = |nodes: &[u32], operation| Command::Subset { nodes: nodes.to_vec(), operation };
         let read = |key: &str| Read { key: key.into() };
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_the_usage() {
+    fn parse_errors_include_a_hint_or_usage() {
         for (line, expected) in [
             ("foo", "there is no command `foo`; `help` lists all commands"),
             ("node", "there is no command `node`; did you mean `nodes`?"),
@@ -298,12 +299,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_panics(words in proptest::collection::vec("[a-z0-9:,]{0,6}|.*", 0..6), ids in proptest::collection::vec(0..9_u32, 0..4)) {
+        fn arbitrary_words_do_not_panic(words in proptest::collection::vec("[a-z0-9:,]{0,6}|.*", 0..6), ids in proptest::collection::vec(0..9_u32, 0..4)) {
             let _ = Command::parse(&words, &ids);
         }
 
         #[test]
-        fn nor_behind_a_command_there_is(
+        fn arbitrary_arguments_to_valid_commands_do_not_panic(
             command in proptest::sample::select(names(&Command::grammar(&[])).map(str::to_owned).collect::<Vec<_>>()),
             rest in proptest::collection::vec("read|write|[0-3]|[0-3]:[0-4]|k", 0..6),
         ) {

@@ -7,14 +7,14 @@ use crate::cli::client::parser::{Line, Open, Word};
 /// Completes the last word of `line`, given the known node `ids` and the store's `members`. Returns the
 /// word's byte offset and the candidates.
 pub(crate) fn complete(line: &str, ids: &[u32], members: &[u32]) -> (usize, Vec<String>) {
-    let cut = Line::cut(line);
-    let mut words = cut.commands.into_iter().next_back().unwrap_or_default();
-    let goes_on = !words.is_empty() && (cut.open.is_some() || !line.ends_with(char::is_whitespace));
-    let last = if goes_on { words.pop() } else { None };
+    let parsed = Line::split(line);
+    let mut words = parsed.commands.into_iter().next_back().unwrap_or_default();
+    let ends_in_word = !words.is_empty() && (parsed.open.is_some() || !line.ends_with(char::is_whitespace));
+    let last = if ends_in_word { words.pop() } else { None };
     let Word { text, start } = last.unwrap_or(Word { text: String::new(), start: line.len() });
 
     // No candidate contains a quote or a backslash.
-    if matches!(cut.open, Some(Open::Quote(_) | Open::Escape)) {
+    if matches!(parsed.open, Some(Open::Quote(_) | Open::Escape)) {
         return (start, Vec::new());
     }
 
@@ -25,8 +25,8 @@ pub(crate) fn complete(line: &str, ids: &[u32], members: &[u32]) -> (usize, Vec<
 
 /// Returns the words that can follow `words`.
 fn candidates(words: &[Word], ids: &[u32], members: &[u32]) -> Vec<String> {
-    let (grammar, words) =
-        (Command::grammar(ids), words.iter().map(|word| word.text.clone()).collect::<Vec<_>>());
+    let grammar = Command::grammar(ids);
+    let words: Vec<_> = words.iter().map(|word| word.text.clone()).collect();
     let names = |command| names(command).map(str::to_owned).collect();
 
     let Some(position) = Position::new(&grammar, &words) else {
@@ -48,7 +48,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn offers_what_can_stand_there() {
+    fn suggests_words_valid_at_the_cursor() {
         for (line, start, expected) in [
             ("n", 0, &["nodes"][..]),
             ("q", 0, &["qc"]),
@@ -70,10 +70,8 @@ mod tests {
             ("qc write 'r", 9, &[]),
         ] {
             let (found_start, found) = complete(line, &[1, 2, 3], &[2, 5]);
-            assert_eq!(
-                (found_start, found.iter().map(String::as_str).collect::<Vec<_>>()),
-                (start, expected.to_vec())
-            );
+            assert_eq!(found_start, start, "{line}");
+            assert_eq!(found.iter().map(String::as_str).collect::<Vec<_>>(), expected.to_vec(), "{line}");
         }
     }
 
@@ -84,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_panics(line in "(qc|rpc|cfg|help|;|'| |0|read|é|.){0,8}", ids in proptest::collection::vec(0..9_u32, 0..4)) {
+        fn arbitrary_input_does_not_panic(line in "(qc|rpc|cfg|help|;|'| |0|read|é|.){0,8}", ids in proptest::collection::vec(0..9_u32, 0..4)) {
             let (start, _) = complete(&line, &ids, &ids);
             prop_assert!(line.is_char_boundary(start));
         }

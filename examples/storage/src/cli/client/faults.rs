@@ -35,7 +35,7 @@ pub(super) async fn run(
             output::done(&format!("node {node} is paused: it stays connected, but answers nothing"));
         }
         (Fault::Start { .. }, RunState::Paused | RunState::Stopped) => {
-            let begun = Instant::now();
+            let started = Instant::now();
             let behind = cluster.resume(node).await.map_err(CallFailure::Start)?;
 
             // Wait for the connection, so that the next command can reach the node. If this fails, that
@@ -45,7 +45,7 @@ pub(super) async fn run(
             if behind > 0 && view.members().any(|(id, _)| id == node) {
                 let keys = if behind == 1 { "key" } else { "keys" };
                 output::done(&format!("node {node} is running, {behind} {keys} behind the others"));
-                watch_repair(cluster, node, begun).await?;
+                watch_repair(cluster, node, started).await?;
             } else {
                 output::done(&format!("node {node} is running"));
             }
@@ -55,12 +55,12 @@ pub(super) async fn run(
     Ok(())
 }
 
-async fn watch_repair(cluster: &LocalCluster, node: u32, begun: Instant) -> Result<(), CallFailure> {
+async fn watch_repair(cluster: &LocalCluster, node: u32, started: Instant) -> Result<(), CallFailure> {
     let repair = async {
         while cluster.keys_behind(node).map_err(CallFailure::Start)? > 0 {
             sleep(CHECK_EVERY).await;
         }
-        output::done(&format!("node {node} is repaired after {}", render::duration(begun.elapsed())));
+        output::done(&format!("node {node} is repaired after {}", render::duration(started.elapsed())));
         Ok(())
     };
 

@@ -16,9 +16,9 @@ impl<'a> Position<'a> {
         let command = grammar.find_subcommand(name)?;
 
         // The operation, if any, follows the command's own arguments.
-        let place = command.get_positionals().count();
-        let operation = rest.get(place).and_then(|name| command.find_subcommand(name));
-        Some(Self { command, operation, arguments: &rest[operation.map_or(0, |_| place + 1)..] })
+        let index = command.get_positionals().count();
+        let operation = rest.get(index).and_then(|name| command.find_subcommand(name));
+        Some(Self { command, operation, arguments: &rest[operation.map_or(0, |_| index + 1)..] })
     }
 
     /// Returns the operation if there is one, and the command otherwise.

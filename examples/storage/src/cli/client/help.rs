@@ -6,7 +6,8 @@ use crate::cli::client::render::{NAME, TITLE};
 
 /// Returns the help text for the command named by `topic`, or for all commands.
 pub(crate) fn help(topic: Option<&str>) -> String {
-    let (grammar, mut lines) = (Command::grammar(&[]), Vec::new());
+    let grammar = Command::grammar(&[]);
+    let mut lines = Vec::new();
 
     if let Some(command) = topic.and_then(|name| grammar.find_subcommand(name)) {
         lines.push(entry(command));
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_every_command_and_operation() {
+    fn help_lists_every_command_and_operation() {
         let all = help(None);
         for command in Command::grammar(&[]).get_subcommands() {
             assert!(all.contains(&usage(command, None)));

@@ -13,7 +13,8 @@ pub(crate) fn explain(error: &clap::Error, position: &Position<'_>) -> String {
     }
 
     let command = position.innermost();
-    let (name, operations) = (command.get_name(), names(command).collect::<Vec<_>>().join(", "));
+    let name = command.get_name();
+    let operations = names(command).collect::<Vec<_>>().join(", ");
 
     let message = match (position.stray_word(), position.next_argument()) {
         (Some(word), _) if command.has_subcommands() => {
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suggests_what_is_close_enough() {
+    fn suggests_only_similar_names() {
         let known = || ["read", "write", "qc", "rpc"].into_iter();
         for (name, expected) in [
             ("raed", Some("read")),

@@ -44,17 +44,17 @@ impl fmt::Display for Open {
 impl Line {
     /// Splits a line at whitespace and semicolons, unless they are quoted or follow a backslash. A backslash escapes the next
     /// character, even within single or double quotes.
-    pub(crate) fn cut(line: &str) -> Self {
-        let mut cutter = Cutter::default();
+    pub(crate) fn split(line: &str) -> Self {
+        let mut tokenizer = Tokenizer::default();
         for (at, c) in line.char_indices() {
-            cutter.take(at, c);
+            tokenizer.feed(at, c);
         }
-        cutter.end()
+        tokenizer.end()
     }
 }
 
 #[derive(Default)]
-struct Cutter {
+struct Tokenizer {
     commands: Vec<Vec<Word>>,
     command: Vec<Word>,
     word: Option<Word>,
@@ -64,8 +64,8 @@ struct Cutter {
     has_bare_return: bool,
 }
 
-impl Cutter {
-    fn take(&mut self, at: usize, c: char) {
+impl Tokenizer {
+    fn feed(&mut self, at: usize, c: char) {
         if self.escaped {
             self.escaped = false;
             let is_special = self.quote.map_or(c.is_whitespace() || ";'\"".contains(c), |quote| c == quote);
@@ -119,7 +119,7 @@ impl Cutter {
 
 /// Parses a selection from `ids`, and returns it in ascending order. `a:b` selects the inclusive range from
 /// `a` to `b`, where either bound may be omitted. `a,b,c` selects exactly the listed nodes.
-pub(crate) fn choice_of_nodes(text: &str, ids: &[u32]) -> Result<Vec<u32>, String> {
+pub(crate) fn node_selection(text: &str, ids: &[u32]) -> Result<Vec<u32>, String> {
     if let Some((first, last)) = text.split_once(':') {
         let bound = |text: &str, default| if text.is_empty() { Ok(default) } else { args::id(text) };
         let chosen = bound(first, 0)?..=bound(last, u32::MAX)?;
@@ -155,13 +155,13 @@ mod tests {
     use proptest::prelude::*;
 
     fn words(line: &str) -> Vec<Vec<String>> {
-        let line = Line::cut(line);
+        let line = Line::split(line);
         assert_eq!(line.open, None);
         line.commands.into_iter().map(|words| words.into_iter().map(|word| word.text).collect()).collect()
     }
 
     #[test]
-    fn words_and_quotes() {
+    fn splits_words_and_handles_quotes() {
         for (line, expected) in [
             ("qc read foo", &["qc", "read", "foo"][..]),
             ("  qc\tread   foo ", &["qc", "read", "foo"]),
@@ -187,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn words_know_where_they_begin() {
-        let line = Line::cut("é 'b c'; d");
+    fn words_record_their_byte_offsets() {
+        let line = Line::split("é 'b c'; d");
         let starts: Vec<_> = line.commands.iter().flatten().map(|word| word.start).collect();
         assert_eq!(starts, [0, 3, 10]);
     }
 
     #[test]
-    fn lines_that_end_too_early() {
+    fn reports_unterminated_quotes_and_escapes() {
         for (line, open) in [
             ("a 'b", Open::Quote('\'')),
             ("a \"b'", Open::Quote('"')),
@@ -202,12 +202,12 @@ mod tests {
             ("'a\\", Open::Escape),
             ("'a\\'", Open::Quote('\'')),
         ] {
-            assert_eq!(Line::cut(line).open, Some(open), "{line}");
+            assert_eq!(Line::split(line).open, Some(open), "{line}");
         }
     }
 
     #[test]
-    fn choices_of_nodes() {
+    fn parses_node_ranges_and_lists() {
         for (text, expected) in [
             ("1:3", &[1, 2, 3][..]),
             (":2", &[1, 2]),
@@ -217,36 +217,36 @@ mod tests {
             ("7", &[7]),
             ("2,1", &[1, 2]),
         ] {
-            assert_eq!(choice_of_nodes(text, &[1, 2, 3, 7]).as_deref(), Ok(expected), "{text}");
+            assert_eq!(node_selection(text, &[1, 2, 3, 7]).as_deref(), Ok(expected), "{text}");
         }
 
         for text in ["", ",", "4", "0", "1,1", "3:1", "4:6", "8:", "-1", "a", "1:b", "1:2:3", "1,", "1 ,2"] {
-            assert!(choice_of_nodes(text, &[1, 2, 3, 7]).is_err(), "{text}");
+            assert!(node_selection(text, &[1, 2, 3, 7]).is_err(), "{text}");
         }
     }
 
     proptest! {
         #[test]
-        fn nothing_panics(line in ".*", ids in proptest::collection::vec(0..9_u32, 0..4)) {
-            let cut = Line::cut(&line);
-            prop_assert!(!cut.commands.is_empty());
-            for word in cut.commands.iter().flatten() {
+        fn arbitrary_input_does_not_panic(line in ".*", ids in proptest::collection::vec(0..9_u32, 0..4)) {
+            let parsed = Line::split(&line);
+            prop_assert!(!parsed.commands.is_empty());
+            for word in parsed.commands.iter().flatten() {
                 prop_assert!(line.is_char_boundary(word.start));
             }
-            let _ = choice_of_nodes(&line, &ids);
+            let _ = node_selection(&line, &ids);
         }
 
         #[test]
-        fn what_is_quoted_stays_one_word(texts in proptest::collection::vec(".*", 1..5)) {
+        fn quoted_text_stays_one_word(texts in proptest::collection::vec(".*", 1..5)) {
             let quote = |text: &String| format!("'{}'", text.replace('\\', r"\\").replace('\'', r"\'"));
             let line: Vec<_> = texts.iter().map(quote).collect();
             prop_assert_eq!(words(&line.join(" ")), [texts]);
         }
 
         #[test]
-        fn a_choice_is_ascending_and_of_nodes_there_are(text in "[0-9:,]{0,8}", count in 1..9_u32) {
+        fn selection_is_sorted_and_contains_only_known_nodes(text in "[0-9:,]{0,8}", count in 1..9_u32) {
             let ids: Vec<_> = (1..=count).collect();
-            if let Ok(chosen) = choice_of_nodes(&text, &ids) {
+            if let Ok(chosen) = node_selection(&text, &ids) {
                 prop_assert!(!chosen.is_empty());
                 prop_assert!(chosen.is_sorted_by(|a, b| a < b));
                 prop_assert!(chosen.iter().all(|id| ids.contains(id)));

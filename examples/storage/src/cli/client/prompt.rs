@@ -74,7 +74,7 @@ fn read(
         };
 
         let mut interrupted = pin!(terminate::interrupted());
-        for line in pasted_lines(&text, |line| Line::cut(line).open.is_none()) {
+        for line in pasted_lines(&text, |line| Line::split(line).open.is_none()) {
             // This can only fail with a database-backed history.
             let _ = editor.add_history_entry(line);
             match runtime.block_on(session.line(line, Source::Prompt, interrupted.as_mut())) {

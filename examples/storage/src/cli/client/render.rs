@@ -75,7 +75,7 @@ pub(crate) fn nodes(configuration: &Configuration, local: Option<&LocalCluster>)
             node.pending().to_string(),
             node.last_error()
                 .filter(|kind| !is_new_view(kind))
-                .map_or_else(|| "-".to_owned(), |kind| in_short(&kind)),
+                .map_or_else(|| "-".to_owned(), |kind| short_description(&kind)),
         ]
     };
 
@@ -110,7 +110,7 @@ pub(crate) fn duration(duration: Duration) -> String {
 }
 
 /// Returns a short description of an error, for use in a table.
-pub(crate) fn in_short(kind: &NodeErrorKind) -> String {
+pub(crate) fn short_description(kind: &NodeErrorKind) -> String {
     let text = match kind {
         NodeErrorKind::Status(status) => return format!("answered {:?}", status.code()),
         NodeErrorKind::Unavailable => "no connection",
@@ -139,7 +139,8 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
         }
         CallFailure::Outdated { key, newer: Some(newer) } => {
             let nodes: Vec<_> = newer.iter().map(|node| format!("node {node}")).collect();
-            let (key, nodes) = (printable(key), nodes.join(", "));
+            let key = printable(key);
+            let nodes = nodes.join(", ");
             format!("{key} was not updated on a majority: newer timestamps on {nodes}")
         }
         CallFailure::ServersElsewhere => {
@@ -185,9 +186,10 @@ pub(crate) fn quorum_error(error: &QuorumError, view: &View) -> String {
         return printable(reason).into_owned();
     }
 
-    let (replies, size) = (error.replies(), error.size());
+    let replies = error.replies();
+    let size = error.size();
     let needed = if error.needed() > 0 { error.needed() } else { majority(size) };
-    let in_time = if is_late(error) { " in time" } else { "" };
+    let in_time = if any_timed_out(error) { " in time" } else { "" };
     let outcome = match error.kind() {
         QuorumErrorKind::SendFailure => format!("sent to {replies} of {size} nodes, not to all"),
         _ if view.is_changing() => format!(
@@ -206,7 +208,7 @@ pub(crate) fn quorum_error(error: &QuorumError, view: &View) -> String {
 }
 
 /// Returns whether any node timed out, in which case a longer timeout might have helped.
-fn is_late(error: &QuorumError) -> bool {
+fn any_timed_out(error: &QuorumError) -> bool {
     error.nodes().iter().any(|error| matches!(error.kind(), NodeErrorKind::DeadlineExceeded))
 }
 

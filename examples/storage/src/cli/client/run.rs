@@ -17,7 +17,7 @@ use crate::cli::args::{Connection, NewNode, StoreCommand};
 use crate::cli::client::commands::{Command, QuorumOperation, Read, RpcOperation, Write};
 use crate::cli::client::{faults, help, moves, render, status};
 use crate::cli::demo::proto::{ReadRequest, ReadResponse, StorageClient, StorageNodeClient, WriteRequest};
-use crate::cli::demo::quorum::{Taken, WriteOutcome, majority};
+use crate::cli::demo::quorum::{MajorityStored, WriteOutcome, majority};
 use crate::cli::failure::Failure;
 use crate::cli::local::LocalCluster;
 use crate::cli::logging::Logs;
@@ -293,7 +293,7 @@ pub(crate) async fn store(
                 status::print_problems(&problems);
             }
 
-            if status.told().next().is_none() {
+            if status.reports().next().is_none() {
                 return Err(CallFailure::NoStatus);
             }
         }
@@ -317,7 +317,7 @@ fn address(new: &NewNode) -> Result<&String, CallFailure> {
 async fn change(store: &Store, change: Change) -> Result<(), CallFailure> {
     let view = tokio::select! {
         view = store.members().change(change, DAY) => view.map_err(CallFailure::Change)?,
-        never = status::tell_progress(store) => match never {},
+        never = status::show_progress(store) => match never {},
     };
     warn_of_undialable(view.members().map(|(id, address)| (id.get(), address)));
     output::done(&format!("the members are {}", node_list(view.members())));
@@ -355,12 +355,12 @@ async fn quorum_call(nodes: &Configuration, operation: QuorumOperation) -> Resul
         QuorumOperation::CorrectableRead(Read { key }) => correctable_read(nodes, key).await?,
         QuorumOperation::Write(write) => {
             let key = write.key.clone();
-            let outcome = nodes.write_qc(write.into_request()).quorum(Taken).await?;
+            let outcome = nodes.write_qc(write.into_request()).quorum(MajorityStored).await?;
             written(key, outcome, "Write OK")?;
         }
         QuorumOperation::NestedWrite(write) => {
             let key = write.key.clone();
-            let outcome = nodes.write_nested_multicast(write.into_request()).quorum(Taken).await?;
+            let outcome = nodes.write_nested_multicast(write.into_request()).quorum(MajorityStored).await?;
             written(key, outcome, "Nested write OK")?;
         }
     }

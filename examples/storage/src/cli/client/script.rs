@@ -50,9 +50,11 @@ pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
 
 fn run_line(runtime: &Runtime, session: &mut Session, line: &str, source: Source) -> Next {
     let line = without_prompt(line);
-    let (text, is_comment) = (line.trim(), line.trim_start().starts_with('#'));
-    // A file with such line ends is one long line, or one long comment.
-    if text.contains('\r') && (is_comment || Line::cut(text).has_bare_return) {
+    let text = line.trim();
+    let is_comment = text.starts_with('#');
+
+    // A file with CR line endings would be read as one long line, or one long comment.
+    if text.contains('\r') && (is_comment || Line::split(text).has_bare_return) {
         let first = text.split('\r').next().unwrap_or_default();
         session.fail(
             source,

@@ -50,20 +50,20 @@ impl Session {
         source: Source,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Next {
-        let cut = Line::cut(line);
-        if let Some(open) = cut.open {
+        let parsed = Line::split(line);
+        if let Some(open) = parsed.open {
             self.fail(source, line.trim(), &open.to_string());
             return Next::Continue;
         }
-        if let Some(next) = cut.needlessly_escaped.map(char::escape_debug) {
-            let place =
+        if let Some(next) = parsed.needlessly_escaped.map(char::escape_debug) {
+            let location =
                 if let Source::Script(number) = source { format!("line {number}: ") } else { String::new() };
             output::notice(&format!(
-                "warning: {place}the backslash before `{next}` is dropped, also within quotes: write \\\\ to keep a backslash"
+                "warning: {location}the backslash before `{next}` is dropped, also within quotes: write \\\\ to keep a backslash"
             ));
         }
 
-        for words in cut.commands {
+        for words in parsed.commands {
             let words: Vec<_> = words.into_iter().map(|word| word.text).collect();
             // The previous command may have started another node.
             let ids: Vec<_> = self.runner.configuration().node_ids().map(NodeId::get).collect();
@@ -129,10 +129,10 @@ impl Session {
 
 fn report(source: Source, command: &str, reason: &str) {
     let command = command.escape_debug();
-    let whence = match source {
+    let location = match source {
         Source::Prompt => String::new(),
         Source::Option => format!("`{command}`: "),
         Source::Script(number) => format!("line {number}: `{command}`: "),
     };
-    output::notice(&format!("{ERROR}error:{ERROR:#} {whence}{reason}"));
+    output::notice(&format!("{ERROR}error:{ERROR:#} {location}{reason}"));
 }

@@ -73,7 +73,7 @@ impl Status {
     }
 
     /// Returns the reports from the nodes that answered.
-    pub(crate) fn told(&self) -> impl Iterator<Item = &NodeStatus> {
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &NodeStatus> {
         self.replies.values().filter_map(|reply| reply.as_ref().ok())
     }
 
@@ -87,7 +87,9 @@ impl Status {
     /// Formats the status as a single JSON object, including the cluster id and full error messages.
     pub(crate) fn json(&self, problems: &Problems) -> String {
         let node = |node: &Node| {
-            let (id, address, lag) = (node.id().get(), node.address(), self.lag(node.id()));
+            let id = node.id().get();
+            let address = node.address();
+            let lag = self.lag(node.id());
             let problems = problems.get(&id).cloned().unwrap_or_default();
 
             Some(match self.replies.get(&node.id())? {
@@ -112,7 +114,7 @@ impl Status {
     }
 
     fn lag(&self, id: NodeId) -> u64 {
-        self.told()
+        self.reports()
             .flat_map(|status| &status.peers)
             .filter(|peer| id == peer.node)
             .map(|peer| peer.hints)
@@ -120,7 +122,8 @@ impl Status {
     }
 
     fn row(&self, node: &Node, before: Option<&Self>) -> Vec<String> {
-        let (id, lag) = (node.id(), self.lag(node.id()));
+        let id = node.id();
+        let lag = self.lag(id);
         let unknown = || "-".to_owned();
 
         let mut row = vec![id.to_string(), node.address().to_owned()];
@@ -153,7 +156,7 @@ impl Status {
                 let state = match reply {
                     // A longer state would not fit in 80 columns. The cause is printed below the table.
                     Some(Err(_)) if output::is_terminal() => "down".to_owned(),
-                    Some(Err(error)) => render::in_short(error.kind()),
+                    Some(Err(error)) => render::short_description(error.kind()),
                     _ => unknown(),
                 };
                 row.extend([state, unknown(), unknown(), unknown(), lag.to_string()]);
@@ -179,14 +182,15 @@ fn progress(comparison: Comparison) -> String {
 
 /// Shows the progress of the node that is furthest from finishing its copy. If no node is copying, shows what
 /// the change is waiting for.
-pub(crate) async fn tell_progress(store: &Store) -> Infallible {
-    let (bar, mut done) = (output::ProgressBar::new(), 0);
+pub(crate) async fn show_progress(store: &Store) -> Infallible {
+    let bar = output::ProgressBar::new();
+    let mut done = 0;
 
     loop {
         sleep(bar.interval()).await;
 
         let all = Status::ask(store).await;
-        let copying = all.told().filter_map(|status| Some((status.node, status.comparison?)));
+        let copying = all.reports().filter_map(|status| Some((status.node, status.comparison?)));
         let silent: Vec<_> =
             all.replies.iter().filter(|(_, reply)| reply.is_err()).map(|(id, _)| *id).collect();
 
@@ -204,7 +208,8 @@ pub(crate) async fn tell_progress(store: &Store) -> Infallible {
 
 /// Prints the status at each interval, until stdout is closed.
 pub(crate) async fn top(store: &Store, every: Duration) {
-    let (mut before, mut ticks) = (Status::ask(store).await, interval(every));
+    let mut before = Status::ask(store).await;
+    let mut ticks = interval(every);
     ticks.tick().await;
 
     while !output::has_failed() {
@@ -230,7 +235,7 @@ mod tests {
     use gorums::Configuration;
 
     #[tokio::test]
-    async fn a_rate_needs_an_earlier_report() {
+    async fn rate_is_unknown_without_an_earlier_report() {
         let nodes = Configuration::builder().nodes(["127.0.0.1:1"]).connect_lazy().unwrap().nodes().to_vec();
         let status = |replies| Status {
             view: View::default(),
@@ -241,7 +246,8 @@ mod tests {
         };
 
         let report = NodeStatus { reads: 1_000_000, ..NodeStatus::default() };
-        let (missed, now) = (status(BTreeMap::new()), status([(nodes[0].id(), Ok(report))].into()));
+        let missed = status(BTreeMap::new());
+        let now = status([(nodes[0].id(), Ok(report))].into());
 
         let reads = |before| now.row(&nodes[0], before)[8].clone();
         assert_eq!([None, Some(&missed), Some(&now)].map(reads), ["1000000", "-", "0/s"]);

@@ -27,7 +27,7 @@ impl Versioned for ReadResponse {
 
 /// The quorum function for writes, which checks whether a majority stored the value.
 #[derive(Debug)]
-pub(crate) struct Taken;
+pub(crate) struct MajorityStored;
 
 /// The outcome of a quorum write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,12 +41,12 @@ pub(crate) enum WriteOutcome {
     },
 }
 
-impl QuorumFunction<WriteResponse> for Taken {
+impl QuorumFunction<WriteResponse> for MajorityStored {
     type Output = WriteOutcome;
 
     fn decide(&mut self, replies: &mut ReplySet<WriteResponse>) -> Decision<WriteOutcome> {
-        let refused = replies.successes().filter(|(_, reply)| !reply.new);
-        let mut newer: Vec<_> = refused.map(|(node, _)| node).collect();
+        let rejected = replies.successes().filter(|(_, reply)| !reply.new);
+        let mut newer: Vec<_> = rejected.map(|(node, _)| node).collect();
         newer.sort_unstable();
         decide(replies.size(), replies.success_count(), replies.failure_count(), newer)
     }
@@ -55,11 +55,13 @@ impl QuorumFunction<WriteResponse> for Taken {
 /// Decides the outcome of a write to `size` nodes, given how many have replied or failed so far, and which
 /// ones have a `newer` value.
 fn decide(size: usize, replied: usize, failed: usize, newer: Vec<NodeId>) -> Decision<WriteOutcome> {
-    let (needed, outstanding) = (majority(size), size.saturating_sub(replied + failed));
-    let taken = replied.saturating_sub(newer.len());
-    if taken >= needed {
+    let needed = majority(size);
+    let outstanding = size.saturating_sub(replied + failed);
+    let stored = replied.saturating_sub(newer.len());
+
+    if stored >= needed {
         Decision::Reached(WriteOutcome::Written)
-    } else if taken + outstanding >= needed {
+    } else if stored + outstanding >= needed {
         Decision::Pending
     } else if replied >= needed {
         Decision::Reached(WriteOutcome::Outdated { newer })
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn majorities() {
+    fn majority_is_more_than_half() {
         let majorities: Vec<_> = (1..=6).map(majority).collect();
         assert_eq!(majorities, [1, 2, 2, 3, 3, 4]);
     }
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_need_a_majority_that_took_the_value() {
+    fn write_succeeds_only_if_a_majority_stores_it() {
         let node = |id| NodeId::new(id).unwrap();
         let decide = |replied, failed, newer: &[u32]| {
             decide(4, replied, failed, newer.iter().copied().map(node).collect())

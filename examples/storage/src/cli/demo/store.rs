@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_value_stays() {
+    fn newest_write_wins() {
         let store = Store::default();
         assert!(!store.read("k").ok);
 
@@ -84,12 +84,13 @@ mod tests {
         assert!(write(&store, "as old", 10, 5));
         assert!(write(&store, "newer", 11, 0));
         let reply = store.read("k");
-        assert_eq!((reply.ok, reply.value.as_str()), (true, "newer"));
+        assert!(reply.ok);
+        assert_eq!(reply.value, "newer");
         assert_eq!(reply.time, Some(Timestamp { seconds: 11, nanos: 0 }));
     }
 
     #[test]
-    fn a_value_without_a_time_is_the_oldest() {
+    fn write_without_timestamp_loses_to_later_writes() {
         let store = Store::default();
         assert!(store.write(WriteRequest { key: "k".into(), value: "v".into(), time: None }).new);
         assert!(write(&store, "timed", 0, 1));
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_nanoseconds_count_as_what_they_add_up_to() {
+    fn out_of_range_nanoseconds_are_normalized() {
         let store = Store::default();
         assert!(write(&store, "two seconds", 0, 2_000_000_000));
         assert!(!write(&store, "one", 1, 999_999_999));

@@ -29,7 +29,8 @@ impl Host {
 
     /// Blocks the node's thread, and returns once none of its tasks is running.
     pub(super) async fn pause(&mut self) {
-        let ((pause, resumed), (blocked, on_blocked)) = (mpsc::channel(), oneshot::channel::<()>());
+        let (pause, resumed) = mpsc::channel();
+        let (blocked, on_blocked) = oneshot::channel::<()>();
         self.pause = Some(pause);
 
         // Neither channel carries a message. Each signals by being closed.
