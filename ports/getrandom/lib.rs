@@ -1,4 +1,4 @@
-//! Stands in for the crate `getrandom`, so that the seed of a simulation also seeds `rand::thread_rng`.
+//! A stand-in for the `getrandom` crate, so that a simulation's seed also seeds `rand::thread_rng`.
 //!
 //! The bytes are predictable. Never patch this into a program that needs secrets.
 

@@ -1,4 +1,5 @@
-//! async-raft on gorums. No setting avoids its bugs, so this port has no test that passes a simulation.
+//! Runs async-raft on gorums. No setting avoids its bugs, so this port has no simulation test that is
+//! expected to pass.
 
 mod network;
 mod node;
@@ -24,7 +25,7 @@ mod tests {
         simulation::repeats(run);
     }
 
-    /// Without a restart, after which the bug above would lose the write.
+    /// Does not restart the cluster, because the skipped-entries bug would then lose the write.
     #[test]
     fn runs_over_tcp() {
         tcp::serves(run);

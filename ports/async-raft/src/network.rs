@@ -1,4 +1,4 @@
-//! The transport. The messages of async-raft are not `Clone`, so they travel in an `Arc`.
+//! The transport. async-raft's messages are not `Clone`, so they are wrapped in an `Arc`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use gorums::{Configuration, Node, NodeError, Status};
 
 use crate::storage::{Output, Storage, Write, sort_members};
 
-/// async-raft repeats a failed append at once. Without a pause, it would spin while a peer is down.
+/// async-raft retries a failed append immediately. Without a pause, it would spin while a peer is down.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
 pub(crate) type Raft = async_raft::Raft<Write, Output, Network, Storage>;

@@ -1,4 +1,4 @@
-//! The log and the vote on disk, and the state machine in memory.
+//! Stores the log and the vote on disk, and the state machine in memory.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::{self, Cursor};
@@ -12,7 +12,7 @@ use async_raft::{AppData, AppDataResponse, RaftStorage};
 use common::disk::Disk;
 use serde::{Deserialize, Serialize};
 
-/// The data of an entry. Reads do not go through the log.
+/// The payload of a log entry. Reads do not go through the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Write {
     pub(crate) key: u64,
@@ -42,7 +42,7 @@ struct State {
     applied: u64,
 }
 
-/// The content of the file.
+/// The state that is saved on disk.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Saved {
     hard_state: Option<HardState>,
@@ -64,7 +64,7 @@ impl Storage {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the durable state. Only the main task of async-raft does, so two changes never overlap.
+    /// Updates the durable state. Only async-raft's main task calls this, so updates never overlap.
     async fn update(&self, change: impl FnOnce(&mut Saved)) -> Result<()> {
         let mut saved = self.state().saved.clone();
         change(&mut saved);
@@ -73,13 +73,14 @@ impl Storage {
         Ok(())
     }
 
-    /// Applies a write, after checking that async-raft has passed all earlier writes of the log.
+    /// Applies a write, after checking that async-raft has applied every earlier write in the log.
     fn apply(&self, index: u64, write: &Write) {
         let mut state = self.state();
         let mut between = (state.applied + 1..index).filter_map(|index| state.saved.log.get(&index));
         if let Some(skipped) = between.find(|entry| matches!(entry.payload, EntryPayload::Normal(_))) {
             panic!("entry {index} is applied, but entry {} was never applied", skipped.index);
         }
+
         state.map.insert(write.key, write.value);
         state.applied = index;
     }
@@ -90,8 +91,9 @@ impl RaftStorage<Write, Output> for Storage {
     type Snapshot = Cursor<Vec<u8>>;
     type ShutdownError = io::Error;
 
-    /// The members never change, so this need not search the log. The log would not do either: `Raft::initialize` keeps the members
-    /// only in memory, and refuses a node that has voted. A cluster that restarts before its first entry would never have a leader.
+    /// The members never change, so there is no need to search the log. Nor would that be enough:
+    /// `Raft::initialize` keeps the members only in memory, and fails on a node that has voted, so a cluster
+    /// that restarts before its first entry would never elect a leader.
     async fn get_membership_config(&self) -> Result<MembershipConfig> {
         Ok(match self.state().saved.hard_state {
             Some(_) => MembershipConfig { members: self.members.clone(), members_after_consensus: None },
@@ -102,6 +104,7 @@ impl RaftStorage<Write, Output> for Storage {
     async fn get_initial_state(&self) -> Result<InitialState> {
         let mut initial = InitialState::new_initial(self.id);
         initial.membership = self.get_membership_config().await?;
+
         let saved = &self.state().saved;
         if let Some(hard_state) = &saved.hard_state {
             initial.hard_state = hard_state.clone();
@@ -170,9 +173,11 @@ impl RaftStorage<Write, Output> for Storage {
     }
 }
 
-/// Makes a set that iterates in ascending order, so that seeds repeat: async-raft contacts its peers in the order of this set.
+/// Builds a set that iterates in ascending order. async-raft contacts its peers in the set's order, so this
+/// keeps seeds reproducible.
 ///
-/// Each new `HashSet` hashes with another key, so this tries until one fits. For three members, that takes about six attempts.
+/// Each new `HashSet` uses a different hash key, so this retries until the order is right. With three
+/// members, that takes about six attempts.
 pub(crate) fn sorted_set(ids: &[u64]) -> HashSet<u64> {
     loop {
         let set: HashSet<_> = ids.iter().copied().collect();
@@ -182,7 +187,7 @@ pub(crate) fn sorted_set(ids: &[u64]) -> HashSet<u64> {
     }
 }
 
-/// Restores the order of [`sorted_set`] in entries that were decoded.
+/// Restores the [`sorted_set`] order in freshly decoded entries.
 pub(crate) fn sort_members<'a>(entries: impl IntoIterator<Item = &'a mut Entry<Write>>) {
     for entry in entries {
         if let EntryPayload::ConfigChange(change) = &mut entry.payload {

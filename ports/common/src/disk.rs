@@ -1,4 +1,4 @@
-//! Keeps the durable state of a node in one file, simulated or real.
+//! Keeps a node's durable state in a single file, either simulated or real.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,16 +9,17 @@ use serde::de::DeserializeOwned;
 use tokio::fs;
 use tokio::io::AsyncWriteExt;
 
-/// The file of a node. Each save replaces all of it, which is simple, and fast enough for the short logs of a test.
+/// A node's state file. Each save rewrites the whole file, which is simple, and fast enough for the short
+/// logs in a test.
 pub enum Disk {
-    /// A file of a simulated host. A crash before the end of a save may undo that save.
+    /// A file on a simulated host. A crash during a save may undo that save.
     Simulated(sim::File),
-    /// A file of the operating system.
+    /// A file on the real file system.
     Real(PathBuf),
 }
 
 impl Disk {
-    /// Reads the state that was saved last, or `None` at the first start.
+    /// Reads the most recently saved state, or returns `None` on the first start.
     ///
     /// The previous process may have died in the middle of that save, so this makes the state durable before the node acts on it.
     pub async fn load<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
@@ -33,6 +34,7 @@ impl Disk {
             }
             Self::Real(_) => Vec::new(),
         };
+
         (!bytes.is_empty()).then(|| postcard::from_bytes(&bytes).map_err(io::Error::other)).transpose()
     }
 
@@ -59,11 +61,12 @@ async fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes).await?;
     file.flush().await?;
     file.sync_all().await?;
+
     fs::rename(&temporary, path).await?;
     sync_folder(path).await
 }
 
-/// Makes the name of a file durable. Only Unix can open a folder for that.
+/// Syncs the parent directory, so that the file's name is durable. This is only possible on Unix.
 async fn sync_folder(path: &Path) -> io::Result<()> {
     if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
         fs::File::open(folder).await?.sync_all().await?;

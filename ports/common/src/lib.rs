@@ -10,7 +10,7 @@ pub use gorums::testing::sim::Result;
 
 use crate::disk::Disk;
 
-/// The program of one node. It runs unchanged in a [simulation] and over [TCP](tcp).
+/// A node's entry point. It runs unchanged in a [simulation] and over [TCP](tcp).
 pub trait Port: AsyncFn(BoundSystem, Disk) -> Result + Copy + Send + Sync + 'static {}
 
 impl<F: AsyncFn(BoundSystem, Disk) -> Result + Copy + Send + Sync + 'static> Port for F {}

@@ -1,4 +1,5 @@
-//! Tests a port in the simulator. All tests use three nodes and the default workload, so no fault is aimed at any bug.
+//! Tests a port in the simulator. All tests use three nodes and the default workload, so no fault is scripted
+//! to trigger a particular bug.
 
 use std::process::Command;
 
@@ -8,19 +9,21 @@ use crate::Port;
 use crate::disk::Disk;
 use crate::store::{Client, Map, Op};
 
-/// With several keys, a lost write stays visible for a while before the next one covers it.
+/// With several keys, a lost write stays visible for a while before the next one overwrites it.
 const KEYS: u64 = 3;
-/// A search for a bug gives up after this seed.
+/// The last seed to try when searching for a bug.
 const LAST_SEARCHED_SEED: u64 = 1_000;
-/// The number of seeds that two processes compare.
+/// The number of seeds whose traces are compared across two processes.
 const COMPARED_SEEDS: u64 = 20;
-/// The variable that tells the second process to print its fingerprints instead of starting a third.
+/// The environment variable that tells the child process to print its fingerprints instead of spawning
+/// another child.
 const SECOND_PROCESS: &str = "PORTS_SECOND_PROCESS";
 
 async fn script(sim: Sim, port: impl Port) {
     for id in 1..=3 {
         sim.node(id, async move |host| port(host.system()?, Disk::Simulated(host.file("state"))).await);
     }
+
     let workload = Workload::<Map>::new()
         .read(|_| Op::Get(sim::random(..KEYS)))
         .write(|number| Op::Put(sim::random(..KEYS), number))
@@ -32,16 +35,18 @@ async fn script(sim: Sim, port: impl Port) {
     .await;
 }
 
-/// Asserts that the port passes the default seeds, or those of `GORUMS_SEEDS`, on realistic disks.
+/// Asserts that the port passes on realistic disks, with the default seeds or those set by `GORUMS_SEEDS`.
 pub fn passes(port: impl Port) {
     Simulation::new().realistic_disks().run(async move |sim| script(sim, port).await);
 }
 
-/// Asserts that some seed fails with a reason that contains `symptom`, and prints its report. It skips other failures.
+/// Asserts that some seed fails with a reason that contains `symptom`, and prints its report. Seeds that fail
+/// for other reasons are skipped.
 pub fn finds(symptom: &str, port: impl Port) {
     let sweep = |seeds, shrinks| {
         Simulation::new().fixed_seeds(seeds).shrink(shrinks).try_run(async move |sim| script(sim, port).await)
     };
+
     let mut others = Vec::new();
     let mut first = 1;
     while first <= LAST_SEARCHED_SEED {
@@ -51,14 +56,16 @@ pub fn finds(symptom: &str, port: impl Port) {
             println!("{}", sweep(seed..seed + 1, true).expect_err("the seed fails again"));
             return;
         }
+
         others.push(seed);
         first = seed + 1;
     }
+
     panic!("no seed up to {LAST_SEARCHED_SEED} fails with {symptom:?}; these fail in other ways: {others:?}");
 }
 
-/// Asserts that seeds have the same traces in this process and in another, whether they pass or fail. The other process runs
-/// the current test again.
+/// Asserts that each seed produces the same trace in this process and in a child process, whether it passes
+/// or fails. The child process reruns the current test.
 pub fn repeats(port: impl Port) {
     let fingerprint = |seed| {
         let simulation = Simulation::new().realistic_disks().fixed_seeds(seed..seed + 1).shrink(false);
@@ -67,18 +74,22 @@ pub fn repeats(port: impl Port) {
             Err(failure) => failure.seed().map(|_| failure.trace().fingerprint()),
         }
     };
+
     let fingerprints: Vec<_> = (1..=COMPARED_SEEDS).filter_map(fingerprint).collect();
     assert!(fingerprints.len() as u64 > COMPARED_SEEDS / 2, "most seeds have completed no operation");
+
     let line = format!("fingerprints: {fingerprints:x?}");
     if std::env::var_os(SECOND_PROCESS).is_some() {
         println!("{line}");
         return;
     }
+
     let output = Command::new(std::env::current_exe().expect("the path of the test program"))
         .args(["--exact", "--nocapture", std::thread::current().name().expect("the name of the test")])
         .env(SECOND_PROCESS, "1")
         .output()
         .expect("the test program starts again");
+
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(printed.contains(&line), "this process has\n{line}\nand the other printed{printed}");
 }

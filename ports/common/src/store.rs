@@ -9,12 +9,13 @@ use gorums::{Code, Configuration, NodeError, NodeId, ServiceError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
-/// Time for an election and a few round trips.
+/// Long enough for an election and a few round trips.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The requests or messages that may wait for a node's loop. Further handlers wait for room.
+/// How many requests or messages can be queued for a node's event loop. Once the inbox is full, handlers wait
+/// for room.
 pub const INBOX_SIZE: usize = 64;
 
-/// An operation of a client.
+/// A client operation.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Op {
     /// Returns the value of a key.
@@ -46,17 +47,18 @@ impl Model for Map {
     }
 }
 
-/// Why a node has no result for an operation.
+/// Why a node could not complete an operation.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The node has done nothing. It names the leader, if it knows one.
+    /// The node is not the leader, and did nothing. Includes the leader's id, if known.
     NotLeader(Option<NodeId>),
     /// The node has lost track of the operation, which may still take effect.
     Abandoned,
 }
 
 impl Refusal {
-    /// Refers the client to a leader. The libraries number their nodes with a `u64`, and some use 0 for none.
+    /// Redirects the client to `leader`. The libraries use `u64` node ids, and some use 0 to mean that there
+    /// is no leader.
     pub fn redirect(leader: Option<u64>) -> Self {
         Self::NotLeader(leader.and_then(|id| NodeId::new(id.try_into().ok()?)))
     }
@@ -99,7 +101,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Makes a client that knows no leader yet.
+    /// Creates a client that does not know the leader yet.
     pub fn new(nodes: Configuration) -> Self {
         Self { nodes, leader: None }
     }
@@ -112,6 +114,7 @@ impl Client {
             Refusal::NotLeader(leader) => leader,
             Refusal::Abandoned => None,
         };
+
         let (leader, output) =
             first.execute(op).timeout(CLIENT_TIMEOUT).failover_with(&self.nodes, hint).await?;
         self.leader = Some(leader);
@@ -119,10 +122,11 @@ impl Client {
     }
 }
 
-/// An operation, and the way back to its client.
+/// An operation, and the channel for replying to its client.
 pub type Request = (Op, oneshot::Sender<Answer>);
 
-/// Implements [`Store`] for a library without tasks of its own: it passes each request to the node's loop.
+/// Implements [`Store`] for a library that has no tasks of its own, by forwarding each request to the node's
+/// event loop.
 impl Store for mpsc::Sender<Request> {
     async fn execute(&self, op: Op) -> Answer {
         let (client, answer) = oneshot::channel();
@@ -131,37 +135,39 @@ impl Store for mpsc::Sender<Request> {
     }
 }
 
-/// An operation as an entry of the log.
+/// An operation as stored in a log entry.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Command {
-    /// A random number by which the node that proposed the command finds its client.
+    /// A random id that lets the proposing node find the waiting client.
     pub id: u64,
     /// The operation.
     pub op: Op,
 }
 
-/// One node's copy of the map, and the clients that wait for their commands.
+/// One node's copy of the map, and the clients waiting for their commands to commit.
 #[derive(Default)]
 pub struct Replica {
-    /// The result of all commands that were applied.
+    /// The state produced by all commands applied so far.
     pub map: Map,
     clients: BTreeMap<u64, oneshot::Sender<Answer>>,
 }
 
 impl Replica {
-    /// Returns the command to propose if this node, `own`, is the leader. Otherwise it redirects the client.
+    /// Returns the command to propose if the local node, `own`, is the leader. Otherwise, redirects the
+    /// client.
     pub fn admit(&mut self, (op, client): Request, own: u64, leader: Option<u64>) -> Option<Command> {
         if leader != Some(own) {
             let _ = client.send(Err(Refusal::redirect(leader)));
             return None;
         }
+
         self.clients.retain(|_, client| !client.is_closed());
         let id = fastrand::u64(..);
         self.clients.insert(id, client);
         Some(Command { id, op })
     }
 
-    /// Applies a committed command, and answers its client if that waits at this node.
+    /// Applies a committed command, and replies to its client if that client is waiting on this node.
     pub fn apply(&mut self, command: Command) {
         let output = self.map.apply(&command.op);
         if let Some(client) = self.clients.remove(&command.id) {

@@ -14,7 +14,7 @@ use crate::store::{Client, Op};
 
 /// Ample time for an election on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The pause between two attempts while there is no leader.
+/// The delay between attempts while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Asserts that a new cluster returns what was written to it.
@@ -23,23 +23,25 @@ pub fn serves(port: impl Port) {
     assert_eq!(run(port, folder.path(), &[Op::Put(1, 7), Op::Get(1), Op::Get(2)]), [None, Some(7), None]);
 }
 
-/// Asserts that a cluster still has a write after all its nodes were killed, and accepts the next one.
+/// Asserts that a write survives killing every node, and that the restarted cluster accepts new writes.
 pub fn survives_a_restart(port: impl Port) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     assert_eq!(run(port, folder.path(), &[Op::Get(1), Op::Put(1, 7)]), [None, None]);
     assert_eq!(run(port, folder.path(), &[Op::Get(1), Op::Put(2, 8), Op::Get(2)]), [Some(7), None, Some(8)]);
 }
 
-/// Starts three nodes on the files in `folder`, executes the operations in turn, and kills the nodes.
+/// Starts three nodes with their files in `dir`, executes the operations in order, and kills the nodes.
 fn run(port: impl Port, folder: &Path, ops: &[Op]) -> Vec<Option<u64>> {
     let cluster = async {
         let systems = System::local_cluster(3).await.expect("free ports");
         let addresses = systems.iter().map(|system| system.address().to_owned());
         let nodes = Configuration::builder().nodes(addresses).connect_lazy().expect("valid addresses");
+
         for system in systems {
             let disk = Disk::Real(folder.join(system.id().to_string()));
             spawn_local(async move { port(system, disk).await.expect("the node runs") });
         }
+
         let (mut client, mut outputs) = (Client::new(nodes), Vec::new());
         for op in ops {
             let output = timeout(PATIENCE, execute_until_done(&mut client, *op)).await;
@@ -47,11 +49,13 @@ fn run(port: impl Port, folder: &Path, ops: &[Op]) -> Vec<Option<u64>> {
         }
         outputs
     };
+
     let runtime = Runtime::new().expect("a runtime");
     LocalSet::new().block_on(&runtime, cluster)
 }
 
-/// Also repeats an ambiguous write. That is harmless here, because the tests write each key only once.
+/// Retries `op` until it succeeds, even after an ambiguous write. That is harmless here, because the tests
+/// write each key only once.
 async fn execute_until_done(client: &mut Client, op: Op) -> Option<u64> {
     loop {
         match client.execute(op).await {

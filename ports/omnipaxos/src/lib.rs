@@ -1,4 +1,4 @@
-//! omnipaxos on gorums.
+//! Runs omnipaxos on gorums.
 
 mod node;
 mod storage;
@@ -15,8 +15,8 @@ mod tests {
 
     use super::run;
 
-    /// A node that gets a delta of a snapshot merges it into a wrong base: `sync_log` raises the decided index first, and then
-    /// snapshots its own log up to there.
+    /// A node that receives a snapshot delta merges it into the wrong base: `sync_log` first advances the
+    /// decided index, and then snapshots its own log up to that index.
     #[test]
     fn bug_snapshots_lose_decided_writes() {
         simulation::finds("not linearizable", run::<true>);
@@ -40,7 +40,9 @@ mod tests {
                     run::<false>(host.system()?, Disk::Simulated(host.file("state"))).await
                 });
             }
+
             tokio::time::sleep(Duration::from_secs(1)).await;
+
             let trace = sim.trace().to_string();
             for name in ["Deliver/BLE/Request #", "Deliver/SequencePaxos/Prepare #"] {
                 assert!(trace.contains(name), "{trace}");

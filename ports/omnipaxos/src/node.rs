@@ -1,4 +1,4 @@
-//! The transport, the ticks and the loop of a node.
+//! A node's transport, timer and event loop.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::storage::{Proposal, Storage};
 
-/// One round of heartbeats. It has to cover a round trip and a few syncs.
+/// The length of one heartbeat round. It must cover a round trip and a few syncs.
 const TICK: Duration = Duration::from_millis(100);
-/// Ticks after which omnipaxos sends an unanswered message again.
+/// The number of ticks after which omnipaxos resends an unanswered message.
 const RESEND_TICKS: u64 = 5;
-/// With snapshots, a node compacts its log when it has so many decided entries.
+/// With snapshots enabled, a node compacts its log once it holds this many decided entries.
 const ENTRIES_PER_SNAPSHOT: usize = 50;
 
-/// The transport: one method for all messages. With `Debug`, a simulation tells their kinds apart.
+/// The transport, which uses one method for all messages. The `Debug` bound lets a simulation distinguish the
+/// message kinds.
 #[gorums::service(package = "ports", codec = "postcard")]
 trait Peer<M: Debug + Serialize + DeserializeOwned + Clone + Send + Sync + 'static> {
     #[unicast]
@@ -42,6 +43,7 @@ pub async fn run<const SNAPSHOTS: bool>(system: BoundSystem, disk: Disk) -> comm
     let nodes = peers.node_ids().map(|id| id.get().into()).collect();
     let cluster = ClusterConfig { configuration_id: 1, nodes, flexible_quorum: None };
     let server = ServerConfig { pid, resend_message_tick_timeout: RESEND_TICKS, ..Default::default() };
+
     let storage = Storage::<SNAPSHOTS>::load(&disk).await?;
     let mut paxos = cluster.build_for_server(server, storage.clone())?;
 
@@ -49,6 +51,7 @@ pub async fn run<const SNAPSHOTS: bool>(system: BoundSystem, disk: Disk) -> comm
     let (from_clients, mut requests) = mpsc::channel(INBOX_SIZE);
     let system = system.add_service(PeerServer::new(from_peers));
     let _serving = system.add_service(StoreServer::new(from_clients)).serve();
+
     let mut connections = peers.new_connections();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -68,12 +71,12 @@ pub async fn run<const SNAPSHOTS: bool>(system: BoundSystem, disk: Disk) -> comm
             }
         }
 
-        // No peer and no client may hear of a change before it is durable.
+        // A change must be durable before any peer or client learns of it.
         storage.save(&disk).await?;
         paxos.take_outgoing_messages(&mut outgoing);
         for message in outgoing.drain(..) {
             let peer = peers.node(u32::try_from(message.get_receiver())?).ok_or("an unknown receiver")?;
-            // If the queue is full, the message is lost. omnipaxos copes with that.
+            // If the queue is full, the message is dropped. omnipaxos tolerates message loss.
             let _ = peer.deliver(message).send();
         }
 
@@ -86,6 +89,7 @@ pub async fn run<const SNAPSHOTS: bool>(system: BoundSystem, disk: Disk) -> comm
             }
         }
         applied = paxos.get_decided_idx();
+
         if SNAPSHOTS && applied >= paxos.get_compacted_idx() + ENTRIES_PER_SNAPSHOT {
             paxos.snapshot(Some(applied), true)?;
         }

@@ -1,4 +1,4 @@
-//! Entries and snapshots, and the library's own `MemoryStorage` with a copy on disk.
+//! Log entries, snapshots, and a wrapper that persists the library's `MemoryStorage` to disk.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use omnipaxos::storage::{self, StopSign, Storage as _, StorageOp, StorageResult}
 use omnipaxos_storage::memory_storage::MemoryStorage;
 use serde::{Deserialize, Serialize};
 
-/// An entry of the log. Its type tells omnipaxos whether to use snapshots.
+/// A log entry. Its type tells omnipaxos whether to use snapshots.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Proposal<const SNAPSHOTS: bool>(pub(crate) Command);
 
@@ -19,7 +19,7 @@ impl<const SNAPSHOTS: bool> storage::Entry for Proposal<SNAPSHOTS> {
     type Snapshot = Snapshot;
 }
 
-/// The last value that a range of entries has written to each key.
+/// The last value written to each key by a range of entries.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Snapshot(pub(crate) Map);
 
@@ -41,7 +41,7 @@ impl<const SNAPSHOTS: bool> storage::Snapshot<Proposal<SNAPSHOTS>> for Snapshot 
     }
 }
 
-/// The content of the file. It has no stop sign, because the members never change.
+/// The state that is saved on disk. There is no stop sign, because the members never change.
 #[derive(Serialize, Deserialize)]
 struct Saved<const SNAPSHOTS: bool> {
     promise: Ballot,
@@ -52,7 +52,8 @@ struct Saved<const SNAPSHOTS: bool> {
     log: Vec<Proposal<SNAPSHOTS>>,
 }
 
-/// omnipaxos writes to one clone, and cannot wait for a disk. The node's loop then saves the other clone.
+/// omnipaxos cannot wait for a disk, so it writes to memory through one clone, and the node's event loop
+/// saves through another.
 #[derive(Clone, Default)]
 pub(crate) struct Storage<const SNAPSHOTS: bool> {
     memory: Rc<RefCell<MemoryStorage<Proposal<SNAPSHOTS>>>>,
@@ -81,6 +82,7 @@ impl<const SNAPSHOTS: bool> Storage<SNAPSHOTS> {
         if !self.has_changed.replace(false) {
             return Ok(());
         }
+
         let compacted_idx = self.get_compacted_idx()?;
         let saved = Saved {
             promise: self.get_promise()?.unwrap_or_default(),
@@ -103,7 +105,7 @@ impl<const SNAPSHOTS: bool> Storage<SNAPSHOTS> {
     }
 }
 
-/// Implements methods by calling those of the `MemoryStorage` that `$access` returns.
+/// Implements methods by forwarding them to the `MemoryStorage` that `$access` returns.
 macro_rules! forward {
     ($access:ident($receiver:ty): $($method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {
         $(fn $method(self: $receiver, $($name: $type),*) -> StorageResult<$output> {

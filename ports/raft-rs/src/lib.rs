@@ -1,4 +1,4 @@
-//! raft-rs on gorums.
+//! Runs raft-rs on gorums.
 
 mod node;
 
@@ -10,8 +10,8 @@ mod tests {
 
     use super::run;
 
-    /// A node rejects the pre-vote of a node with a lower priority, and puts its own term into the rejection. `Raft::send` panics
-    /// if that term is 0, as it is in a new `MemStorage`.
+    /// A node rejects a pre-vote from a lower-priority node, and includes its own term in the rejection.
+    /// `Raft::send` panics if that term is 0, as it is in a new `MemStorage`.
     #[test]
     fn bug_rejecting_a_pre_vote_in_term_0_panics() {
         let symptom = "term should be set when sending MsgRequestPreVoteResponse";

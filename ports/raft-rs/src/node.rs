@@ -1,4 +1,4 @@
-//! The transport, the ticks, the storage and the loop of a node.
+//! A node's transport, timer, storage and event loop.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use raft::storage::MemStorage;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// With the defaults of raft-rs, a heartbeat takes 2 ticks, and an election starts after 20 to 40.
+/// With the raft-rs defaults, a heartbeat is sent every 2 ticks, and an election starts after 20 to 40 ticks.
 const TICK: Duration = Duration::from_millis(25);
 
-/// The transport: one method for all messages.
+/// The transport, which uses one method for all messages.
 #[gorums::service(package = "ports", codec = Protobuf)]
 trait Peer {
     #[unicast]
@@ -29,7 +29,7 @@ impl Peer for mpsc::Sender<Message> {
     }
 }
 
-/// The messages of raft-rs come with their own encoding.
+/// A codec that uses the protobuf encoding built into raft-rs messages.
 struct Protobuf;
 
 impl Codec<Message> for Protobuf {
@@ -49,10 +49,12 @@ impl Codec<Message> for Protobuf {
 /// Runs a node until its disk fails. A new node begins in `first_term`.
 pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
     let (id, peers) = (system.id().get(), system.configuration().clone());
+
     let voters = peers.node_ids().map(|id| u64::from(id.get()));
     let storage = MemStorage::new_with_conf_state((voters, []));
     storage.wl().mut_hard_state().term = first_term;
     load(&disk, &storage).await?;
+
     let config = Config { pre_vote: true, check_quorum: true, priority: id.into(), ..Config::new(id.into()) };
     let mut node = RawNode::new(&config, storage, &slog::Logger::root(slog::Discard, slog::o!()))?;
 
@@ -60,6 +62,7 @@ pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
     let (from_clients, mut requests) = mpsc::channel(INBOX_SIZE);
     let system = system.add_service(PeerServer::new(from_peers));
     let _serving = system.add_service(StoreServer::new(from_clients)).serve();
+
     let mut connections = peers.new_connections();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -69,7 +72,7 @@ pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
         tokio::select! {
             biased;
             _ = ticks.tick() => { node.tick(); }
-            // Appends may have been lost, so a leader has to find out again which entries the peer has.
+            // Appends may have been lost, so the leader must probe again for the entries that the peer has.
             Some(peer) = connections.next() => node.report_unreachable(peer.get().into()),
             Some(message) = messages.recv() => node.step(message)?,
             Some(request) = requests.recv() => {
@@ -83,6 +86,7 @@ pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
             let mut ready = node.ready();
             send(&peers, ready.take_messages())?;
             apply(&mut replica, &ready.take_committed_entries())?;
+
             node.store().wl().append(ready.entries())?;
             if let Some(hard_state) = ready.hs() {
                 node.store().wl().set_hardstate(hard_state.clone());
@@ -90,6 +94,7 @@ pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
             if ready.must_sync() {
                 save(&disk, &node).await?;
             }
+
             send(&peers, ready.take_persisted_messages())?;
 
             let mut rest = node.advance(ready);
@@ -103,21 +108,21 @@ pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
 fn send(peers: &Configuration, messages: Vec<Message>) -> Result {
     for message in messages {
         let peer = peers.node(u32::try_from(message.to)?).ok_or("an unknown receiver")?;
-        // If the queue is full, the message is lost. Raft copes with that.
+        // If the queue is full, the message is dropped. Raft tolerates message loss.
         let _ = peer.deliver(message).send();
     }
     Ok(())
 }
 
 fn apply(replica: &mut Replica, committed: &[Entry]) -> Result {
-    // The first entry of each leader is empty.
+    // Skip the empty entry that each leader appends at the start of its term.
     for entry in committed.iter().filter(|entry| !entry.data.is_empty()) {
         replica.apply(postcard::from_bytes(&entry.data)?);
     }
     Ok(())
 }
 
-/// The content of the file: the term, the vote, and the term and the data of each entry.
+/// The state that is saved on disk: the current term, the vote, and each entry's term and data.
 type Saved = (u64, u64, Vec<(u64, Vec<u8>)>);
 
 async fn load(disk: &Disk, storage: &MemStorage) -> Result {
