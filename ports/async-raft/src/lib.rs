@@ -21,7 +21,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_repeat() {
+    fn seeds_are_reproducible() {
         simulation::repeats(run);
     }
 

@@ -21,7 +21,8 @@ const ELECTION_TIMEOUT_MS: u64 = 400;
 
 /// Runs a node. async-raft has its own tasks and timers, so this port needs no event loop.
 pub async fn run(system: BoundSystem, disk: Disk) -> common::Result {
-    let (id, peers) = (system.id().get().into(), system.configuration().clone());
+    let id = system.id().get().into();
+    let peers = system.configuration().clone();
     let members = sorted_set(&peers.node_ids().map(|id| id.get().into()).collect::<Vec<_>>());
 
     let config = Config::build("ports".into())

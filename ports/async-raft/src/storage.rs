@@ -110,7 +110,8 @@ impl RaftStorage<Write, Output> for Storage {
             initial.hard_state = hard_state.clone();
         }
         if let Some(last) = saved.log.values().next_back() {
-            (initial.last_log_index, initial.last_log_term) = (last.index, last.term);
+            initial.last_log_index = last.index;
+            initial.last_log_term = last.term;
         }
         Ok(initial)
     }

@@ -29,7 +29,7 @@ impl Disk {
                 file.read()?
             }
             Self::Real(path) if fs::try_exists(path).await? => {
-                sync_folder(path).await?;
+                sync_directory(path).await?;
                 fs::read(path).await?
             }
             Self::Real(_) => Vec::new(),
@@ -63,13 +63,13 @@ async fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all().await?;
 
     fs::rename(&temporary, path).await?;
-    sync_folder(path).await
+    sync_directory(path).await
 }
 
 /// Syncs the parent directory, so that the file's name is durable. This is only possible on Unix.
-async fn sync_folder(path: &Path) -> io::Result<()> {
-    if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
-        fs::File::open(folder).await?.sync_all().await?;
+async fn sync_directory(path: &Path) -> io::Result<()> {
+    if let Some(directory) = path.parent().filter(|_| cfg!(unix)) {
+        fs::File::open(directory).await?.sync_all().await?;
     }
     Ok(())
 }

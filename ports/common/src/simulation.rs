@@ -53,7 +53,7 @@ pub fn finds(symptom: &str, port: impl Port) {
         let Err(failure) = sweep(first..LAST_SEARCHED_SEED + 1, false) else { break };
         let Some(seed) = failure.seed() else { panic!("{failure}") };
         if failure.reason().contains(symptom) {
-            println!("{}", sweep(seed..seed + 1, true).expect_err("the seed fails again"));
+            println!("{}", sweep(seed..seed + 1, true).expect_err("the seed should fail again"));
             return;
         }
 
@@ -76,7 +76,7 @@ pub fn repeats(port: impl Port) {
     };
 
     let fingerprints: Vec<_> = (1..=COMPARED_SEEDS).filter_map(fingerprint).collect();
-    assert!(fingerprints.len() as u64 > COMPARED_SEEDS / 2, "most seeds have completed no operation");
+    assert!(fingerprints.len() as u64 > COMPARED_SEEDS / 2, "most seeds completed no operations");
 
     let line = format!("fingerprints: {fingerprints:x?}");
     if std::env::var_os(SECOND_PROCESS).is_some() {
@@ -84,11 +84,15 @@ pub fn repeats(port: impl Port) {
         return;
     }
 
-    let output = Command::new(std::env::current_exe().expect("the path of the test program"))
-        .args(["--exact", "--nocapture", std::thread::current().name().expect("the name of the test")])
+    let output = Command::new(std::env::current_exe().expect("the test binary should have a path"))
+        .args([
+            "--exact",
+            "--nocapture",
+            std::thread::current().name().expect("the test thread should be named"),
+        ])
         .env(SECOND_PROCESS, "1")
         .output()
-        .expect("the test program starts again");
+        .expect("the child process should start");
 
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(printed.contains(&line), "this process has\n{line}\nand the other printed{printed}");

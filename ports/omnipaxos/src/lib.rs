@@ -28,12 +28,12 @@ mod tests {
     }
 
     #[test]
-    fn seeds_repeat() {
+    fn seeds_are_reproducible() {
         simulation::repeats(run::<false>);
     }
 
     #[test]
-    fn a_trace_names_the_kinds_of_messages() {
+    fn trace_shows_message_kinds() {
         Simulation::new().fixed_seeds(1..2).run(async |sim| {
             for id in 1..=3 {
                 sim.node(id, async |host| {

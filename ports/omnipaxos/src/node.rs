@@ -39,7 +39,8 @@ impl<M: Debug + Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Pe
 
 /// Runs a node until its disk fails.
 pub async fn run<const SNAPSHOTS: bool>(system: BoundSystem, disk: Disk) -> common::Result {
-    let (pid, peers) = (system.id().get().into(), system.configuration().clone());
+    let pid = system.id().get().into();
+    let peers = system.configuration().clone();
     let nodes = peers.node_ids().map(|id| id.get().into()).collect();
     let cluster = ClusterConfig { configuration_id: 1, nodes, flexible_quorum: None };
     let server = ServerConfig { pid, resend_message_tick_timeout: RESEND_TICKS, ..Default::default() };
@@ -56,7 +57,9 @@ pub async fn run<const SNAPSHOTS: bool>(system: BoundSystem, disk: Disk) -> comm
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-    let (mut replica, mut applied, mut outgoing) = (Replica::default(), 0, Vec::new());
+    let mut replica = Replica::default();
+    let mut applied = 0;
+    let mut outgoing = Vec::new();
     loop {
         tokio::select! {
             biased;

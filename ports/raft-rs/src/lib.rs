@@ -19,12 +19,12 @@ mod tests {
     }
 
     #[test]
-    fn passes_from_term_1() {
+    fn passes_when_starting_in_term_1() {
         simulation::passes(async |system, disk| run(system, disk, 1).await);
     }
 
     #[test]
-    fn seeds_repeat() {
+    fn seeds_are_reproducible() {
         simulation::repeats(async |system, disk| run(system, disk, 1).await);
     }
 

@@ -48,7 +48,8 @@ impl Codec<Message> for Protobuf {
 
 /// Runs a node until its disk fails. A new node begins in `first_term`.
 pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
-    let (id, peers) = (system.id().get(), system.configuration().clone());
+    let id = system.id().get();
+    let peers = system.configuration().clone();
 
     let voters = peers.node_ids().map(|id| u64::from(id.get()));
     let storage = MemStorage::new_with_conf_state((voters, []));
