@@ -61,21 +61,14 @@ impl<'a> Bindings<'a> {
         let mut functions = BTreeMap::new();
         for (name, _) in arguments {
             let mut function = self.bound_name(name);
-            // With the user's span, lints and editors would treat the function as the user's code.
+            // At the argument's location, editors would treat the function as the user's code.
             function.set_span(Span::call_site());
-            // The call-site span uses this crate's edition, in which `gen` is reserved, although older
-            // editions allow it.
-            if function == "gen" {
-                function = Ident::new_raw("gen", Span::call_site());
-            }
             functions.insert(unraw(&function), function);
         }
         let functions = functions.values();
 
-        // `bindings_with_variant_name` would reject an argument that is named after a variant of its own
-        // type.
         quote! {
-            #[allow(bindings_with_variant_name, dead_code, clippy::all, clippy::pedantic)]
+            #[allow(dead_code, clippy::all, clippy::pedantic)]
             const _: () = {
                 #(fn #functions() {})*
                 #implementations
@@ -85,7 +78,16 @@ impl<'a> Bindings<'a> {
 
     /// Returns the argument's name, or a substitute if a type such as `[u8; size]` may need the item that it would hide.
     fn bound_name(&self, name: &Ident) -> Ident {
-        if may_mention(self.types.clone(), &unraw(name)) { format_ident!("__{}", name) } else { name.clone() }
+        let hides_item = may_mention(self.types.clone(), &unraw(name));
+        let mut bound = if hides_item { format_ident!("__{}", name) } else { name.clone() };
+
+        // Mark the binding as generated code, so that `bindings_with_variant_name` does not reject an argument
+        // that is named after a variant of its own type. An `allow` would conflict with a user's `forbid`.
+        let span = name.span().resolved_at(Span::call_site());
+        bound.set_span(span);
+
+        // That span uses the macro's edition, in which `gen` is reserved, although older editions allow it.
+        if bound == "gen" { Ident::new_raw("gen", span) } else { bound }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Arguments that have the same name as another item in scope.
 #![allow(non_upper_case_globals, non_camel_case_types, reason = "these names clash with arguments")]
+#![forbid(bindings_with_variant_name)]
 
 use futures_util::stream;
 use gorums::{Requests, ServerContext, Status, Updates};
