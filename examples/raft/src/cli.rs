@@ -1,4 +1,4 @@
-//! The program.
+//! The command-line entry point and logging setup.
 
 mod args;
 mod bench;
@@ -24,7 +24,7 @@ use tracing_subscriber::prelude::*;
 use self::args::{Args, Command};
 use self::failure::Failure;
 
-/// Runs the program.
+/// Runs the program and returns its exit code.
 pub(crate) fn main() -> ExitCode {
     match run(common::options::parse("RAFT")) {
         Ok(code) => code,
@@ -38,6 +38,7 @@ pub(crate) fn main() -> ExitCode {
 fn run(args: Args) -> Result<ExitCode, Failure> {
     log(args.verbose);
     let runtime = Runtime::new().map_err(Failure::Runtime)?;
+
     let connection = args.connection;
     match args.command {
         Command::Serve(options) => runtime.block_on(serve::run(options, connection)),
@@ -51,16 +52,20 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Logs to stderr: who leads and what goes wrong, and more if asked to. The engine reports every message that a peer does
-/// not answer as a warning, which is no news while a peer is down.
+/// Sets up logging to stderr. By default, the log shows leader changes and problems.
+///
+/// openraft gets a lower level than other crates, because it warns about every unanswered message, which is
+/// just noise while a peer is down.
 fn log(verbose: u8) {
     use LevelFilter as Level;
+
     let (own, others, engine) = match verbose {
         0 => (Level::INFO, Level::WARN, Level::ERROR),
         1 => (Level::DEBUG, Level::INFO, Level::WARN),
         2 => (Level::DEBUG, Level::DEBUG, Level::INFO),
         _ => (Level::TRACE, Level::TRACE, Level::DEBUG),
     };
+
     let levels = Targets::new()
         .with_default(others)
         .with_target("raft", own)
@@ -69,6 +74,7 @@ fn log(verbose: u8) {
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(|| LogWriter(std::io::stderr()));
-    // Only fails if there is a subscriber, and nobody else sets one.
+
+    // This fails only if a subscriber is already installed, and nothing else installs one.
     let _ = tracing_subscriber::registry().with(lines.with_filter(levels)).try_init();
 }

@@ -1,4 +1,4 @@
-//! The API of release 0.1.0 that has moved since.
+//! Deprecated aliases for items that have moved since release 0.1.0.
 #![allow(deprecated, reason = "old items name each other")]
 
 use crate::options::Defect;
@@ -49,6 +49,7 @@ pub mod program {
                 tls_cert: certificate.cloned(),
                 tls_key: key.cloned(),
             };
+
             options.tls()?;
             Ok(options.tls_ca.map(|ca| Self { ca, identity: options.tls_cert.zip(options.tls_key) }))
         }

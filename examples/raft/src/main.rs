@@ -1,4 +1,4 @@
-//! A node of a replicated store, a client of it, and what is needed to run it: `raft --help` tells more.
+//! The `raft` command: runs a node or a client of the replicated store. See `raft --help` for details.
 
 mod cli;
 

@@ -1,4 +1,4 @@
-//! Load, and how long calls take under it.
+//! The `bench` command, which measures throughput and latency under load.
 
 use std::process::ExitCode;
 
@@ -10,11 +10,12 @@ use crate::cli::args::BenchOptions;
 use crate::cli::config::new_client;
 use crate::cli::failure::Failure;
 
-/// Runs the load and prints a line a second to stderr, and then a summary.
+/// Runs the benchmark, printing progress to stderr every second and a summary at the end.
 pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Result<ExitCode, Failure> {
     let client = new_client(connection)?;
-    // Fails early if there is no cluster.
+    // Fail early if the cluster is unreachable.
     client.put("bench/0", Bytes::new()).await?;
+
     let consistency = Consistency::from(options.consistency);
     let (reader, writer) = (client.clone(), client.clone());
     let get = move |key: String| {
@@ -25,6 +26,7 @@ pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Resu
         let client = writer.clone();
         async move { client.put(key, value).await.map(drop) }
     };
+
     let code = options.load.run(get, put).await;
     client.close().await;
     Ok(code)

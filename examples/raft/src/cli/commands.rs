@@ -1,4 +1,4 @@
-//! What a client does.
+//! Client commands.
 
 use bytes::Bytes;
 use common::addresses::warn_of_undialable;
@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::status;
 use common::output::{notice, result, write_value};
 
-/// Nodes refuse longer values.
+/// The largest value that nodes accept, in MiB.
 const MAX_VALUE_MIB: u64 = 1;
 
 impl From<Freshness> for Consistency {
@@ -84,9 +84,11 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// Prints changes under `prefix` until `count` changes have been printed or stdout is closed.
 async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<(), Failure> {
     let mut watch = client.watch(prefix).await.map_err(Failure::Read)?;
     result(&format!("watching after revision {}", watch.revision()));
+
     let mut seen = 0;
     while count.is_none_or(|count| seen < count) {
         let change = watch.next().await.map_err(|error| match error {
@@ -94,6 +96,7 @@ async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<()
             error => Failure::Read(error),
         })?;
         seen += 1;
+
         let what = match change.value {
             Some(value) => format!("{} = {}", text(&change.key), text(&value)),
             None => format!("{} deleted", text(&change.key)),
@@ -109,7 +112,9 @@ async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> 
     if let MemberCommand::Add { node } | MemberCommand::Replace { new: node, .. } = &command {
         warn_of_undialable(client.nodes().iter().chain([node]).map(|(id, address)| (*id, address.as_str())));
     }
+
     let with = |Force { force }| if force { client.with_force() } else { client.clone() };
+
     match command {
         MemberCommand::Add { node: (id, address) } => {
             client.add_learner(id, address).await?;
@@ -137,7 +142,7 @@ async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Bytes as text, with what is none escaped.
+/// Formats bytes as text, escaping control characters and invalid UTF-8.
 fn text(bytes: &[u8]) -> String {
     bytes.utf8_chunks().fold(String::new(), |mut text, chunk| {
         text.extend(chunk.valid().chars().flat_map(|c| {

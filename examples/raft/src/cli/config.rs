@@ -1,4 +1,4 @@
-//! How to reach the cluster, and how to be a node.
+//! Options for the `serve` command, and client construction.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use raft::Client;
 
 use crate::cli::failure::Failure;
 
-/// The options of a node.
+/// Options for the `serve` command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Serve {
     /// The id of this node.
     #[arg(long)]
     pub(crate) id: u32,
 
-    /// The address to listen on. The default is the address of this node among the members.
+    /// The address to listen on. Defaults to this node's address in the member list.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
 
@@ -24,16 +24,17 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data: PathBuf,
 
-    /// Serve `/health`, `/ready` and `/metrics` here, over HTTP.
+    /// Serve `/health`, `/ready` and `/metrics` over HTTP on this address.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
 
-    /// Wait until this node is added to a cluster under this address, instead of starting a new cluster.
+    /// Wait to be added to an existing cluster with this address, instead of starting a new cluster.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
 
-    /// Vouch that this founder has never run with another directory, where the other nodes cannot confirm it. Give it for one
-    /// start only: on a node that has lost its data, it can lose acknowledged writes.
+    /// Assert that this initial member has never run with another directory, if the other nodes cannot
+    /// confirm it. Pass this for one start only: on a node that has lost its data, it can lose acknowledged
+    /// writes.
     #[arg(long)]
     pub(crate) first_start: bool,
 
@@ -41,7 +42,7 @@ pub(crate) struct Serve {
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "100ms")]
     pub(crate) heartbeat: Duration,
 
-    /// The least time that a follower waits for the leader before it starts an election.
+    /// The minimum time that a follower waits for the leader before it starts an election.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "1s")]
     pub(crate) election_timeout: Duration,
 
@@ -49,11 +50,11 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "NUMBER", default_value_t = 4096)]
     pub(crate) max_calls: usize,
 
-    /// Compact the log after this number of entries.
+    /// Compact the log after this many entries.
     #[arg(long, value_name = "NUMBER", default_value_t = 10_000)]
     pub(crate) compact_every: u64,
 
-    /// Stop when stdin closes: a node of `local` must not outlive it.
+    /// Stop when stdin closes, so that a node started by `local` does not outlive its parent.
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,
 }

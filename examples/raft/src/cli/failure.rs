@@ -1,4 +1,4 @@
-//! What keeps the program from doing its work.
+//! The program's errors and their exit codes.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use common::cli::SetupError;
 use gorums::ConfigError;
 
-/// Why the program gave up.
+/// An error that ends a command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The options make no sense together.
+    /// The command line is invalid.
     #[error("{0}")]
     Usage(String),
     #[error(transparent)]
@@ -19,10 +19,10 @@ pub(crate) enum Failure {
     Setup(#[from] SetupError),
     #[error(transparent)]
     Call(#[from] raft::Error),
-    /// It changes nothing, whatever happened to it.
+    /// A read failed. Reads have no side effects, so the outcome is never ambiguous.
     #[error(transparent)]
     Read(raft::Error),
-    /// The node of this process could not go on.
+    /// The local node stopped because of an error.
     #[error("the node has stopped: {0}")]
     Stopped(String),
     #[error("cannot start: {0}")]
@@ -45,13 +45,14 @@ pub(crate) enum Failure {
     Prompt(#[from] rustyline::error::ReadlineError),
     #[error("node {id} did not start: {reason}")]
     Spawn { id: u32, reason: String },
-    /// It was said what.
+    /// No node is a confirmed leader.
     #[error("not healthy")]
     Unhealthy,
 }
 
 impl Failure {
-    /// 2 for a wrong command line, 3 for a write of which nobody knows whether it takes effect, and 1 for all else.
+    /// Returns 2 for an invalid command line, 3 for a write whose outcome is unknown, and 1 for any other
+    /// failure.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),

@@ -1,4 +1,4 @@
-//! Nodes on this machine, each a process, and a prompt.
+//! The `local` command, which runs a cluster of child processes on this machine and shows a prompt.
 
 use std::pin::pin;
 use std::process::ExitCode;
@@ -17,10 +17,11 @@ use crate::cli::config::new_client;
 use crate::cli::failure::Failure;
 use crate::cli::prompt;
 
-/// How long the prompt waits for the nodes to find each other. It covers several attempts to connect.
+/// How long to wait for the nodes to find each other. This allows for several connection attempts.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the nodes are asked meanwhile: too often for a person to notice the delay.
+/// How often to poll the nodes while they form the cluster. A user will not notice a delay this short.
 const FOUNDING_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The client's timeout. After the leader is killed, the next command may have to wait for several elections.
 
 /// Nodes that this process has started.
 pub(crate) struct Local {
@@ -31,7 +32,7 @@ pub(crate) struct Local {
     verbose: u8,
 }
 
-/// Starts the nodes, and runs commands or the prompt.
+/// Starts the nodes, and then runs either the `--execute` commands or the prompt.
 pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Result<ExitCode, Failure> {
     let mut local = Local::new(options, verbose)?;
     runtime.block_on(async {
@@ -40,8 +41,10 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
         }
         Ok::<_, Failure>(())
     })?;
+
     let client = runtime.block_on(async { new_client(&local.connection()) })?;
     runtime.block_on(wait_until_founded(&client, options.size));
+
     let code = if options.execute.is_empty() {
         local.announce();
         prompt::run(runtime, &client, &mut local)?;
@@ -56,6 +59,7 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
         }
         code
     };
+
     runtime.block_on(async {
         client.close().await;
         local.finish().await;
@@ -72,17 +76,21 @@ async fn wait_until_founded(client: &raft::Client, size: u32) {
             }
         }
     };
-    // The prompt is still useful for finding out what is wrong.
+
+    // Continue after a timeout, because the prompt can help to diagnose the problem.
     let _ = timeout(FOUNDING_TIMEOUT, founded).await;
 }
 
 impl Local {
     fn new(options: &LocalOptions, verbose: u8) -> Result<Self, Failure> {
+        // Each node needs one address for gorums and one for HTTP.
         let addresses = free_addresses(options.size as usize * 2).map_err(Failure::Runtime)?;
         let (nodes, https) = addresses.split_at(options.size as usize);
+
         Ok(Self {
             nodes: (1..).zip(nodes.iter().cloned()).collect(),
             https: https.to_vec(),
+
             data: Directory::new(options.data.clone(), "raft"),
             running: nodes.iter().map(|_| None).collect(),
             verbose,
@@ -90,21 +98,23 @@ impl Local {
     }
 
     pub(crate) fn connection(&self) -> Connection {
-        // After `kill` of the leader, the next command waits for an election, or for several.
         Connection::new(self.nodes.clone(), Duration::from_secs(20))
     }
 
-    /// Starts a node, if it is not running.
+    /// Starts a node. Fails if the node is already running.
     pub(crate) async fn start(&mut self, id: u32) -> Result<(), Failure> {
         let failed = |reason: String| Failure::Spawn { id, reason };
         let index = self.index(id)?;
         if self.running[index].as_mut().is_some_and(Process::is_running) {
             return Err(failed("it is running".into()));
         }
+
         let mut arguments = processes::arguments(id, &self.nodes, &self.data);
         arguments.extend(["--http".into(), self.https[index].clone().into()]);
         arguments.extend((0..self.verbose).map(|_| "--verbose".into()));
+
         self.running[index] = Some(Process::start(arguments, self.verbose > 0).await.map_err(failed)?);
+
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! The prompt.
+//! The interactive prompt of the `local` command.
 
 use std::pin::{Pin, pin};
 
@@ -16,7 +16,7 @@ use common::input::{pasted_lines, without_prompt};
 use common::output::notice;
 use common::terminate;
 
-/// A line of the prompt.
+/// A line entered at the prompt.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_version_flag = true, name = "")]
 struct Line {
@@ -32,12 +32,12 @@ enum LineCommand {
     Kill { node: u32 },
     /// Start a node that was killed.
     Start { node: u32 },
-    /// Leave, and stop the nodes.
+    /// Stop the nodes and exit.
     #[command(alias = "quit")]
     Exit,
 }
 
-/// What to do after a line.
+/// The outcome of running a line, which determines what the prompt does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     Done,
@@ -46,7 +46,7 @@ pub(crate) enum Next {
     Exit,
 }
 
-/// Reads commands and runs them, until the user leaves.
+/// Reads and runs commands until the user exits.
 pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Result<(), Failure> {
     let mut editor = DefaultEditor::new()?;
     loop {
@@ -59,14 +59,16 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
             }
             Err(error) => return Err(error.into()),
         };
+
         let mut interrupted = pin!(terminate::interrupted());
         for text in pasted_lines(&text, words::is_complete) {
-            // Only fails for a history in a database.
+            // This can fail only if the history is stored in a database.
             let _ = editor.add_history_entry(text);
             match line(runtime, client, local, text, interrupted.as_mut()) {
                 Next::Done | Next::Failed => {}
                 Next::Interrupted => {
-                    // As in a shell, the lines that were pasted or typed ahead are dropped. The editor has some of them.
+                    // Like a shell, discard the lines that were pasted or typed ahead. The editor has
+                    // buffered some of them, so replace it.
                     let history = std::mem::take(editor.history_mut());
                     editor = DefaultEditor::with_history(Config::default(), history)?;
                     break;
@@ -95,14 +97,16 @@ pub(crate) fn line(
     if words.is_empty() {
         return Next::Done;
     }
+
     let command = match Line::try_parse_from(words) {
         Ok(line) => line.command,
         Err(error) => {
-            // There is no other place to say that this failed.
+            // There is nowhere to report a failure to print.
             let _ = error.print();
             return if error.use_stderr() { Next::Failed } else { Next::Done };
         }
     };
+
     let run = async {
         match command {
             LineCommand::Client(command) => commands::run(client, &local.connection(), command).await?,
@@ -112,6 +116,7 @@ pub(crate) fn line(
         }
         Ok::<_, Failure>(Next::Done)
     };
+
     let ended = runtime.block_on(async {
         tokio::select! {
             // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
@@ -120,6 +125,7 @@ pub(crate) fn line(
             ended = run => ended,
         }
     });
+
     ended.unwrap_or_else(|failure| {
         notice(&format!("error: {failure:#}"));
         Next::Failed

@@ -1,4 +1,4 @@
-//! Turns a directory into a new cluster, or only reports what it contains.
+//! The `recover` command, which turns a data directory into a new cluster or reports its contents.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! How the nodes are, as a table.
+//! The `status` and `health` commands.
 
 use common::cli::Connection;
 use futures_util::future::join_all;
@@ -10,10 +10,11 @@ use crate::cli::failure::Failure;
 use common::diagnosis;
 use common::output::{result, table};
 
-/// The id and address of a node, and its status.
 type Answer = (u32, String, Result<NodeStatus, Error>);
 
-/// Prints a line for each node, and one for each peer of the leader.
+/// The result of asking one node for its status.
+
+/// Prints a table of the nodes, any problems, and a table of the leader's peers.
 pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<(), Failure> {
     let asked = ask(client, connection).await?;
     let mut rows = vec![row([
@@ -38,15 +39,18 @@ pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<()
         rows.push(row);
     }
     result(&table(&rows));
+
     for problem in problems(&asked, connection).await? {
         result(&problem);
     }
+
     let leader = asked.iter().filter_map(|(_, _, status)| status.as_ref().ok());
     let Some(leader) = leader.filter(|status| status.role == "leader").max_by_key(|status| status.term)
     else {
         result("no node that has answered leads");
         return Ok(());
     };
+
     result("");
     result(&format!("as node {}, the leader, sees the others:", leader.node));
     let mut rows = vec![row([
@@ -63,6 +67,7 @@ pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<()
     ])];
     rows.extend(leader.peers.iter().map(|peer| of_peer(peer, leader.last_index)));
     result(&table(&rows));
+
     for PeerStatus { node, address: dialled, .. } in leader.peers.iter().filter(|peer| !peer.reachable) {
         let answered =
             asked.iter().find(|(id, address, status)| id == node && address != dialled && status.is_ok());
@@ -76,7 +81,7 @@ pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<()
     Ok(())
 }
 
-/// Fails unless one of the nodes leads and is confirmed.
+/// Prints the leader and its term. Fails if no node is a confirmed leader.
 pub(crate) async fn health(client: &Client, connection: &Connection) -> Result<(), Failure> {
     let asked = ask(client, connection).await?;
     let leader =
@@ -86,7 +91,8 @@ pub(crate) async fn health(client: &Client, connection: &Connection) -> Result<(
     Ok(())
 }
 
-/// A line for each node that has not answered, for each problem of the others, and for an unfinished change of the voters.
+/// Returns a line for each node that did not respond, each problem that a node reports, and any unfinished
+/// voter change.
 async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<String>, Failure> {
     let (mut lines, mut answered) = (Vec::new(), Vec::new());
     for (id, address, status) in asked {
@@ -95,6 +101,7 @@ async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<Strin
             Err(error) => lines.push(format!("node {id}: {}", reason(error))),
         }
     }
+
     lines.extend(diagnosis::report(connection.options()?, answered.clone(), connection.timeout).await);
     if let Ok(client) = new_client(&Connection { nodes: answered, ..connection.clone() }) {
         lines.extend(client.unfinished_change().await.map(|change| change.to_string()));
@@ -102,7 +109,8 @@ async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<Strin
     Ok(lines)
 }
 
-/// Asks the listed nodes, and then the other members that they name. Fails if the nodes are of different clusters.
+/// Queries the listed nodes, and then any other members that they report. Fails if the nodes belong to
+/// different clusters.
 async fn ask(client: &Client, connection: &Connection) -> Result<Vec<Answer>, Failure> {
     let mut asked = ask_each(client).await;
     if asked.iter().any(|(.., status)| status.is_ok())
@@ -110,14 +118,16 @@ async fn ask(client: &Client, connection: &Connection) -> Result<Vec<Answer>, Fa
     {
         return Err(Failure::Read(error));
     }
+
     let statuses = asked.iter().filter_map(|(.., status)| status.as_ref().ok());
     let members =
         statuses.max_by_key(|status| status.committed).map(|status| status.peers.clone()).unwrap_or_default();
     let unlisted = members.into_iter().filter(|member| asked.iter().all(|(id, ..)| *id != member.node));
     let nodes: Vec<_> = unlisted.map(|member| (member.node, member.address)).collect();
+
     if !nodes.is_empty() {
         let cluster_id = client.cluster_id().await.ok().flatten();
-        // A learner may have been added with an invalid address. The leader's table still shows it.
+        // This fails if a learner was added with an invalid address. The leader's table still shows the learner.
         if let Ok(others) = new_client(&Connection { nodes, cluster_id, ..connection.clone() }) {
             asked.extend(ask_each(&others).await);
         }
@@ -125,6 +135,7 @@ async fn ask(client: &Client, connection: &Connection) -> Result<Vec<Answer>, Fa
     Ok(asked)
 }
 
+/// Queries all of the client's nodes concurrently.
 async fn ask_each(client: &Client) -> Vec<Answer> {
     let nodes = client.nodes().into_iter();
     join_all(nodes.map(|(id, address)| async move { (id, address, client.status(id).await) })).await

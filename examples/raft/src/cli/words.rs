@@ -1,8 +1,8 @@
-//! Splits a line of the prompt into words as a shell does, and points out what the writer probably did not mean.
+//! Splits a prompt line into words like a shell, and points out likely mistakes.
 
 use common::output::notice;
 
-/// The words of a line. Warns of a backslash that is dropped although it escapes nothing special.
+/// Splits a line into words. Warns if a backslash is dropped even though it escapes nothing special.
 pub(crate) fn split(line: &str) -> Result<Vec<String>, &'static str> {
     let slips = Slips::of(line.trim_end());
     if slips.has_bare_return {
@@ -13,18 +13,20 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, &'static str> {
             r"warning: the backslash before `{next}` is dropped: write \\ to keep it, or use single quotes"
         ));
     }
+
     shlex::split(line).ok_or("a quote is not closed")
 }
 
-/// Whether a line ends outside of quotes, and not with a backslash that escapes its newline.
+/// Returns whether a line is complete: all its quotes are closed, and it does not end with a continuation
+/// backslash.
 pub(crate) fn is_complete(line: &str) -> bool {
     shlex::split(line).is_some()
 }
 
-/// Likely mistakes outside of quotes.
+/// Likely mistakes in the unquoted parts of a line.
 #[derive(Debug, Default)]
 struct Slips {
-    /// The first character after a backslash that needs none.
+    /// The first character that is escaped with a backslash although it does not need to be.
     needlessly_escaped: Option<char>,
     has_bare_return: bool,
 }
@@ -32,8 +34,10 @@ struct Slips {
 impl Slips {
     fn of(line: &str) -> Self {
         let (mut slips, mut chars, mut quote, mut starts_word) = (Self::default(), line.chars(), None, true);
+
         while let Some(c) = chars.next() {
             match (quote, c) {
+                // The rest of the line is a comment.
                 (None, '#') if starts_word => {
                     slips.has_bare_return |= chars.as_str().contains('\r');
                     break;
