@@ -36,7 +36,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(args: Args) -> Result<ExitCode, Failure> {
-    log(args.verbose);
+    init_logging(args.verbose);
     let runtime = Runtime::new().map_err(Failure::Runtime)?;
 
     let connection = args.connection;
@@ -56,7 +56,7 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
 ///
 /// openraft gets a lower level than other crates, because it warns about every unanswered message, which is
 /// just noise while a peer is down.
-fn log(verbose: u8) {
+fn init_logging(verbose: u8) {
     use LevelFilter as Level;
 
     let (own, others, engine) = match verbose {

@@ -17,11 +17,12 @@ pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Resu
     client.put("bench/0", Bytes::new()).await?;
 
     let consistency = Consistency::from(options.consistency);
-    let (reader, writer) = (client.clone(), client.clone());
+    let reader = client.clone();
     let get = move |key: String| {
         let client = reader.clone();
         async move { client.get(key, consistency).await.map(drop) }
     };
+    let writer = client.clone();
     let put = move |key: String, value: Bytes| {
         let client = writer.clone();
         async move { client.put(key, value).await.map(drop) }

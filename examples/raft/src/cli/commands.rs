@@ -4,13 +4,13 @@ use bytes::Bytes;
 use common::addresses::warn_of_undialable;
 use common::cli::Connection;
 use common::input::read_value;
+use common::output::{notice, result, write_value};
 use raft::proto::Written;
 use raft::{Client, Consistency};
 
 use crate::cli::args::{ClientCommand, Force, Freshness, MemberCommand};
 use crate::cli::failure::Failure;
 use crate::cli::status;
-use common::output::{notice, result, write_value};
 
 /// The largest value that nodes accept, in MiB.
 const MAX_VALUE_MIB: u64 = 1;
@@ -38,12 +38,13 @@ pub(crate) async fn run(
         }
         ClientCommand::PutFile { key, file } => {
             let value = read_value(&file, MAX_VALUE_MIB).map_err(|error| Failure::File { file, error })?;
-            result(&format!("ok, revision {}", client.put(key, value).await?.revision));
+            let Written { revision, .. } = client.put(key, value).await?;
+            result(&format!("ok, revision {revision}"));
         }
         ClientCommand::Get { key, consistency } => {
             let found = client.get(key, consistency.into()).await.map_err(Failure::Read)?;
             match found.value {
-                Some(value) => result(&format!("{} (revision {})", text(&value), found.revision)),
+                Some(value) => result(&format!("{} (revision {})", escape(&value), found.revision)),
                 None => result("no value"),
             };
         }
@@ -61,7 +62,7 @@ pub(crate) async fn run(
                 client.compare_and_swap(key, expect.map(Bytes::from), value.map(Bytes::from)).await?;
             match (swapped.done, swapped.found) {
                 (true, _) => result(&format!("ok, revision {}", swapped.revision)),
-                (false, Some(found)) => result(&format!("not swapped: the value is {}", text(&found))),
+                (false, Some(found)) => result(&format!("not swapped: the value is {}", escape(&found))),
                 (false, None) => result("not swapped: no value"),
             };
         }
@@ -97,11 +98,11 @@ async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<()
         })?;
         seen += 1;
 
-        let what = match change.value {
-            Some(value) => format!("{} = {}", text(&change.key), text(&value)),
-            None => format!("{} deleted", text(&change.key)),
+        let description = match change.value {
+            Some(value) => format!("{} = {}", escape(&change.key), escape(&value)),
+            None => format!("{} deleted", escape(&change.key)),
         };
-        if !result(&format!("{} {what}", change.revision)) {
+        if !result(&format!("{} {description}", change.revision)) {
             break;
         }
     }
@@ -110,10 +111,12 @@ async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<()
 
 async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> {
     if let MemberCommand::Add { node } | MemberCommand::Replace { new: node, .. } = &command {
-        warn_of_undialable(client.nodes().iter().chain([node]).map(|(id, address)| (*id, address.as_str())));
+        let known = client.nodes();
+        let members = known.iter().chain([node]);
+        warn_of_undialable(members.map(|(id, address)| (*id, address.as_str())));
     }
 
-    let with = |Force { force }| if force { client.with_force() } else { client.clone() };
+    let client_with = |Force { force }| if force { client.with_force() } else { client.clone() };
 
     match command {
         MemberCommand::Add { node: (id, address) } => {
@@ -121,21 +124,21 @@ async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> 
             result(&format!("node {id} has caught up"));
         }
         MemberCommand::Promote { node, force } => {
-            with(force).promote(node).await?;
+            client_with(force).promote(node).await?;
             result(&format!("node {node} votes"));
         }
         MemberCommand::Voters { voters, force } => {
-            with(force).set_voters(voters).await?;
+            client_with(force).set_voters(voters).await?;
             result("changed");
         }
         MemberCommand::Replace { old, new: (id, address), force } => {
-            match with(force).replace_and_report(old, id, address).await {
+            match client_with(force).replace_and_report(old, id, address).await {
                 Err(error) if old == id => return Err(Failure::Usage(error.to_string())),
                 replaced => result(&replaced?.to_string()),
             };
         }
         MemberCommand::Remove { node, force } => {
-            with(force).remove(node).await?;
+            client_with(force).remove(node).await?;
             result(&format!("node {node} is out"));
         }
     }
@@ -143,16 +146,19 @@ async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> 
 }
 
 /// Formats bytes as text, escaping control characters and invalid UTF-8.
-fn text(bytes: &[u8]) -> String {
-    bytes.utf8_chunks().fold(String::new(), |mut text, chunk| {
-        text.extend(chunk.valid().chars().flat_map(|c| {
-            let escaped = c.is_control().then(|| c.escape_default());
-            let plain = escaped.is_none().then_some(c);
-            escaped.into_iter().flatten().chain(plain)
-        }));
+fn escape(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c.is_control() {
+                text.extend(c.escape_default());
+            } else {
+                text.push(c);
+            }
+        }
         text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
-        text
-    })
+    }
+    text
 }
 
 #[cfg(test)]
@@ -160,8 +166,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_as_text() {
-        assert_eq!(text("hé\tllo".as_bytes()), "hé\\tllo");
-        assert_eq!(text(b"a\xffb"), "a\\xffb");
+    fn escapes_control_characters_and_invalid_utf8() {
+        assert_eq!(escape("hé\tllo".as_bytes()), "hé\\tllo");
+        assert_eq!(escape(b"a\xffb"), "a\\xffb");
     }
 }

@@ -22,11 +22,12 @@ const FOUNDING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to poll the nodes while they form the cluster. A user will not notice a delay this short.
 const FOUNDING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The client's timeout. After the leader is killed, the next command may have to wait for several elections.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Nodes that this process has started.
 pub(crate) struct Local {
     nodes: Vec<(u32, String)>,
-    https: Vec<String>,
+    http_addresses: Vec<String>,
     data: Directory,
     running: Vec<Option<Process>>,
     verbose: u8,
@@ -84,12 +85,13 @@ async fn wait_until_founded(client: &raft::Client, size: u32) {
 impl Local {
     fn new(options: &LocalOptions, verbose: u8) -> Result<Self, Failure> {
         // Each node needs one address for gorums and one for HTTP.
-        let addresses = free_addresses(options.size as usize * 2).map_err(Failure::Runtime)?;
-        let (nodes, https) = addresses.split_at(options.size as usize);
+        let size = options.size as usize;
+        let addresses = free_addresses(size * 2).map_err(Failure::Runtime)?;
+        let (nodes, http_addresses) = addresses.split_at(size);
 
         Ok(Self {
             nodes: (1..).zip(nodes.iter().cloned()).collect(),
-            https: https.to_vec(),
+            http_addresses: http_addresses.to_vec(),
 
             data: Directory::new(options.data.clone(), "raft"),
             running: nodes.iter().map(|_| None).collect(),
@@ -98,7 +100,7 @@ impl Local {
     }
 
     pub(crate) fn connection(&self) -> Connection {
-        Connection::new(self.nodes.clone(), Duration::from_secs(20))
+        Connection::new(self.nodes.clone(), CALL_TIMEOUT)
     }
 
     /// Starts a node. Fails if the node is already running.
@@ -110,10 +112,12 @@ impl Local {
         }
 
         let mut arguments = processes::arguments(id, &self.nodes, &self.data);
-        arguments.extend(["--http".into(), self.https[index].clone().into()]);
+        arguments.extend(["--http".into(), self.http_addresses[index].clone().into()]);
         arguments.extend((0..self.verbose).map(|_| "--verbose".into()));
 
-        self.running[index] = Some(Process::start(arguments, self.verbose > 0).await.map_err(failed)?);
+        let show_log = self.verbose > 0;
+        let process = Process::start(arguments, show_log).await.map_err(failed)?;
+        self.running[index] = Some(process);
 
         Ok(())
     }
@@ -132,7 +136,7 @@ impl Local {
     }
 
     fn announce(&self) {
-        for ((id, address), http) in self.nodes.iter().zip(&self.https) {
+        for ((id, address), http) in self.nodes.iter().zip(&self.http_addresses) {
             result(&format!("node {id}  {address}  http://{http}/metrics"));
         }
         result(&format!("from another terminal: --nodes {}", node_list(self.nodes.iter().cloned())));

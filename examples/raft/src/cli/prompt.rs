@@ -3,6 +3,9 @@
 use std::pin::{Pin, pin};
 
 use clap::{Parser, Subcommand};
+use common::input::{pasted_lines, without_prompt};
+use common::output::notice;
+use common::terminate;
 use raft::Client;
 use rustyline::error::ReadlineError;
 use rustyline::{Config, DefaultEditor};
@@ -12,9 +15,6 @@ use crate::cli::args::ClientCommand;
 use crate::cli::failure::Failure;
 use crate::cli::local::Local;
 use crate::cli::{commands, words};
-use common::input::{pasted_lines, without_prompt};
-use common::output::notice;
-use common::terminate;
 
 /// A line entered at the prompt.
 #[derive(Debug, Parser)]
@@ -117,16 +117,16 @@ pub(crate) fn line(
         Ok::<_, Failure>(Next::Done)
     };
 
-    let ended = runtime.block_on(async {
+    let outcome = runtime.block_on(async {
         tokio::select! {
             // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
             biased;
             () = interrupted => Ok(Next::Interrupted),
-            ended = run => ended,
+            outcome = run => outcome,
         }
     });
 
-    ended.unwrap_or_else(|failure| {
+    outcome.unwrap_or_else(|failure| {
         notice(&format!("error: {failure:#}"));
         Next::Failed
     })

@@ -4,11 +4,11 @@ use common::output::notice;
 
 /// Splits a line into words. Warns if a backslash is dropped even though it escapes nothing special.
 pub(crate) fn split(line: &str) -> Result<Vec<String>, &'static str> {
-    let slips = Slips::of(line.trim_end());
-    if slips.has_bare_return {
+    let mistakes = Mistakes::find(line.trim_end());
+    if mistakes.has_bare_return {
         return Err(r"lines end with CR here: convert them to LF or CRLF, as with tr '\r' '\n'");
     }
-    if let Some(next) = slips.needlessly_escaped.map(char::escape_debug) {
+    if let Some(next) = mistakes.needlessly_escaped.map(char::escape_debug) {
         notice(&format!(
             r"warning: the backslash before `{next}` is dropped: write \\ to keep it, or use single quotes"
         ));
@@ -25,28 +25,31 @@ pub(crate) fn is_complete(line: &str) -> bool {
 
 /// Likely mistakes in the unquoted parts of a line.
 #[derive(Debug, Default)]
-struct Slips {
+struct Mistakes {
     /// The first character that is escaped with a backslash although it does not need to be.
     needlessly_escaped: Option<char>,
     has_bare_return: bool,
 }
 
-impl Slips {
-    fn of(line: &str) -> Self {
-        let (mut slips, mut chars, mut quote, mut starts_word) = (Self::default(), line.chars(), None, true);
+impl Mistakes {
+    fn find(line: &str) -> Self {
+        let mut mistakes = Self::default();
+        let mut chars = line.chars();
+        let mut quote = None;
+        let mut starts_word = true;
 
         while let Some(c) = chars.next() {
             match (quote, c) {
                 // The rest of the line is a comment.
                 (None, '#') if starts_word => {
-                    slips.has_bare_return |= chars.as_str().contains('\r');
+                    mistakes.has_bare_return |= chars.as_str().contains('\r');
                     break;
                 }
                 (None, '\\') => {
                     let next = chars.next().filter(|next| !next.is_whitespace() && !"\\'\"#".contains(*next));
-                    slips.needlessly_escaped = slips.needlessly_escaped.or(next);
+                    mistakes.needlessly_escaped = mistakes.needlessly_escaped.or(next);
                 }
-                (None, '\r') => slips.has_bare_return = true,
+                (None, '\r') => mistakes.has_bare_return = true,
                 (None, '\'' | '"') => quote = Some(c),
                 (Some('"'), '\\') => _ = chars.next(),
                 (Some(open), _) if c == open => quote = None,
@@ -54,7 +57,7 @@ impl Slips {
             }
             starts_word = c.is_whitespace();
         }
-        slips
+        mistakes
     }
 }
 
@@ -63,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_slips_outside_of_quotes_count() {
+    fn reports_mistakes_only_outside_quotes() {
         for (line, expected) in [
             (r"put a\ b\\c C:\new\old", (Some('n'), false)),
             (r#"put 'C:\' "\"C:\new" # C:\new"#, (None, false)),
@@ -72,8 +75,8 @@ mod tests {
             ("put a b\rstatus", (None, true)),
             ("# it's a comment\rstatus", (None, true)),
         ] {
-            let slips = Slips::of(line);
-            assert_eq!((slips.needlessly_escaped, slips.has_bare_return), expected, "{line:?}");
+            let mistakes = Mistakes::find(line);
+            assert_eq!((mistakes.needlessly_escaped, mistakes.has_bare_return), expected, "{line:?}");
         }
     }
 }
