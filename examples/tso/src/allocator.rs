@@ -1,4 +1,4 @@
-//! Grants timestamps from memory, within what the log has granted.
+//! Grants timestamps from memory, within the window that is reserved in the log.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,38 +9,38 @@ use crate::error::Error;
 use crate::proto::LeaderHint;
 use crate::timestamp::{LOGICAL_BITS, Timestamp, first_of};
 
-/// Whether a node serves, and why not.
+/// Whether a node is serving timestamps, and if not, why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It does not lead, or its fence is not up yet.
+    /// The node is not the leader, or has not completed its fence yet.
     Idle {
-        /// Who leads, if that is another node and known.
+        /// The leader, if another node is known to be leading.
         leader: Option<LeaderHint>,
     },
-    /// It serves.
+    /// The node is granting timestamps.
     Serving {
-        /// The term in which it leads.
+        /// The term in which the node is the leader.
         epoch: u64,
     },
-    /// It will not serve again until it is restarted.
+    /// The node will not serve again until it is restarted.
     Poisoned {
-        /// Why.
+        /// The reason why the node stopped serving.
         reason: String,
     },
 }
 
-/// Consecutive timestamps.
+/// A range of consecutive timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The first one.
+    /// The first timestamp.
     pub first: Timestamp,
-    /// How many.
+    /// The number of timestamps.
     pub count: u32,
     /// The term of the leader that granted them.
     pub epoch: u64,
 }
 
-/// Grants timestamps: each is greater than all before it, and within what the log has granted.
+/// Grants strictly increasing timestamps from the window that is reserved in the log.
 #[derive(Debug)]
 pub struct Allocator {
     window: Mutex<Option<Window>>,
@@ -51,66 +51,73 @@ pub struct Allocator {
 #[derive(Clone, Copy, Debug)]
 struct Window {
     epoch: u64,
-    /// The next timestamp, at least.
+    /// A lower bound for the next timestamp.
     next: u64,
-    /// The first one that the log has not granted.
+    /// The first timestamp beyond the reserved window.
     end: u64,
-    /// Whether the clock counts. It does, but for a defect.
+    /// Whether timestamps advance with the clock. This is false only for an injected defect.
     follows_clock: bool,
 }
 
 impl Allocator {
-    /// Nothing is granted yet. Timestamps that are further ahead of the clock than `max_ahead` are refused.
+    /// Creates an idle allocator, which refuses to grant timestamps more than `max_ahead` ahead of the clock.
     pub fn new(max_ahead: Duration) -> Self {
         let phase = watch::Sender::new(Phase::Idle { leader: None });
         Self { window: Mutex::default(), phase, max_ahead }
     }
 
-    /// Whether it serves, now and from now on.
+    /// Returns a receiver for the current phase and its changes.
     pub fn phase(&self) -> watch::Receiver<Phase> {
         self.phase.subscribe()
     }
 
-    /// Grants so many timestamps, by this clock.
+    /// Grants `count` consecutive timestamps, given the current time `now_ms`.
     ///
     /// # Errors
     ///
-    /// [`Error::NotServing`] and [`Error::Poisoned`] if it does not serve, [`Error::Exhausted`] if the window has less, and
-    /// [`Error::ClockBehind`].
+    /// Returns [`Error::NotServing`] or [`Error::Poisoned`] if the allocator is not serving,
+    /// [`Error::Exhausted`] if too few timestamps are left in the window, and [`Error::ClockBehind`] if they
+    /// are too far ahead of the clock.
     pub fn grant(&self, count: u32, now_ms: u64) -> Result<Grant, Error> {
         self.grant_within(count, now_ms, self.max_ahead)
     }
 
-    /// The same, with another limit for how far timestamps may be ahead of the clock.
+    /// Like [`grant`](Self::grant), but with a different limit on how far timestamps may be ahead of the
+    /// clock.
     pub(crate) fn grant_within(&self, count: u32, now_ms: u64, max_ahead: Duration) -> Result<Grant, Error> {
         let mut window = self.window();
         let Some(window) = &mut *window else { return Err(self.refusal()) };
-        // Whatever the clock says, nothing goes back.
+
+        // Timestamps never decrease, even if the clock goes backwards.
         let first = match first_of(now_ms) {
             Some(now) if window.follows_clock => now.max(window.next),
             _ => window.next,
         };
         let next = first.checked_add(u64::from(count)).filter(|next| *next <= window.end);
         let next = next.ok_or(Error::Exhausted)?;
+
         let ahead = Duration::from_millis((first >> LOGICAL_BITS).saturating_sub(now_ms));
         if ahead > max_ahead {
             return Err(Error::ClockBehind { ahead });
         }
+
         window.next = next;
         Ok(Grant { first: Timestamp::from_raw(first), count, epoch: window.epoch })
     }
 
-    /// The next timestamp at least, and the first one that the log has not granted. `None` if it does not serve.
+    /// Returns a lower bound for the next timestamp and the exclusive end of the window, or `None` if the
+    /// allocator is not serving.
     pub fn bounds(&self) -> Option<(Timestamp, Timestamp)> {
         self.window().map(|Window { next, end, .. }| (Timestamp::from_raw(next), Timestamp::from_raw(end)))
     }
 
-    /// Begins to serve: from the first timestamp of a millisecond to the last one of another.
+    /// Starts serving the milliseconds from `floor` to `mark`, inclusive.
     pub(crate) fn serve(&self, epoch: u64, floor: u64, mark: u64) {
         self.begin(epoch, floor, mark, true);
     }
 
-    /// Begins to serve where other leaders of the same quarter of an hour did: a defect.
+    /// Starts serving with an injected defect: it rounds `floor` down to a quarter of an hour, so it grants
+    /// the same timestamps as earlier leaders.
     pub(crate) fn serve_below(&self, epoch: u64, floor: u64, mark: u64) {
         self.begin(epoch, floor - floor % 900_000, mark, false);
     }
@@ -120,11 +127,12 @@ impl Allocator {
         if matches!(*self.phase.borrow(), Phase::Poisoned { .. }) {
             return;
         }
+
         *self.window() = Some(Window { epoch, next, end, follows_clock });
         self.phase.send_replace(Phase::Serving { epoch });
     }
 
-    /// The log has granted more to this leader.
+    /// Extends the window to `mark`, if the window belongs to `epoch`.
     pub(crate) fn extend(&self, epoch: u64, mark: u64) {
         if let (Some(window), Some(end)) = (&mut *self.window(), first_of(mark.saturating_add(1)))
             && window.epoch == epoch
@@ -133,7 +141,7 @@ impl Allocator {
         }
     }
 
-    /// Stops serving, until the next fence.
+    /// Stops serving until the next fence.
     pub(crate) fn idle(&self, leader: Option<LeaderHint>) {
         *self.window() = None;
         self.phase.send_if_modified(|phase| {
@@ -146,12 +154,13 @@ impl Allocator {
         });
     }
 
-    /// Stops serving for good, and tells everybody.
+    /// Stops serving permanently, and notifies all subscribers.
     pub(crate) fn poison(&self, reason: &str) {
         *self.window() = None;
         self.phase.send_replace(Phase::Poisoned { reason: reason.to_owned() });
     }
 
+    /// Returns the error for a call that arrives while there is no window.
     fn refusal(&self) -> Error {
         match &*self.phase.borrow() {
             Phase::Idle { leader } => Error::NotServing { leader: leader.clone() },
@@ -177,12 +186,14 @@ mod tests {
     fn what_the_log_has_not_granted_is_not_granted() {
         let allocator = Allocator::new(MINUTE);
         assert!(matches!(allocator.grant(1, 1_000), Err(Error::NotServing { leader: None })));
+
         allocator.serve(3, 1_000, 1_000);
         let all = 1 << LOGICAL_BITS;
         assert_eq!(allocator.grant(all - 1, 1_000).unwrap().first.raw(), 1_000 << LOGICAL_BITS);
         assert!(matches!(allocator.grant(2, 1_000), Err(Error::Exhausted)));
         assert_eq!(allocator.grant(1, 1_000).unwrap().first.logical(), all - 1);
         assert!(matches!(allocator.grant(1, 1_001), Err(Error::Exhausted)));
+
         allocator.extend(2, 2_000);
         assert!(matches!(allocator.grant(1, 1_001), Err(Error::Exhausted)), "of another leader");
         allocator.extend(3, 2_000);
@@ -193,9 +204,12 @@ mod tests {
     fn too_far_ahead_of_the_clock_is_an_error() {
         let allocator = Allocator::new(MINUTE);
         allocator.serve(1, 100_000, 200_000);
+
         assert!(allocator.grant(1, 40_000).is_ok());
+
         let error = allocator.grant(1, 39_999).unwrap_err();
         assert!(matches!(error, Error::ClockBehind { ahead } if ahead == Duration::from_millis(60_001)));
+
         assert!(allocator.grant(1, 150_000).is_ok(), "and goes on when the clock has caught up");
     }
 
@@ -205,22 +219,26 @@ mod tests {
         allocator.poison("broken");
         allocator.idle(None);
         allocator.serve(9, 1, 2);
+
         assert!(matches!(allocator.grant(1, 1), Err(Error::Poisoned(reason)) if reason == "broken"));
     }
 
     proptest! {
-        /// However the clock steps, and however leaders change, timestamps grow, and stay within what was granted.
+        /// Timestamps increase and stay within the reserved window, despite clock jumps and leader changes.
         #[test]
         fn timestamps_only_grow(steps in prop::collection::vec((0_u8..5, 0_u64..5_000, 1_u32..2_000), 1..200)) {
             let allocator = Allocator::new(Duration::from_secs(1 << 30));
             let (mut mark, mut epoch, mut last) = (10_000, 1, 0);
             allocator.serve(epoch, 10_000, mark);
+
             for (step, ms, count) in steps {
                 match step {
+                    // The leader extends its window.
                     0 => {
                         mark += ms;
                         allocator.extend(epoch, mark);
                     }
+                    // A new leader takes over.
                     1 => {
                         epoch += 1;
                         allocator.idle(None);

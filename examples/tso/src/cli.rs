@@ -1,4 +1,4 @@
-//! The program.
+//! The command-line entry point and logging setup.
 
 mod args;
 mod bench;
@@ -22,7 +22,7 @@ use tracing_subscriber::prelude::*;
 use self::args::{Args, Command};
 use self::failure::Failure;
 
-/// Runs the program.
+/// Runs the program and returns its exit code.
 pub(crate) fn main() -> ExitCode {
     match run(common::options::parse("TSO")) {
         Ok(code) => code,
@@ -36,6 +36,7 @@ pub(crate) fn main() -> ExitCode {
 fn run(args: Args) -> Result<ExitCode, Failure> {
     log(args.verbose);
     let runtime = Runtime::new().map_err(Failure::Runtime)?;
+
     let connection = args.connection;
     runtime.block_on(async {
         match args.command {
@@ -50,14 +51,16 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
     })
 }
 
-/// Logs to stderr: who serves and what goes wrong, and more if asked to.
+/// Sets up logging to stderr. By default, the log shows which node is serving, and any problems.
 fn log(verbose: u8) {
     use LevelFilter as Level;
+
     let (own, others, engine) = match verbose {
         0 => (Level::INFO, Level::WARN, Level::ERROR),
         1 => (Level::DEBUG, Level::INFO, Level::WARN),
         _ => (Level::TRACE, Level::DEBUG, Level::INFO),
     };
+
     let levels = Targets::new()
         .with_default(others)
         .with_target("tso", own)
@@ -67,6 +70,7 @@ fn log(verbose: u8) {
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(|| LogWriter(std::io::stderr()));
-    // Only fails if there is a subscriber, and nobody else sets one.
+
+    // This fails only if a subscriber is already installed, and nothing else installs one.
     let _ = tracing_subscriber::registry().with(lines.with_filter(levels)).try_init();
 }

@@ -1,4 +1,5 @@
-//! A client of the oracle: one call for all who ask meanwhile, to the leader, again as long as that may help.
+//! The oracle's client, which batches concurrent calls, sends them to the leader, and retries transient
+//! failures.
 
 mod batch;
 mod route;
@@ -17,10 +18,10 @@ use crate::proto::{FaultsNodeClient, FaultsRequest, StatusRequest, TsoNodeClient
 use crate::timestamp::MAX_BATCH;
 use crate::timestamp::Timestamp;
 
-/// How long a call may take with all its attempts, unless the builder says otherwise.
+/// How long a call may take by default, including all its attempts.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Consecutive timestamps.
+/// A range of consecutive timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamps {
     pub(crate) first: u64,
@@ -29,35 +30,37 @@ pub struct Timestamps {
 }
 
 impl Timestamps {
-    /// The first one.
+    /// Returns the first timestamp.
     pub fn first(&self) -> Timestamp {
         Timestamp::from_raw(self.first)
     }
 
-    /// The last one.
+    /// Returns the last timestamp.
     pub fn last(&self) -> Timestamp {
         Timestamp::from_raw(self.first + u64::from(self.count) - 1)
     }
 
-    /// All of them, in order.
+    /// Iterates over the timestamps in increasing order.
     pub fn iter(&self) -> impl Iterator<Item = Timestamp> + use<> {
         (self.first..self.first + u64::from(self.count)).map(Timestamp::from_raw)
     }
 
-    /// The term of the leader that granted them.
+    /// Returns the term of the leader that granted the timestamps.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 }
 
-/// A client of the oracle. Clones share its connections, and calls that they make at once are one call to the leader.
+/// A client of the oracle. Clones share connections, and their concurrent calls are batched into one request
+/// to the leader.
 ///
-/// Each timestamp is greater than every one that anybody got before the call began.
+/// Each timestamp is greater than every timestamp that any client received before the call began.
 ///
 /// # Cancel safety
 ///
-/// The futures of all calls may be dropped: those who share the call with them get their timestamps all the same. One that has
-/// been polled is to be polled on, or dropped: meanwhile, others wait for it.
+/// All methods are cancel safe: if a call is dropped, the other calls in its batch still get their
+/// timestamps. Once you have polled a call, keep polling it or drop it, because other calls may be waiting
+/// for it.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -69,7 +72,7 @@ struct Inner {
     timeout: Duration,
 }
 
-/// Describes a [`Client`].
+/// A builder for a [`Client`].
 #[must_use]
 pub struct ClientBuilder {
     nodes: Vec<(u32, String)>,
@@ -78,30 +81,31 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds nodes by their ids and addresses. Some are enough: the leader is found by what they say.
+    /// Adds nodes by id and address. A subset of the cluster is enough, because the client follows leader
+    /// hints.
     pub fn nodes<A: Into<String>>(mut self, nodes: impl IntoIterator<Item = (u32, A)>) -> Self {
         self.nodes.extend(nodes.into_iter().map(|(id, address)| (id, address.into())));
         self
     }
 
-    /// How long a call may take, with all its attempts; 5 s by default.
+    /// Sets how long a call may take, including all its attempts. Defaults to 5 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The options of the connections, such as TLS, which then all of them have, whatever a node says of others. They are to
-    /// have no nodes.
+    /// Sets the connection options, such as TLS. They apply to every connection, including those to nodes
+    /// learned from leader hints. `options` must not contain any nodes.
     pub fn connections(mut self, options: ConfigurationBuilder) -> Self {
         self.options = options;
         self
     }
 
-    /// Makes the client. Nodes are dialled when they are called.
+    /// Builds the client, which connects to each node on first use.
     ///
     /// # Errors
     ///
-    /// What is wrong with the nodes.
+    /// Fails if the node list is invalid.
     pub fn build(self) -> Result<Client, ConfigError> {
         let route = Arc::new(Route::new(self.options.node_map(self.nodes).connect_lazy()?, self.timeout));
         let inner = Inner { route, batches: Batches::default(), timeout: self.timeout };
@@ -110,71 +114,77 @@ impl ClientBuilder {
 }
 
 impl Client {
-    /// A client that is still to be described.
+    /// Returns a builder with no nodes and the default options.
     pub fn builder() -> ClientBuilder {
         ClientBuilder { nodes: Vec::new(), timeout: TIMEOUT, options: gorums::Configuration::builder() }
     }
 
-    /// A timestamp.
+    /// Gets a single timestamp.
     ///
     /// # Errors
     ///
-    /// As of [`get_batch`](Self::get_batch).
+    /// See [`get_batch`](Self::get_batch).
     pub async fn get(&self) -> Result<Timestamp, Error> {
         self.get_batch(1).await.map(|stamps| stamps.first())
     }
 
-    /// So many consecutive timestamps, from 1 to 65,536.
+    /// Gets `count` consecutive timestamps. `count` must be from 1 to 65,536.
     ///
     /// # Errors
     ///
-    /// What the last attempt failed with when the time was over, and what no other attempt can mend.
+    /// Fails immediately on an error that a retry cannot fix. If the timeout expires, returns the last
+    /// attempt's error or [`Error::TimedOut`].
     pub async fn get_batch(&self, count: u32) -> Result<Timestamps, Error> {
         if !(1..=MAX_BATCH).contains(&count) {
             return Err(Error::Invalid(format!("a batch has 1 to {MAX_BATCH} timestamps, and not {count}")));
         }
+
         let deadline = Instant::now() + self.inner.timeout;
         let (route, timeout) = (self.inner.route.clone(), self.inner.timeout);
         let ask = move |total| async move { route.ask(total, Instant::now() + timeout).await };
+
         let (stamps, offset) = match self.inner.batches.join(count, ask) {
             Share::Alone(_alone) => (timeout_at(deadline, self.inner.route.ask(count, deadline)).await, 0),
             Share::Of { batch, offset } => (timeout_at(deadline, batch).await, offset),
         };
+
         let stamps = stamps.unwrap_or(Err(Error::TimedOut))?;
         Ok(Timestamps { first: stamps.first + u64::from(offset), count, ..stamps })
     }
 
-    /// The id of the cluster; `None` if it has none yet. The client asks all its nodes before its first call, and then stays
-    /// with that cluster.
+    /// Returns the cluster's id, or `None` if it has none yet. The client queries all its nodes before its
+    /// first call, and then stays bound to that cluster.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if the nodes are of different clusters, or may be. Otherwise, why no node has answered in time.
+    /// Returns [`Error::Invalid`] if the nodes belong, or may belong, to different clusters. Any other error
+    /// means that no node responded in time.
     pub async fn cluster_id(&self) -> Result<Option<ClusterId>, Error> {
         self.inner.route.bind(Instant::now() + self.inner.timeout).await
     }
 
-    /// How a node is.
+    /// Returns a node's status.
     ///
     /// # Errors
     ///
-    /// Why it did not say; [`Error::Invalid`] if the client does not know it.
+    /// Returns [`Error::Invalid`] if the client does not know the node, or the call's error if the call
+    /// fails.
     pub async fn status(&self, node: u32) -> Result<TsoStatus, Error> {
         let node = self.inner.route.node(node)?;
         node.get_status(StatusRequest {}).timeout(self.inner.timeout).await.map_err(Error::of_call)
     }
 
-    /// Orders faults of a node that allows it: for tests.
+    /// Injects faults into a node that allows fault injection. This is meant for tests.
     ///
     /// # Errors
     ///
-    /// As of [`status`](Self::status).
+    /// See [`status`](Self::status).
     pub async fn order_faults(&self, node: u32, faults: FaultsRequest) -> Result<(), Error> {
         let node = self.inner.route.node(node)?;
         node.order(faults).timeout(self.inner.timeout).await.map(drop).map_err(Error::of_call)
     }
 
-    /// The ids and addresses of the nodes that the client knows.
+    /// Returns the ids and addresses of the nodes that the client knows.
     pub fn nodes(&self) -> Vec<(u32, String)> {
         self.inner.route.nodes()
     }

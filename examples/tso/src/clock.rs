@@ -1,22 +1,22 @@
-//! Where the time comes from.
+//! Sources of wall-clock time.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A clock that may step, stall and lie: nothing but how fresh timestamps are depends on it.
+/// A wall clock. It may jump, stall or be wrong, which affects only how closely timestamps track real time.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since 1970.
+    /// Returns the milliseconds since 1970.
     fn now_ms(&self) -> u64;
 }
 
-/// The clock of the system, which can be shifted to test what that does.
+/// The system clock, with an offset that tests can set to simulate clock jumps.
 #[derive(Debug, Default)]
 pub struct SystemClock {
     shift_ms: AtomicI64,
 }
 
 impl SystemClock {
-    /// Shifts the clock from now on, by so many milliseconds in all.
+    /// Sets the clock's offset to `ms` milliseconds, replacing any previous offset.
     pub fn shift(&self, ms: i64) {
         self.shift_ms.store(ms, Relaxed);
     }

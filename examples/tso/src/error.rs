@@ -1,4 +1,4 @@
-//! Why there is no timestamp, on the wire and off it.
+//! The oracle's error type, and its conversion to and from a gRPC status.
 
 use std::time::Duration;
 
@@ -7,37 +7,39 @@ use raft::details;
 
 use crate::proto::{Failure, LeaderHint, Reason};
 
-/// Why a call failed. Nothing is lost by that, but timestamps that nobody gets.
+/// The reason why a call failed. A failed call has no effect, except that some timestamps may go unused.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The node does not serve: it does not lead, or is not ready to.
+    /// The node is not serving, because it is not the leader or has not completed its fence yet.
     #[error("{}", not_serving(.leader.as_ref()))]
     NotServing {
-        /// Who leads, as far as the node knows.
+        /// The leader, if the node knows it.
         leader: Option<LeaderHint>,
     },
-    /// What the log has granted to the leader is used up; more is on its way.
+    /// The leader's reserved window is used up, and is being extended.
     #[error("the leader has no timestamps to grant at this moment")]
     Exhausted,
-    /// The clock of the leader is so far behind what was granted that timestamps would lie about the time.
+    /// The leader's clock is so far behind the granted timestamps that new ones would not reflect the real
+    /// time.
     #[error(
         "timestamps are {ahead:?} ahead of the leader's clock: correct it, or if it is right, restart the node with a larger --max-ahead"
     )]
     ClockBehind {
-        /// How far.
+        /// How far the timestamps are ahead of the clock.
         ahead: Duration,
     },
-    /// The node has stopped serving: until it is restarted, or while files that keep the mark are gone.
+    /// The node has stopped serving, either until it is restarted or while the files that store the mark are
+    /// missing.
     #[error("the node has stopped serving: {0}")]
     Poisoned(String),
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The time of the caller was over first.
+    /// The caller's timeout expired.
     #[error("no timestamp in time")]
     TimedOut,
-    /// The call between the processes failed.
+    /// The remote call failed.
     #[error(transparent)]
     Call(#[from] NodeError),
 }
@@ -50,7 +52,7 @@ fn not_serving(leader: Option<&LeaderHint>) -> String {
 }
 
 impl Error {
-    /// What this means for the next attempt.
+    /// Returns the error's class, which says whether a retry can help.
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::NotServing { .. } => ErrorClass::SteppedDown,
@@ -60,12 +62,12 @@ impl Error {
         }
     }
 
-    /// What a call failed with: what the node said, if it said something.
+    /// Converts a call error, decoding the node's own error if it sent one.
     pub(crate) fn of_call(error: NodeError) -> Self {
         error.status().and_then(Self::of_status).unwrap_or(Self::Call(error))
     }
 
-    /// What a status says; `None` if it is none of this service's.
+    /// Decodes a status, or returns `None` if the status did not come from this service.
     pub fn of_status(status: &Status) -> Option<Self> {
         let failure: Failure = details::find(status, TYPE_URL)?;
         Some(match failure.reason() {
@@ -79,7 +81,7 @@ impl Error {
     }
 }
 
-/// The name of [`Failure`] among the details of a status.
+/// The type URL of [`Failure`] in the details of a status.
 const TYPE_URL: &str = "type.googleapis.com/tso.Failure";
 
 impl From<Error> for Status {
@@ -100,6 +102,7 @@ impl From<Error> for Status {
             Error::Call(error) => return error.clone().into(),
         };
         failure.reason = reason.into();
+
         let message = match &error {
             Error::Poisoned(text) => text.clone(),
             error => error.to_string(),
@@ -126,6 +129,7 @@ mod tests {
             let heard = Error::of_status(&Status::from(error.clone())).expect("it is one of ours");
             assert_eq!(format!("{heard:?}"), format!("{error:?}"));
         }
+
         assert!(Error::of_status(&Status::unavailable("of something else")).is_none());
     }
 }

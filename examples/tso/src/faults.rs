@@ -1,4 +1,4 @@
-//! Trouble to order, for tests of whole processes.
+//! Fault injection for tests that run nodes as processes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -10,7 +10,7 @@ use crate::mark::Mark;
 use crate::proto::{Faults, FaultsReply, FaultsRequest};
 use crate::store::{MarkStore, Trouble};
 
-/// A store of which the next accesses can be made to fail.
+/// A store that fails its next `failures` operations.
 #[derive(Debug)]
 pub(crate) struct FaultyStore<S> {
     pub(crate) store: S,
@@ -38,7 +38,7 @@ impl<S: MarkStore> MarkStore for FaultyStore<S> {
     }
 }
 
-/// Takes orders.
+/// The service through which tests inject store failures and clock jumps.
 #[derive(Debug)]
 pub(crate) struct FaultsService {
     pub(crate) failures: Arc<AtomicU32>,

@@ -1,12 +1,14 @@
-//! A timestamp oracle: strictly growing timestamps for all clients, served by the leader of a Raft cluster from memory.
+//! A timestamp oracle, which gives all clients strictly increasing timestamps. The leader of a Raft cluster
+//! serves them from memory.
 //!
-//! After Percolator (Peng and Dabek, OSDI 2010) and the placement driver of TiDB: the leader reserves a window of time ahead
-//! through the log, and grants timestamps out of it without asking anybody. What makes that safe across failovers is the
-//! [fence](Oracle): a new leader reads the reserved mark, and begins above it.
+//! The design follows Percolator (Peng and Dabek, OSDI 2010) and TiDB's placement driver: the leader reserves
+//! a window of future time in the log, and grants timestamps from that window without contacting other nodes.
+//! The [fence](Oracle) makes this safe across failovers: a new leader reads the mark, which is the end of the
+//! reserved window, and starts above it.
 //!
-//! It is also a model of how an application is layered on a [`raft::Node`]: a state machine in its log
-//! ([`MarkMachine`]), a service beside its own ([`TsoNode`]), a task that follows its leadership ([`Oracle`]), and a
-//! [`Client`] of its own. The README tells how it works, and why.
+//! The crate also shows how to layer an application on a [`raft::Node`]. It adds a state machine to the
+//! node's log ([`MarkMachine`]), a service to its server ([`TsoNode`]), a task that follows leadership
+//! changes ([`Oracle`]), and its own [`Client`]. The README explains the design.
 
 mod allocator;
 mod client;

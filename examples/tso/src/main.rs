@@ -1,4 +1,4 @@
-//! A timestamp oracle, a client of it, and what is needed to run it: `tso --help` tells more.
+//! The `tso` command: runs a node or a client of the timestamp oracle. See `tso --help` for details.
 
 mod cli;
 

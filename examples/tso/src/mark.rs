@@ -1,22 +1,24 @@
-//! The mark in the replicated log: up to where timestamps may have been granted, and by whom.
+//! The high-water mark in the replicated log, which bounds the granted timestamps and records the term of the
+//! leader that set it.
 
 use std::io;
 
 use bytes::Bytes;
 use raft::{Application, ApplicationState};
 
-/// The key of the mark in the state of the application.
+/// The mark's key in the application state.
 pub(crate) const KEY: &[u8] = b"tso/mark";
 
-/// The epoch of a mark that was recovered from another cluster, which may have granted beyond it. No leader has this term.
+/// The epoch of a mark recovered from another cluster, which may have granted timestamps beyond that mark. No
+/// leader ever has this term.
 pub(crate) const RECOVERED: u64 = 0;
 
-/// Up to where a leader may grant timestamps.
+/// The limit up to which a leader may grant timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
-    /// The term of the leader.
+    /// The leader's term.
     pub epoch: u64,
-    /// The last millisecond of which timestamps may be granted.
+    /// The last millisecond in which timestamps may be granted.
     pub physical: u64,
 }
 
@@ -32,16 +34,17 @@ impl Mark {
     }
 }
 
-/// What a command to raise the mark comes to.
+/// The outcome of a command to raise the mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Raised {
-    /// The mark is there, or is higher already by the same leader.
+    /// The mark was set, or the same leader had already set a higher one.
     Done,
-    /// There is a mark of a later leader.
+    /// A leader with this later term has already set the mark.
     Fenced(u64),
-    /// A later leader wants less than an earlier one had: its fence is broken.
+    /// A new leader proposed a mark that is not above its predecessor's, which means that its fence is
+    /// broken.
     Backwards,
-    /// The command, or the mark that is there, makes no sense.
+    /// The command or the stored mark cannot be decoded.
     Malformed,
 }
 
@@ -68,7 +71,8 @@ impl Raised {
     }
 }
 
-/// Keeps the mark, in the log of a [`raft::Node`]. The mark only grows, and only by the newest leader.
+/// The state machine that stores the mark in a [`raft::Node`]. The mark never decreases, and only the newest
+/// leader can raise it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MarkMachine;
 
@@ -78,11 +82,12 @@ impl Application for MarkMachine {
         let old = match state.get(KEY)? {
             Some(bytes) => match Mark::decode(&bytes) {
                 Some(old) => Some(old),
-                // It must not be taken for none at all.
+                // A corrupt mark must not be mistaken for a missing one.
                 None => return Ok(Raised::Malformed.encode()),
             },
             None => None,
         };
+
         let (raised, kept) = raise(old, new);
         if Some(kept) != old {
             state.put(KEY, &kept.encode())?;
@@ -94,7 +99,8 @@ impl Application for MarkMachine {
         Some("tso")
     }
 
-    /// The mark also rises while no client calls. It counts as written once timestamps are granted under it.
+    /// Returns false, because the mark also rises when there are no clients. A mark counts as a write only
+    /// once timestamps are granted under it.
     fn is_write(&self, _: &[u8]) -> bool {
         false
     }
@@ -104,7 +110,7 @@ impl Application for MarkMachine {
     }
 }
 
-/// Gives the saved mark the epoch of a recovered cluster, and raises it to at least `floor` milliseconds.
+/// Sets the saved mark's epoch to `RECOVERED`, and raises the mark to at least `floor` milliseconds.
 pub(crate) fn recover_with_floor(state: &mut ApplicationState<'_, '_>, floor: u64) -> io::Result<()> {
     let saved = decode_saved(state.get(KEY)?)?.map_or(0, |mark| mark.physical);
     state.put(KEY, &Mark { epoch: RECOVERED, physical: saved.max(floor) }.encode())
@@ -115,11 +121,11 @@ pub(crate) fn decode_saved(saved: Option<Bytes>) -> io::Result<Option<Mark>> {
     saved.map(|bytes| Mark::decode(&bytes).ok_or_else(damaged)).transpose()
 }
 
-/// What becomes of a mark when a leader wants another one.
+/// Applies a leader's proposed mark, and returns the outcome and the mark to store.
 fn raise(old: Option<Mark>, new: Mark) -> (Raised, Mark) {
     match old {
         Some(old) if old.epoch > new.epoch => (Raised::Fenced(old.epoch), old),
-        // Sent again, or overtaken by a later command of the same leader.
+        // The same leader may have resent the command, or its commands may have been reordered.
         Some(old) if old.epoch == new.epoch => {
             (Raised::Done, Mark { physical: old.physical.max(new.physical), ..new })
         }
@@ -152,6 +158,7 @@ mod tests {
         let mark = Mark { epoch: 3, physical: 1 << 40 };
         assert_eq!(Mark::decode(&mark.encode()), Some(mark));
         assert_eq!(Mark::decode(b"short"), None);
+
         for raised in [Raised::Done, Raised::Fenced(9), Raised::Backwards, Raised::Malformed] {
             assert_eq!(Raised::decode(&raised.encode()), raised);
         }

@@ -1,4 +1,4 @@
-//! Metrics, in the text format of `OpenMetrics`.
+//! The oracle's metrics, in the `OpenMetrics` text format.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// What is counted.
+/// The oracle's counters and latency histogram.
 #[derive(Clone, Debug)]
 pub(crate) struct Meters {
     pub(crate) granted: Counter,
@@ -23,14 +23,14 @@ pub(crate) struct Meters {
 impl Default for Meters {
     fn default() -> Self {
         let [granted, calls, refused, fences, extensions, transient] = Default::default();
-        // From 1 µs to 0.26 s: a grant waits only for a lock.
+        // The buckets range from 1 µs to 0.26 s, because a grant waits only for a lock.
         let latency = Histogram::new(exponential_buckets(1e-6, 4.0, 10));
         Self { granted, calls, refused, fences, extensions, transient, latency }
     }
 }
 
 impl Meters {
-    /// As text, without the end mark: the metrics of the node follow.
+    /// Encodes the metrics as text. The `# EOF` marker is omitted, because the Raft node's metrics follow.
     pub(crate) fn text(&self, is_serving: bool, ahead: Duration) -> String {
         let mut registry = Registry::with_prefix("tso");
         let Self { granted, calls, refused, fences, extensions, transient, latency } = self.clone();
@@ -41,12 +41,15 @@ impl Meters {
         registry.register("fences", "Fences that went up", fences);
         registry.register("extensions", "Extensions of the window", extensions);
         registry.register("transient_failures", "Accesses to the mark that failed for a moment", transient);
+
         let serving = Gauge::<i64>::default();
         serving.set(i64::from(is_serving));
         registry.register("serving", "1 if this node serves timestamps", serving);
+
         let lead = Gauge::<i64>::default();
         lead.set(ahead.as_secs().cast_signed());
         registry.register("ahead_seconds", "How far the next timestamp is ahead of the clock", lead);
+
         let mut text = String::new();
         if let Err(error) = text::encode_registry(&mut text, &registry) {
             tracing::warn!("metrics: {error}");

@@ -1,4 +1,4 @@
-//! The oracle in a Raft node.
+//! A Raft node that runs the oracle.
 
 mod service;
 
@@ -24,16 +24,16 @@ use crate::shared_clock::{ClocksService, ComparingStore, Connect, SharedClock};
 use crate::store::RaftStore;
 use crate::timestamp::Timestamp;
 
-/// How long one access to the mark may take, before it is tried again.
+/// How long a read or write of the mark may take before it is retried.
 const ACCESS: Duration = Duration::from_secs(1);
 
-/// A node of the cluster that serves timestamps while it leads. Handles are cheap to clone.
+/// A cluster node that serves timestamps while it is the leader. This handle is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct TsoNode {
     raft: raft::Node,
     allocator: Arc<Allocator>,
     clock: Arc<SharedClock>,
-    /// The clock that faults shift.
+    /// The clock that fault injection shifts.
     system_clock: Arc<SystemClock>,
     max_ahead: Duration,
     failures: Arc<AtomicU32>,
@@ -42,11 +42,11 @@ pub struct TsoNode {
 }
 
 impl TsoNode {
-    /// Starts a node on what is in its storage: see [`raft::Node::start`].
+    /// Starts a node from the contents of `storage`. See [`raft::Node::start`].
     ///
     /// # Errors
     ///
-    /// Those of the Raft node.
+    /// Fails if the Raft node cannot start.
     pub async fn start(
         raft: raft::Options,
         storage: Storage,
@@ -59,11 +59,12 @@ impl TsoNode {
         Ok(Self { system_clock: clock, ..node })
     }
 
-    /// The same with another clock than the system's, as in a simulation.
+    /// Like [`start`](Self::start), but uses `clock` instead of the system clock, for example in a
+    /// simulation.
     ///
     /// # Errors
     ///
-    /// Those of the Raft node.
+    /// Fails if the Raft node cannot start.
     pub async fn start_with_clock(
         raft: raft::Options,
         storage: Storage,
@@ -90,6 +91,7 @@ impl TsoNode {
             (Arc::new(SharedClock::new(clock, raft.clone(), connect)), Arc::<AtomicU32>::default());
         let watched = clock.clone();
         raft.on_leadership("clock", move |_| watched.clone().watch());
+
         let (max_ahead, meters) = (options.max_ahead, Meters::default());
         let allocator = Arc::new(Allocator::new(max_ahead));
         let reserve = options.window_ahead.max(options.failover_advance);
@@ -99,11 +101,12 @@ impl TsoNode {
         let oracle = Oracle::new(store, clock.clone(), allocator.clone(), options);
         let oracle = oracle.with(meters.clone(), defect).run(raft.leadership());
         let oracle = tokio::spawn(oracle).abort_handle();
+
         Self { raft, allocator, clock, system_clock: Arc::default(), max_ahead, failures, meters, oracle }
     }
 
-    /// Offers the services of this node, those of the Raft node among them; and with `faults`, a service that orders faults,
-    /// which is for tests.
+    /// Adds this node's services to `server`, including the Raft node's. If `faults` is set, this also adds
+    /// the fault injection service, which is meant for tests.
     #[must_use]
     pub fn add_services(&self, server: ServerBuilder, certified: bool, faults: bool) -> ServerBuilder {
         let server = self.raft.add_services(server, certified);
@@ -112,30 +115,32 @@ impl TsoNode {
         if !faults {
             return server;
         }
+
         let (failures, clock) = (self.failures.clone(), self.system_clock.clone());
         server.add_service(FaultsServer::new(FaultsService { failures, clock }))
     }
 
-    /// The Raft node.
+    /// Returns the underlying Raft node.
     pub fn raft(&self) -> &raft::Node {
         &self.raft
     }
 
-    /// Whether it serves, now and from now on.
+    /// Returns a receiver for the current phase and its changes.
     pub fn phase(&self) -> watch::Receiver<Phase> {
         self.allocator.phase()
     }
 
-    /// Grants so many timestamps.
+    /// Grants `count` consecutive timestamps.
     ///
     /// # Errors
     ///
-    /// Those of [`Allocator::grant`]; and [`Error::NotServing`] also on a node that serves and is not confirmed at this very
-    /// moment, as a process that was stopped and does not know yet that another one leads.
-    /// [`Error::Poisoned`] also while files that keep the mark are gone.
+    /// Returns the errors of [`Allocator::grant`]. It also returns [`Error::NotServing`] if the node's
+    /// leadership is not currently confirmed, for example because the process was suspended and has not yet
+    /// learned of a new leader, and [`Error::Poisoned`] while the files that store the mark are missing.
     pub fn grant(&self, count: u32) -> Result<Grant, Error> {
         let granted = if self.raft.is_confirmed() {
-            // If other clocks confirm the time, a mark that is far ahead is the trace of an earlier fault, and no reason to stop.
+            // If other clocks confirm the time, a mark that is far ahead was left by an earlier fault, and is
+            // not a reason to stop serving.
             let max_ahead = if self.clock.is_compared() { Duration::MAX } else { self.max_ahead };
             self.check_files()
                 .and_then(|()| self.allocator.grant_within(count, self.clock.now_ms(), max_ahead))
@@ -144,6 +149,7 @@ impl TsoNode {
                 self.raft.leadership().borrow().other().map(|(_, leader)| crate::store::hint(leader));
             Err(Error::NotServing { leader })
         };
+
         match &granted {
             Ok(_) => {
                 self.raft.count_as_written();
@@ -155,7 +161,8 @@ impl TsoNode {
         granted
     }
 
-    /// Whether calls get timestamps here: the fence is up, and neither the clock nor deleted files stop them.
+    /// Returns whether this node is granting timestamps: its fence is complete, and neither its clock nor
+    /// missing files prevent it.
     pub fn is_serving(&self) -> bool {
         self.is_fence_up() && self.refusal().is_none()
     }
@@ -164,7 +171,7 @@ impl TsoNode {
         matches!(*self.allocator.phase().borrow(), Phase::Serving { .. })
     }
 
-    /// The error that calls get although the fence is up.
+    /// Returns the error, if any, that calls get even though the fence is complete.
     pub(crate) fn refusal(&self) -> Option<Error> {
         if !self.is_fence_up() {
             return None;
@@ -172,19 +179,19 @@ impl TsoNode {
         self.check_files().err().or_else(|| self.clock_error())
     }
 
-    /// Fails while a restart would lose the mark, so that the same timestamps could be granted again. The mark is still raised:
-    /// the files may come back, or a new member may copy it.
+    /// Fails while a restart would lose the mark, because the same timestamps could then be granted twice.
+    /// The oracle keeps raising the mark, since the files may be restored or a new member may copy the mark.
     fn check_files(&self) -> Result<(), Error> {
         self.raft.check_files().map_err(Error::Poisoned)
     }
 
-    /// The error that calls get because of the clock.
+    /// Returns an error if timestamps are too far ahead of a clock that no other node confirms.
     fn clock_error(&self) -> Option<Error> {
         let ahead = self.ahead();
         (ahead > self.max_ahead && !self.clock.is_compared()).then_some(Error::ClockBehind { ahead })
     }
 
-    /// How far the next timestamp is ahead of the clock.
+    /// Returns how far the next timestamp is ahead of the clock.
     fn ahead(&self) -> Duration {
         let next = self.bounds().map_or(0, |(next, _)| next.physical());
         Duration::from_millis(next.saturating_sub(self.clock.now_ms()))
@@ -194,12 +201,13 @@ impl TsoNode {
         self.allocator.bounds()
     }
 
-    /// The metrics of the oracle, in the text format of `OpenMetrics`, without the end mark: those of the node follow.
+    /// Returns the oracle's metrics in the `OpenMetrics` text format. The `# EOF` marker is omitted, because
+    /// the Raft node's metrics follow.
     pub fn metrics(&self) -> String {
         self.meters.text(self.is_serving(), self.ahead())
     }
 
-    /// Stops serving, and then the Raft node.
+    /// Stops serving, and then shuts down the Raft node.
     pub async fn shutdown(&self) {
         self.oracle.abort();
         self.raft.shutdown().await;

@@ -1,12 +1,13 @@
-//! Follows leadership: the fence when it is gained, extensions while it lasts, and what to do about trouble.
+//! The task that follows leadership changes. It runs the fence when this node becomes the leader, and then
+//! keeps extending the window. Errors are handled as follows:
 //!
-//! | trouble | at the fence | at an extension |
+//! | error | during the fence | during an extension |
 //! |---|---|---|
-//! | transient | try again, 25 ms to 250 ms later, for as long as this node leads | keep serving what is granted, try again |
-//! | not the leader, or fenced | step down, keep watching | the same |
-//! | permanent | stop serving for good, and tell everybody | the same |
+//! | transient | retry after 25 ms to 250 ms, for as long as this node leads | keep serving the current window, and retry |
+//! | not the leader, or fenced | stop serving, and keep watching leadership | the same |
+//! | permanent | stop serving permanently, and notify subscribers | the same |
 //!
-//! The task ends with the node, or by permanent trouble, and by nothing else.
+//! The task ends only when the node shuts down or after a permanent error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,34 +24,35 @@ use crate::metrics::Meters;
 use crate::store::{MarkStore, Trouble, hint};
 use crate::timestamp::{LOGICAL_BITS, MAX_PHYSICAL};
 
-/// The pause after the first attempt that failed; it doubles.
+/// The delay after the first failed attempt. It doubles after each further failure.
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
-/// After how many attempts the log is told, and how often then.
+/// The number of failed fence attempts before the first warning is logged.
 const FIRST_WARNING: u64 = 8;
+/// The number of failed fence attempts between later warnings.
 const WARNING_EVERY: u64 = 20;
-/// How long the clock is not looked at, at the most: it may step.
+/// The longest time between two readings of the clock, which may jump at any moment.
 const LONGEST_LOOK: Duration = Duration::from_millis(100);
 const SHORTEST_LOOK: Duration = Duration::from_millis(5);
 /// After which a node that is said to lead, and was told that it does not, tries again.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// A defect to order: what the stress test has to catch.
+/// A bug that can be injected on purpose, to check that the stress test detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// A new leader grants what an earlier one may have granted.
+    /// A new leader grants timestamps that an earlier leader may already have granted.
     BelowTheFloor,
 }
 
-/// How an oracle grants.
+/// Options for an [`Oracle`].
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How far ahead the log grants; 3 s.
+    /// How far ahead of the clock each extension reserves timestamps. Defaults to 3 s.
     pub window_ahead: Duration,
-    /// How much the fence grants to begin with; 1 s.
+    /// The length of the initial window that the fence reserves. Defaults to 1 s.
     pub failover_advance: Duration,
-    /// How far timestamps may be ahead of the clock before they are refused; 60 s. A [`TsoNode`](crate::TsoNode) refuses them
-    /// only if no other node can confirm its clock.
+    /// How far timestamps may be ahead of the clock before calls are rejected. Defaults to 60 s. A
+    /// [`TsoNode`](crate::TsoNode) applies this limit only if no other node can confirm its clock.
     pub max_ahead: Duration,
 }
 
@@ -65,23 +67,28 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The window is extended when less than this is left.
+    /// Returns the remaining window length at which the window is extended.
     fn least(&self) -> Duration {
         self.window_ahead.min(self.failover_advance) / 2
     }
 }
 
-/// Why an oracle has stopped for good.
+/// The reason why an oracle stopped permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the oracle has stopped: {0}")]
 pub struct Poison(pub String);
 
-/// Keeps an [`Allocator`] within what the log grants to this node.
+/// Reserves windows of timestamps in the log, and hands them to an [`Allocator`].
 ///
-/// When the node gains leadership, the fence goes up: serving is cleared, an access to the mark that is still on its way is
-/// waited for, the mark is read linearizably, and raised to `floor + failover_advance` with
-/// `floor = max(mark + 1, now)`; only then timestamps from `floor` on are served. No earlier leader has granted beyond the
-/// mark that was read, and none can raise it any more.
+/// When the node becomes the leader, the oracle runs the *fence*:
+///
+/// 1. Stop serving, and wait for any write to the mark that is still in flight.
+/// 2. Read the mark with a linearizable read.
+/// 3. Raise the mark to `floor + failover_advance`, where `floor = max(mark + 1, now)`.
+/// 4. Serve timestamps starting at `floor`.
+///
+/// This is safe because no earlier leader has granted timestamps beyond the mark that was read, and none can
+/// raise the mark any more.
 #[derive(Debug)]
 pub struct Oracle<S, C> {
     store: Arc<S>,
@@ -90,12 +97,12 @@ pub struct Oracle<S, C> {
     options: Options,
     meters: Meters,
     defect: Option<Defect>,
-    /// Raises the mark, and goes on when nobody waits for it any more.
+    /// The task that is raising the mark. It keeps running if the future that awaits it is dropped.
     raising: Option<JoinHandle<Result<(), Trouble>>>,
 }
 
 impl<S: MarkStore, C: Clock> Oracle<S, C> {
-    /// An oracle that is still to [run](Self::run).
+    /// Creates an oracle, which does nothing until you call [`run`](Self::run).
     pub fn new(store: S, clock: Arc<C>, allocator: Arc<Allocator>, options: Options) -> Self {
         let (store, meters) = (Arc::new(store), Meters::default());
         Self { store, clock, allocator, options, meters, defect: None, raising: None }
@@ -106,12 +113,12 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         self
     }
 
-    /// Follows leadership until it is told no more, as when the node is shut down. Nothing is served when this has ended, or
-    /// is dropped.
+    /// Follows leadership changes until the channel closes, which happens when the node shuts down. The
+    /// allocator stops serving when this future completes or is dropped.
     ///
     /// # Errors
     ///
-    /// What cannot be mended: the allocator is poisoned.
+    /// Fails after an unrecoverable error, which also poisons the allocator.
     pub async fn run(mut self, mut leadership: watch::Receiver<Leadership>) -> Result<(), Poison> {
         let _idle = IdleOnDrop(self.allocator.clone());
         loop {
@@ -123,6 +130,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 }
                 continue;
             };
+
             let trouble = tokio::select! {
                 biased;
                 changed = leadership.changed() => match changed {
@@ -131,6 +139,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 },
                 trouble = self.lead(term) => trouble,
             };
+
             tracing::info!("not serving: {trouble:?}");
             match trouble {
                 Trouble::Permanent(reason) => {
@@ -141,7 +150,8 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 Trouble::NotLeader(leader) => self.allocator.idle(leader),
                 Trouble::Fenced(_) | Trouble::Transient(_) => self.allocator.idle(None),
             }
-            // The log knew it before the stream of leadership: that will tell soon.
+
+            // The store noticed the lost leadership first, so the channel should report a change soon.
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return Ok(()) },
@@ -150,7 +160,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         }
     }
 
-    /// Serves as the leader of this term, until trouble comes that is not transient.
+    /// Serves as the leader of `term` until a non-transient error occurs.
     async fn lead(&mut self, term: u64) -> Trouble {
         self.allocator.idle(None);
         if let Err(trouble) = self.fence(term).await {
@@ -159,6 +169,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         self.extend(term).await
     }
 
+    /// Runs the fence, retrying after transient errors.
     async fn fence(&mut self, term: u64) -> Result<(), Trouble> {
         let mut pause = FIRST_PAUSE;
         for attempt in 1_u64.. {
@@ -171,29 +182,33 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 }
                 done => return done,
             }
+
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
         Ok(())
     }
 
-    /// All of the fence, once.
+    /// Makes one attempt at the fence.
     async fn attempt(&mut self, term: u64) -> Result<(), Trouble> {
         self.drain().await;
         let prior = self.store.load().await?;
         if let Some(prior) = prior.filter(|prior| prior.epoch > term) {
             return Err(Trouble::Fenced(prior.epoch));
         }
-        // The + 1 is what the safety rests on: all of the millisecond of the mark may have been granted.
+
+        // Safety depends on the `+ 1`: every timestamp in the mark's millisecond may have been granted.
         let above = prior.map_or(0, |prior| prior.physical + 1);
         let floor = above.max(self.clock.now_ms());
         let ahead = Duration::from_millis(floor.saturating_sub(self.clock.now_ms()));
         if ahead > self.options.max_ahead {
             tracing::warn!("the mark is {ahead:?} ahead of the clock, so timestamps will not tell the time");
         }
+
         let mark = mark_ahead(term, floor, self.options.failover_advance)?;
         self.raise(mark).await?;
         self.meters.fences.inc();
+
         match self.defect {
             Some(Defect::BelowTheFloor) => self.allocator.serve_below(term, floor, mark.physical),
             None => self.allocator.serve(term, floor, mark.physical),
@@ -202,13 +217,14 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         Ok(())
     }
 
-    /// Extends the window before it is used up.
+    /// Keeps extending the window before it runs out, until a non-transient error occurs.
     async fn extend(&mut self, term: u64) -> Trouble {
         let mut pause = FIRST_PAUSE;
         loop {
             let Some((next, end)) = self.allocator.bounds() else {
                 return Trouble::Permanent("the fence is up, and nothing is served".into());
             };
+
             let now = self.clock.now_ms().max(next.raw() >> LOGICAL_BITS);
             let left = Duration::from_millis((end.raw() >> LOGICAL_BITS).saturating_sub(now));
             let least = self.options.least();
@@ -216,6 +232,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 sleep(left.saturating_sub(least).clamp(SHORTEST_LOOK, LONGEST_LOOK)).await;
                 continue;
             }
+
             let raised = match mark_ahead(term, now, self.options.window_ahead) {
                 Ok(mark) => self.raise(mark).await.map(|()| mark),
                 Err(trouble) => Err(trouble),
@@ -245,17 +262,17 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         raised.unwrap_or_else(|panic| Err(Trouble::Permanent(format!("raising the mark panicked: {panic}"))))
     }
 
-    /// Waits for an access that nobody waits for any more: it must not come after the mark was read.
+    /// Waits for any abandoned write to the mark, which must not take effect after the mark is read.
     async fn drain(&mut self) {
         if let Some(raising) = &mut self.raising {
-            // What came of it is seen when the mark is read.
+            // The result can be ignored, because the mark is read next.
             let _ = raising.await;
             self.raising = None;
         }
     }
 }
 
-/// A mark so far ahead of a time.
+/// Returns the mark that lies `ahead` after the millisecond `from`.
 fn mark_ahead(epoch: u64, from: u64, ahead: Duration) -> Result<Mark, Trouble> {
     let physical = from.checked_add(ahead.as_millis() as u64).filter(|physical| *physical < MAX_PHYSICAL);
     let physical = physical.ok_or_else(|| Trouble::Permanent(format!("{from} ms is no time of a clock")))?;

@@ -1,3 +1,3 @@
-//! What `build.rs` generated from `proto/tso.proto`.
+//! Code that `build.rs` generates from `proto/tso.proto`.
 
 gorums::include_proto!("tso");

@@ -1,4 +1,4 @@
-//! The mark of a cluster that is recovered from one directory.
+//! Support for recovering the mark from a single node's directory.
 
 use std::io;
 
@@ -8,22 +8,26 @@ use raft::{Application, ApplicationState, Inspection};
 use crate::mark::{KEY, Mark, MarkMachine, decode_saved, recover_with_floor};
 use crate::timestamp::MAX_PHYSICAL;
 
-/// The highest floor, in milliseconds. It leaves a century of timestamps; an oracle stops for good when they are used up.
+/// The highest allowed floor, in milliseconds. This leaves a century of timestamps, because an oracle stops
+/// permanently when it runs out.
 const MAX_FLOOR: u64 = MAX_PHYSICAL - 100 * 365 * 24 * 60 * 60 * 1000;
 
-/// A millisecond above which a recovered cluster has to start, because the old cluster may have granted it.
+/// A millisecond that a recovered cluster must start above, because the old cluster may have granted
+/// timestamps up to it.
 ///
-/// Pass it to [`raft::Storage::recover`] in the place of [`MarkMachine`]. It raises the saved mark, and never lowers it.
+/// Pass this to [`raft::Storage::recover`] instead of [`MarkMachine`]. It can raise the saved mark, but never
+/// lowers it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Floor(u64);
 
 impl Floor {
-    /// A floor at so many milliseconds since 1970. `None` if too few timestamps would be left above it.
+    /// Creates a floor at `physical` milliseconds since 1970. Returns `None` if too few timestamps would
+    /// remain above it.
     pub fn new(physical: u64) -> Option<Self> {
         (physical <= MAX_FLOOR).then_some(Self(physical))
     }
 
-    /// The milliseconds since 1970.
+    /// Returns the milliseconds since 1970.
     pub fn physical(self) -> u64 {
         self.0
     }
@@ -48,11 +52,12 @@ impl Application for Floor {
 }
 
 impl Mark {
-    /// The last mark of a directory that was [inspected](raft::Storage::inspect) with [`MarkMachine`], if it has one.
+    /// Returns the last mark, if any, in a directory that was [inspected](raft::Storage::inspect) with
+    /// [`MarkMachine`].
     ///
     /// # Errors
     ///
-    /// The mark is damaged, or the disk cannot be read.
+    /// Fails if the mark is corrupt or the disk cannot be read.
     pub fn saved_in(directory: &Inspection) -> io::Result<Option<Self>> {
         decode_saved(directory.application_value(KEY)?)
     }

@@ -1,7 +1,8 @@
-//! The time that a majority of the voters share.
+//! A clock that follows the time on which a majority of the voters agree.
 //!
-//! The leader compares the clocks of all voters before its fence, and then twice a second. In between, it follows its own
-//! clock only as long as that keeps pace with the monotonic one. So a jump of one clock never reaches a timestamp.
+//! The leader compares the clocks of all voters before its fence, and then twice per second. Between
+//! comparisons, it follows its own clock only as long as that clock tracks the monotonic clock. As a result,
+//! a jump in a single clock never affects timestamps.
 
 mod verdict;
 
@@ -20,7 +21,8 @@ use crate::proto::{Clocks, ClocksClient, Time, TimeRequest};
 use crate::store::{MarkStore, Trouble};
 
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
-/// A reading is wrong by at most half its round trip, so this keeps it within half the tolerance.
+/// A reading is off by at most half its round trip, so this timeout keeps the error within half the
+/// tolerance.
 const READING_TIMEOUT: Duration = Duration::from_millis(TOLERANCE_MS);
 
 pub(crate) type Connect = Arc<dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync>;
@@ -36,9 +38,9 @@ pub(crate) struct SharedClock {
 
 #[derive(Default)]
 struct State {
-    /// The time at `started` in ms, by the last comparison.
+    /// The wall-clock time at `started` in milliseconds, according to the last comparison.
     origin: Option<i64>,
-    /// Whether other clocks took part in it.
+    /// Whether the last comparison included other nodes' clocks.
     is_compared: bool,
     /// The other voters, and the connections to them.
     peers: Option<(BTreeMap<u32, String>, Configuration)>,
@@ -49,17 +51,19 @@ impl SharedClock {
         Self { own, raft, connect, started: Instant::now(), state: Mutex::default() }
     }
 
-    /// Whether the time rests on more clocks than this node's.
+    /// Returns whether the time is based on other clocks as well as this node's.
     pub(crate) fn is_compared(&self) -> bool {
         self.state().is_compared
     }
 
-    /// Compares the clocks for as long as this node leads, and hands leadership over if its own clock is the odd one.
+    /// Compares the clocks periodically while this node leads, and transfers leadership if its own clock is
+    /// the outlier.
     pub(crate) async fn watch(self: Arc<Self>) {
         let mut was_shared = true;
         loop {
             sleep(COMPARE_EVERY).await;
             let Ok(verdict) = self.compare().await else { continue };
+
             let is_shared = verdict == Verdict::Own;
             match verdict {
                 Verdict::Others { mut nodes, off_ms, .. } => {
@@ -68,6 +72,7 @@ impl SharedClock {
                             "the clock of this node is {off_ms:+} ms from those of nodes {nodes:?}: correct it"
                         );
                     }
+
                     // A successor with a bad disk hands leadership back, so a fixed choice might never reach a healthy node.
                     nodes.sort_by_cached_key(|_| common::unique_number());
                     for node in nodes {
@@ -91,13 +96,14 @@ impl SharedClock {
         }
     }
 
-    /// Reads the clocks of the voters, and sets the time by them.
+    /// Reads the voters' clocks, and updates the shared time from them.
     async fn compare(&self) -> Result<Verdict, Trouble> {
         let peers = self.peers()?;
         let mut readings = Readings::new(
             self.origin_by(self.own.now_ms(), Instant::now()),
             peers.as_ref().map_or(0, Configuration::len),
         );
+
         if let Some(peers) = peers {
             let sent = Instant::now();
             let mut replies = peers.read_clock(TimeRequest {}).timeout(READING_TIMEOUT).send();
@@ -106,6 +112,7 @@ impl SharedClock {
             {
                 match reply.result {
                     Ok(time) => {
+                        // Assume that the peer read its clock halfway through the round trip.
                         readings.add(reply.node.get(), self.origin_by(time.ms, sent + sent.elapsed() / 2));
                     }
                     Err(error)
@@ -117,39 +124,44 @@ impl SharedClock {
                 }
             }
         }
+
         let verdict =
             readings.verdict().ok_or_else(|| Trouble::Transient("no majority has told its time".into()))?;
+
         let mut state = self.state();
         state.origin = match verdict {
             Verdict::Own => Some(readings.own()),
             Verdict::Others { origin, .. } => Some(origin),
-            // Timestamps that are behind catch up by themselves. Those that are ahead never come back.
+            // Prefer the earliest clock: lagging timestamps can catch up, but timestamps can never go back.
             Verdict::Split { earliest } => state.origin.or(Some(earliest)),
         };
         state.is_compared = readings.has_others();
         Ok(verdict)
     }
 
-    /// The connections to the other voters; `None` if there are none.
+    /// Returns a configuration of the other voters, or `None` if there are none.
     fn peers(&self) -> Result<Option<Configuration>, Trouble> {
         let voters = self.raft.status().peers.into_iter().filter(|peer| peer.voter);
         let voters: BTreeMap<_, _> = voters.map(|peer| (peer.node, peer.address)).collect();
         if voters.is_empty() {
             return Ok(None);
         }
+
         if let Some((_, peers)) = self.state().peers.as_ref().filter(|(known, _)| *known == voters) {
             return Ok(Some(peers.clone()));
         }
+
         let backoff = gorums::Backoff { initial: COMPARE_EVERY / 10, max: COMPARE_EVERY };
         let builder =
             Configuration::builder().node_map(voters.clone()).admission_control(false).backoff(backoff);
         let peers = (self.connect)(builder.keepalive(READING_TIMEOUT, READING_TIMEOUT)).connect_lazy();
         let peers = peers.map_err(|error| Trouble::Transient(error.to_string()))?;
+
         self.state().peers = Some((voters, peers.clone()));
         Ok(Some(peers))
     }
 
-    /// The time at `started`, by a clock that showed `ms` at an instant.
+    /// Returns the time at `started` according to a clock that read `ms` at the instant `at`.
     fn origin_by(&self, ms: u64, at: Instant) -> i64 {
         i64::try_from(ms).unwrap_or(i64::MAX) - (at - self.started).as_millis() as i64
     }
@@ -187,7 +199,9 @@ impl<S: MarkStore> MarkStore for ComparingStore<S> {
     async fn load(&self) -> Result<Option<Mark>, Trouble> {
         self.clock.compare().await?;
         let mut mark = self.store.load().await?;
-        // The old cluster may have raised the mark after this copy of it, but only up to its clock plus the reserve.
+
+        // The old cluster may have raised the mark after this copy was made, but at most to its clock plus
+        // the reserve.
         if let Some(mark) = mark.as_mut().filter(|mark| mark.epoch == RECOVERED) {
             mark.physical =
                 mark.physical.max(self.clock.now_ms().saturating_add(self.reserve.as_millis() as u64));
@@ -200,7 +214,7 @@ impl<S: MarkStore> MarkStore for ComparingStore<S> {
     }
 }
 
-/// Tells the leader the time on this node's own clock.
+/// The service that reports this node's own clock to the leader.
 #[derive(Debug)]
 pub(crate) struct ClocksService(pub(crate) Arc<SharedClock>);
 

@@ -1,4 +1,4 @@
-//! Where the mark is kept, and what it means when that fails.
+//! Storage for the mark, and the classification of its errors.
 
 use std::future::Future;
 use std::time::Duration;
@@ -10,21 +10,22 @@ use tokio::time::Instant;
 use crate::mark::{KEY, Mark, Raised};
 use crate::proto::LeaderHint;
 
-/// Why the mark could not be read or raised, classified once: each place that meets one has a policy for each class.
+/// A failure to read or raise the mark. Errors are classified once, and each caller has a policy for each
+/// class.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Trouble {
-    /// It may work the next time, as shortly after an election. Whether the mark was raised is not known.
+    /// A retry may succeed, for example shortly after an election. The mark may or may not have been raised.
     Transient(String),
-    /// Another node leads.
+    /// This node is not the leader.
     NotLeader(Option<LeaderHint>),
     /// A later leader has raised the mark.
     Fenced(u64),
-    /// It will never work, or must never have happened.
+    /// Retrying cannot help, or an invariant was violated.
     Permanent(String),
 }
 
 impl Trouble {
-    /// The one place that says what an error of the node means.
+    /// Classifies an error from the Raft node.
     pub fn of(error: &raft::Error) -> Self {
         match error.class() {
             ErrorClass::SteppedDown => Self::NotLeader(error.leader().map(hint)),
@@ -38,16 +39,18 @@ pub(crate) fn hint(leader: &raft::proto::LeaderHint) -> LeaderHint {
     LeaderHint { node: leader.node, address: leader.address.clone(), epoch: leader.term }
 }
 
-/// Keeps the mark.
+/// Durable storage for the mark.
 pub trait MarkStore: Send + Sync + 'static {
-    /// Reads the mark: at least what was raised before this began, by whomever. `None` if it was never raised.
+    /// Reads the mark, or returns `None` if it was never raised. The result reflects every raise, by any
+    /// node, that completed before this call.
     fn load(&self) -> impl Future<Output = Result<Option<Mark>, Trouble>> + Send;
 
-    /// Raises the mark, in bounded time. It may still be raised later if that failed, or if the future is dropped.
+    /// Raises the mark, and returns within a bounded time. If this fails or the future is dropped, the mark
+    /// may still be raised later.
     fn persist(&self, mark: Mark) -> impl Future<Output = Result<(), Trouble>> + Send;
 }
 
-/// Keeps the mark in the log of a node.
+/// Stores the mark in a Raft node's log.
 #[derive(Clone, Debug)]
 pub struct RaftStore {
     node: raft::Node,
@@ -55,7 +58,7 @@ pub struct RaftStore {
 }
 
 impl RaftStore {
-    /// Each access ends after the timeout.
+    /// Creates a store whose operations each time out after `timeout`.
     pub fn new(node: raft::Node, timeout: Duration) -> Self {
         Self { node, timeout }
     }
@@ -68,6 +71,7 @@ impl MarkStore for RaftStore {
             .linearize(Consistency::Linearizable, Some(deadline))
             .await
             .map_err(|error| Trouble::of(&error))?;
+
         let bytes = self.node.application_value(KEY).map_err(|error| Trouble::of(&error))?;
         bytes
             .map(|bytes| {
@@ -103,9 +107,11 @@ mod tests {
         let told = LeaderHint { node: 2, address: "b:1".into(), epoch: 7 };
         let not_leader = raft::Error::NotLeader { leader: Some(leader) };
         assert_eq!(Trouble::of(&not_leader), Trouble::NotLeader(Some(told)));
+
         for error in [raft::Error::OutcomeUnknown, raft::Error::Unconfirmed, raft::Error::Overloaded] {
             assert!(matches!(Trouble::of(&error), Trouble::Transient(_)), "{error}");
         }
+
         for error in [raft::Error::Stopped("disk".into()), raft::Error::Invalid("what".into())] {
             assert!(matches!(Trouble::of(&error), Trouble::Permanent(_)), "{error}");
         }

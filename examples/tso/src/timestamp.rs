@@ -1,37 +1,37 @@
-//! Timestamps.
+//! The timestamp type and its bit layout.
 
 use std::fmt;
 
-/// Timestamps in one call, at most.
+/// The maximum number of timestamps per call.
 pub(crate) const MAX_BATCH: u32 = 1 << 16;
 
-/// Bits of the number within a millisecond.
+/// The number of bits in the counter within a millisecond.
 pub(crate) const LOGICAL_BITS: u32 = 18;
-/// The last millisecond that can be told: in the year 4199.
+/// The last representable millisecond, which is in the year 4199.
 pub(crate) const MAX_PHYSICAL: u64 = (1 << (64 - LOGICAL_BITS)) - 1;
 
-/// A point in the order of all that was stamped: milliseconds since 1970 in the upper 46 bits, and a number within the
-/// millisecond in the lower 18.
+/// A totally ordered timestamp. The upper 46 bits are milliseconds since 1970, and the lower 18 bits are a
+/// counter within the millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(u64);
 
 impl Timestamp {
-    /// The timestamp with these 64 bits.
+    /// Creates a timestamp from its 64-bit representation.
     pub const fn from_raw(raw: u64) -> Self {
         Self(raw)
     }
 
-    /// The 64 bits.
+    /// Returns the 64-bit representation.
     pub const fn raw(self) -> u64 {
         self.0
     }
 
-    /// Milliseconds since 1970, as the leader's clock or its fence had it.
+    /// Returns the milliseconds since 1970, which come from the leader's clock or its fence.
     pub const fn physical(self) -> u64 {
         self.0 >> LOGICAL_BITS
     }
 
-    /// The number within the millisecond, from 0 to 262,143.
+    /// Returns the counter within the millisecond, from 0 to 262,143.
     pub const fn logical(self) -> u32 {
         (self.0 & ((1 << LOGICAL_BITS) - 1)) as u32
     }
@@ -43,7 +43,7 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// The first timestamp of a millisecond. Those after the last one that can be told have none.
+/// Returns the first timestamp of a millisecond, or `None` if the millisecond is beyond `MAX_PHYSICAL`.
 pub(crate) fn first_of(physical: u64) -> Option<u64> {
     (physical <= MAX_PHYSICAL).then_some(physical << LOGICAL_BITS)
 }
@@ -56,6 +56,7 @@ mod tests {
     fn parts_of_a_timestamp() {
         let stamp = Timestamp::from_raw(first_of(50_000).unwrap() + 7);
         assert_eq!((stamp.physical(), stamp.logical()), (50_000, 7));
+
         assert_eq!(Timestamp::from_raw(u64::MAX).logical(), (1 << 18) - 1);
         assert_eq!(first_of(MAX_PHYSICAL + 1), None);
     }

@@ -1,4 +1,4 @@
-//! What a client does.
+//! The `get` and `status` commands.
 
 use std::process::ExitCode;
 
@@ -12,15 +12,17 @@ use tso::{Client, Timestamp};
 use crate::cli::args::new_client;
 use crate::cli::failure::Failure;
 
-/// Prints timestamps, a line each: the timestamp, its milliseconds, and its number.
+/// Prints `count` timestamps, one per line, each followed by its physical and logical parts.
 pub(crate) async fn get(connection: &Connection, count: u32) -> Result<ExitCode, Failure> {
     let client = new_client(connection)?;
     let stamps = client.get_batch(count).await?;
+
     for stamp in stamps.iter() {
         if !result(&line(stamp)) {
             break;
         }
     }
+
     client.close().await;
     Ok(ExitCode::SUCCESS)
 }
@@ -29,28 +31,33 @@ fn line(stamp: Timestamp) -> String {
     format!("{stamp}  {} ms + {}", stamp.physical(), stamp.logical())
 }
 
-/// Prints a line for each listed node, and for a leader that they name. Fails if none serves, or if they are of different clusters.
+/// Prints a line for each listed node, and for the leader if it is not listed. Fails if no node is serving,
+/// or if the nodes belong to different clusters.
 pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure> {
     let client = new_client(connection)?;
     let mut answered = Vec::new();
     let mut statuses = print_each(&client, connection, &mut answered).await?;
+
     let leader = statuses.iter().filter_map(|status| status.leader.clone()).max_by_key(|leader| leader.epoch);
     if let Some(leader) = leader.filter(|leader| connection.nodes.iter().all(|(id, _)| *id != leader.node)) {
         let (nodes, cluster_id) = (vec![(leader.node, leader.address)], client.cluster_id().await?);
         let client = new_client(&Connection { nodes, cluster_id, ..connection.clone() })?;
         statuses.extend(print_each(&client, connection, &mut answered).await?);
     }
+
     print_unfinished_change(answered, connection).await?;
+
     let serving = statuses.iter().any(|status| status.phase == "serving");
     if serving && let Err(error @ tso::Error::Invalid(_)) = client.cluster_id().await {
         return Err(error.into());
     }
+
     client.close().await;
     Ok(if serving { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Prints a line for each node of the client and for each of their problems, and returns the answers. Adds the nodes
-/// that have answered to `all_answered`.
+/// Prints the status and problems of each of the client's nodes, and returns the statuses. The nodes that
+/// responded are added to `all_answered`.
 async fn print_each(
     client: &Client,
     connection: &Connection,
@@ -64,6 +71,7 @@ async fn print_each(
         answered.extend(status.is_ok().then_some((id, address)));
         statuses.extend(status);
     }
+
     all_answered.extend(answered.clone());
     for problem in diagnosis::report(connection.options()?, answered, connection.timeout).await {
         result(&problem);
@@ -74,7 +82,7 @@ async fn print_each(
 async fn print_unfinished_change(nodes: Vec<(u32, String)>, connection: &Connection) -> Result<(), Failure> {
     let client =
         raft::Client::builder().nodes(nodes).timeout(connection.timeout).connections(connection.options()?);
-    // There is no client if no node has answered.
+    // Building the client fails if no node responded.
     if let Ok(client) = client.build()
         && let Some(change) = client.unfinished_change().await
     {

@@ -1,4 +1,4 @@
-//! What keeps the program from doing its work.
+//! The program's errors and their exit codes.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use common::cli::SetupError;
 use gorums::ConfigError;
 
-/// Why the program gave up.
+/// An error that ends a command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The options make no sense together.
+    /// The command line is invalid.
     #[error("{0}")]
     Usage(String),
     #[error(transparent)]
@@ -29,16 +29,17 @@ pub(crate) enum Failure {
     Recover { data: PathBuf, error: io::Error },
     #[error("node {id} did not start: {reason}")]
     Spawn { id: u32, reason: String },
-    /// The stress test found it.
+    /// The stress test found a wrong timestamp, or a gap longer than `--max-gap`.
     #[error("{0}")]
     Violation(String),
-    /// The stress test could not be made.
+    /// The stress test itself could not run.
     #[error("the test failed: {0}")]
     Stress(String),
 }
 
 impl Failure {
-    /// 1 for a wrong timestamp and all else, 2 for a wrong command line, and 3 for a test that could not be made.
+    /// Returns 2 for an invalid command line, 3 if a test or its processes could not run, and 1 for any other
+    /// failure, including a wrong timestamp.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),

@@ -1,4 +1,5 @@
-//! Three nodes on this machine, and what a client sees while their leader is killed.
+//! The `local` command, which runs three nodes on this machine and shows what a client sees as leaders are
+//! killed.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::cli::processes::Processes;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Runs until the time is over, or Ctrl-C.
+/// Runs the demo until `--duration` has passed or the user presses Ctrl-C.
 pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
     let requested = terminate::requested().map_err(Failure::Runtime)?;
     tokio::pin!(requested);
@@ -23,16 +24,21 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
         started = Processes::start(3, &[]) => started?,
         () = &mut requested => return Ok(ExitCode::SUCCESS),
     };
+
     let nodes = node_list(processes.nodes.iter().cloned());
     result(&format!("three nodes; from another terminal: tso --nodes {nodes} get 3"));
     let client = Client::builder().nodes(processes.nodes.clone()).timeout(10 * SECOND).build()?;
+
     let begun = Instant::now();
     let end = options.duration.map(|duration| begun + duration);
     let mut kills = interval(options.kill_every);
+    // The first tick completes immediately.
     kills.tick().await;
+
     let (mut last, mut dead, mut got) = (Instant::now(), None, 0_u64);
-    // A leader is killed only after it has served, or frequent kills could leave no timestamp to show.
+    // Kill a leader only after it has served. Otherwise, frequent kills could leave no timestamps to show.
     let mut has_served = false;
+
     loop {
         let ended = async {
             match end {
@@ -75,12 +81,15 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
             }
         }
     }
+
     client.close().await;
     processes.finish().await;
     Ok(if got > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The node that serves.
+/// Prints an event, prefixed with the time since `start`.
+
+/// Returns the id of the node that is serving timestamps, if any.
 pub(crate) async fn leader(client: &Client) -> Option<u32> {
     for (id, _) in client.nodes() {
         if let Ok(Ok(status)) = tokio::time::timeout(SECOND / 4, client.status(id)).await

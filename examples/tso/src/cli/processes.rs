@@ -1,4 +1,4 @@
-//! Nodes on this machine, each a process.
+//! Runs nodes as child processes on this machine.
 
 use std::ffi::OsString;
 
@@ -8,23 +8,24 @@ use tokio::process::Command;
 
 use crate::cli::failure::Failure;
 
-/// Nodes that this process has started. They end with it, and their data is gone then.
+/// Nodes that this process has started. They exit with this process, and their data is then deleted.
 pub(crate) struct Processes {
     pub(crate) nodes: Vec<(u32, String)>,
     options: Vec<String>,
     running: Vec<Option<Process>>,
-    /// After the nodes, so that it goes last.
+    /// Declared after `running`, so that the directory is deleted only after the nodes are killed.
     data: Directory,
 }
 
 impl Processes {
-    /// Starts so many nodes, with these options of `serve`.
+    /// Starts `size` nodes, passing `options` to each node's `serve` command.
     pub(crate) async fn start(size: u32, options: &[&str]) -> Result<Self, Failure> {
         let addresses = free_addresses(size as usize).map_err(Failure::Runtime)?;
         let nodes: Vec<_> = (1..).zip(addresses).collect();
         let options = options.iter().map(|option| (*option).to_owned()).collect();
         let running = nodes.iter().map(|_| None).collect();
         let mut this = Self { nodes, options, running, data: Directory::new(None, "tso") };
+
         for id in 1..=size {
             this.spawn(id).await?;
         }
@@ -35,10 +36,11 @@ impl Processes {
         self.running.get_mut((id as usize).checked_sub(1)?)
     }
 
-    /// Starts a node on what it has left behind.
+    /// Starts or restarts a node, keeping any data from its previous run.
     pub(crate) async fn spawn(&mut self, id: u32) -> Result<(), Failure> {
         let mut arguments = processes::arguments(id, &self.nodes, &self.data);
         arguments.extend(self.options.iter().map(OsString::from));
+
         let started =
             Process::start(arguments, false).await.map_err(|reason| Failure::Spawn { id, reason })?;
         if let Some(slot) = self.slot(id) {
@@ -55,9 +57,10 @@ impl Processes {
         }
     }
 
-    /// Stops a node, or lets it go on, without its knowing.
+    /// Suspends a node's process with SIGSTOP, which the node cannot observe.
     pub(crate) async fn pause(&mut self, id: u32, paused: bool) -> Result<(), Failure> {
         let Some(pid) = self.slot(id).and_then(|slot| slot.as_ref()?.id()) else { return Ok(()) };
+
         let signal = if paused { "-STOP" } else { "-CONT" };
         let sent = Command::new("kill").args([signal, &pid.to_string()]).status().await;
         match sent {
@@ -70,7 +73,7 @@ impl Processes {
     /// Kills all nodes.
     pub(crate) async fn finish(mut self) {
         for running in self.running.iter_mut().filter_map(Option::take) {
-            // It may have ended.
+            // The process may already have exited.
             let _ = running.kill().await;
         }
     }

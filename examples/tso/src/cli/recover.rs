@@ -1,4 +1,4 @@
-//! Turns a directory into a new cluster, or only reports what it contains.
+//! The `recover` command, which turns a data directory into a new cluster or reports its contents.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -20,12 +20,14 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     let inspection = Storage::inspect(data, &MarkMachine).map_err(failed)?;
     let saved = Mark::saved_in(&inspection).map_err(failed)?.map_or(0, |mark| mark.physical);
     let mut report = inspection.to_string();
-    // It locks the files.
+    // Release the inspection's file locks before opening the storage.
     drop(inspection);
+
     if let Some(address) = new_address {
         let storage = Storage::in_existing_directory(data).map_err(failed)?;
         report = storage.recover(address, floor.unwrap_or_default()).map_err(failed)?.next_steps(data);
     }
+
     output::result(&report);
     output::result(&describe_mark(saved, floor));
     if let Some(warning) = warning(saved, floor, SystemClock::default().now_ms()) {
@@ -34,11 +36,12 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Parses a timestamp or its milliseconds, which `get` prints side by side. They cannot be confused: as a timestamp, the
-/// highest number of milliseconds is in the first days of 1970.
+/// Parses either a timestamp or its milliseconds, both of which `get` prints. The two cannot be confused:
+/// read as a timestamp, even the largest number of milliseconds falls in the first days of 1970.
 pub(crate) fn floor(text: &str) -> Result<Floor, String> {
     let number: u64 =
         text.parse().map_err(|_| "write a timestamp or its milliseconds, as `tso get` prints them")?;
+
     let is_timestamp = number > Timestamp::from_raw(u64::MAX).physical();
     let physical = if is_timestamp { Timestamp::from_raw(number).physical() } else { number };
     Floor::new(physical).ok_or_else(|| "too few timestamps are left above it: check its digits".to_owned())
@@ -53,7 +56,8 @@ fn describe_mark(saved: u64, floor: Option<Floor>) -> String {
     format!("the saved mark is {saved} ms{effect}")
 }
 
-/// The warning for a mark that is ahead of the clock. The clock is then no bound for the marks that the directory has missed.
+/// Returns a warning if the mark is ahead of the clock, because the clock then gives no upper bound for any
+/// marks that this directory missed.
 fn warning(saved: u64, floor: Option<Floor>, now_ms: u64) -> Option<String> {
     let mark = saved.max(floor.unwrap_or_default().physical());
     let ahead = Duration::from_millis(mark.checked_sub(now_ms).filter(|ahead| *ahead > 0)?);
@@ -79,6 +83,7 @@ mod tests {
         for number in [physical, physical << 18, (physical << 18) + 77] {
             assert_eq!(floor(&number.to_string()).unwrap().physical(), physical);
         }
+
         for text in ["", "-1", "soon", "18446744073709551615", "70368744177663"] {
             floor(text).expect_err(text);
         }

@@ -1,4 +1,4 @@
-//! A node as a process.
+//! The `serve` command, which runs a node in this process.
 
 use std::process::ExitCode;
 
@@ -12,7 +12,7 @@ use tso::{Defect, Options, TsoNode};
 use crate::cli::args::Serve;
 use crate::cli::failure::Failure;
 
-/// Serves until the process is asked to stop, or the disk fails.
+/// Runs a node until the process is asked to stop or the node fails, for example because of a disk error.
 pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCode, Failure> {
     let stop_requested = terminate::requested().map_err(Failure::Runtime)?;
     let address = connection.node_address(options.id, options.join.as_deref())?;

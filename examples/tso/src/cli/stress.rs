@@ -1,4 +1,4 @@
-//! Does bad things to nodes, or leaves that to others, and checks what clients get.
+//! The `stress` command, which injects faults into nodes and checks the timestamps that clients get.
 
 mod check;
 mod load;
@@ -22,13 +22,13 @@ use crate::cli::failure::Failure;
 use crate::cli::local::leader;
 use crate::cli::processes::Processes;
 
-/// How long the nodes may take until the first timestamp.
+/// How long to wait for the first timestamp after starting the nodes.
 const PATIENCE: Duration = Duration::from_secs(15);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const KILL_EVERY: Duration = Duration::from_secs(2);
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Runs a scenario, and tells what clients got.
+/// Runs a scenario and prints the results.
 pub(crate) async fn run(options: StressOptions, connection: Connection) -> Result<ExitCode, Failure> {
     stress(&options, connection).await.map_err(|failure| match failure {
         Failure::Violation(_) | Failure::Usage(_) | Failure::Setup(SetupError::Usage(_)) => failure,
@@ -41,11 +41,12 @@ async fn stress(options: &StressOptions, running: Connection) -> Result<ExitCode
         let load = Load::start(options, &running)?;
         let begun = Instant::now();
         let requested = terminate::requested().map_err(Failure::Runtime)?;
-        // Whichever comes first.
+        // Run until the duration has passed or the user interrupts.
         let _ = timeout(options.duration, requested).await;
         let ended = Instant::now();
         return judge(options, load.finish().await, begun..ended, 0);
     }
+
     let mut serve = vec!["--heartbeat", "50ms", "--election-timeout", "300ms", "--allow-faults"];
     if options.scenario == Scenario::InjectViolation {
         serve.push("--below-the-floor");
@@ -53,19 +54,23 @@ async fn stress(options: &StressOptions, running: Connection) -> Result<ExitCode
     let mut processes = Processes::start(3, &serve).await?;
     let admin = Client::builder().nodes(processes.nodes.clone()).timeout(PATIENCE).build()?;
     admin.get().await.map_err(|error| Failure::Stress(format!("no first timestamp: {error:#}")))?;
+
     let nodes = Connection::new(processes.nodes.clone(), CALL_TIMEOUT);
     let load = Load::start(options, &nodes)?;
     let begun = Instant::now();
     let done = torment(options, &mut processes, &admin, begun + options.duration).await;
     let ended = Instant::now();
+
+    // Clean up even if injecting a fault failed.
     let histories = load.finish().await;
     admin.close().await;
     processes.finish().await;
+
     let faults = done?;
     judge(options, histories, begun..ended, faults)
 }
 
-/// Tells what clients got, and whether it is right.
+/// Checks the clients' histories and prints a summary.
 fn judge(
     options: &StressOptions,
     histories: Vec<History>,
@@ -78,6 +83,7 @@ fn judge(
     if seen.calls == 0 || (faults == 0 && !harmless) {
         return Err(Failure::Stress(format!("{} calls and {faults} faults prove nothing", seen.calls)));
     }
+
     #[allow(clippy::cast_precision_loss)] // No run is so long.
     let per_second = seen.timestamps as f64 / (period.end - period.start).as_secs_f64();
     result(&format!(
@@ -87,6 +93,7 @@ fn judge(
     result(
         "no duplicate, no regression, and every timestamp above all that were there before it was asked for",
     );
+
     match options.max_gap {
         Some(max) if seen.longest_gap > max => {
             Err(Failure::Violation(format!("no timestamp for {:?}, longer than {max:?}", seen.longest_gap)))
@@ -95,7 +102,7 @@ fn judge(
     }
 }
 
-/// Does what the scenario says until the time is over, and tells how often.
+/// Injects the scenario's faults until `end`, and returns how many were injected.
 async fn torment(
     options: &StressOptions,
     processes: &mut Processes,
@@ -110,6 +117,7 @@ async fn torment(
         if next == end {
             return Ok(faults);
         }
+
         let Some(leader) = leader(admin).await else { continue };
         match options.scenario {
             Scenario::Steady | Scenario::Burst | Scenario::Running => continue,
@@ -147,7 +155,7 @@ async fn torment(
     }
 }
 
-/// A node that is just being killed takes no orders.
+/// Asks a node to inject faults. Failures are only logged, because a node that was just killed may not respond.
 async fn order(admin: &Client, node: u32, faults: FaultsRequest) {
     let ordered = timeout(ELECTION_TIMEOUT, admin.order_faults(node, faults)).await;
     if !matches!(ordered, Ok(Ok(()))) {

@@ -1,4 +1,4 @@
-//! One call for all who ask while another one is on its way.
+//! Combines the calls that arrive while a request is in flight into one batch.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,20 +15,22 @@ type Batch = Shared<BoxFuture<'static, Result<Timestamps, Error>>>;
 
 /// How a call gets its timestamps.
 pub(crate) enum Share {
-    /// By itself, as nobody else is asking; others wait until this is dropped.
+    /// No other call is in flight, so the caller sends its own request. Later calls wait until this guard is
+    /// dropped.
     Alone(#[allow(dead_code, reason = "its drop tells the others")] DropGuard),
-    /// As a part of a batch.
+    /// The call is part of a batch.
     Of {
-        /// Whoever polls it drives it for all.
+        /// The batch's request, which any of its callers can drive by polling it.
         batch: Batch,
-        /// How many timestamps of it belong to others, who came before.
+        /// The number of timestamps in the batch that belong to earlier callers.
         offset: u32,
     },
 }
 
-/// What is on its way, and who waits for its end: those share the next call.
+/// Tracks the newest request, so that calls that arrive while it is in flight can share the next one.
 ///
-/// A call that is alone is made by its caller, in its own future: the machinery of sharing would double its latency.
+/// A lone call sends its request from the caller's own future, because the overhead of sharing would double
+/// its latency.
 #[derive(Default)]
 pub(crate) struct Batches {
     newest: Mutex<Newest>,
@@ -38,17 +40,17 @@ pub(crate) struct Batches {
 enum Newest {
     #[default]
     Nothing,
-    /// A call by itself, and its end.
+    /// A lone call. The token is cancelled when the call ends.
     Alone(CancellationToken),
     Batch {
-        /// How many timestamps are asked for; `None` once it has begun.
+        /// The total number of timestamps requested so far, or `None` once the batch has been sent.
         asked: Arc<Mutex<Option<u32>>>,
-        /// Gone when nobody waits for it any more.
+        /// A weak reference, so that the batch is dropped when no caller is waiting for it.
         batch: WeakShared<BoxFuture<'static, Result<Timestamps, Error>>>,
     },
 }
 
-/// What has not ended, and somebody waits for.
+/// An unfinished request that at least one caller is waiting for.
 enum Running {
     Alone(CancellationToken),
     Batch(Arc<Mutex<Option<u32>>>, Batch),
@@ -68,9 +70,11 @@ impl Newest {
 }
 
 impl Batches {
-    /// Gives the caller its own call if none is on its way. Else it joins the newest batch, if that has room and has not
-    /// begun, or makes another, which begins when what is on its way has ended, and asks for the timestamps of all who have
-    /// joined it by then.
+    /// Decides how a call for `count` timestamps is sent.
+    ///
+    /// If no request is in flight, the caller sends its own. Otherwise, it joins the newest batch, provided that
+    /// the batch has room and has not been sent. Failing that, it starts a new batch, which waits for the
+    /// previous request to finish and then calls `ask` with the total for all callers that have joined.
     pub(crate) fn join<F>(&self, count: u32, ask: impl FnOnce(u32) -> F + Send + 'static) -> Share
     where
         F: Future<Output = Result<Timestamps, Error>> + Send + 'static,
@@ -81,6 +85,7 @@ impl Batches {
             *newest = Newest::Alone(end.clone());
             return Share::Alone(end.drop_guard());
         };
+
         let before = match running {
             Running::Alone(end) => end.cancelled_owned().boxed(),
             Running::Batch(asked, batch) => {
@@ -91,10 +96,12 @@ impl Batches {
                     *asked = Some(offset + count);
                     return Share::Of { batch, offset };
                 }
-                // Its outcome is of no interest here, only its end.
+
+                // The new batch only needs to know when this one finishes.
                 batch.map(drop).boxed()
             }
         };
+
         let asked = Arc::new(Mutex::new(Some(count)));
         let all = asked.clone();
         let batch = async move {
@@ -102,6 +109,7 @@ impl Batches {
             let total = all.lock().unwrap_or_else(PoisonError::into_inner).take();
             ask(total.unwrap_or(count)).await
         };
+
         let batch = batch.boxed().shared();
         *newest = batch.downgrade().map_or(Newest::Nothing, |batch| Newest::Batch { asked, batch });
         Share::Of { batch, offset: 0 }
@@ -116,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// Grants when it is let, and notes what it was asked for.
+    /// A fake oracle that records each request, and replies once `gate` has a permit.
     #[derive(Clone)]
     struct Server {
         gate: Arc<Semaphore>,
@@ -157,7 +165,7 @@ mod tests {
         }
     }
 
-    /// Polls it once, so that it begins if it can.
+    /// Polls the batch once, so that it sends its request if the previous one has finished.
     fn polled((batch, offset): (Batch, u32)) -> (Batch, u32) {
         assert!(batch.clone().now_or_never().is_none());
         (batch, offset)
@@ -167,13 +175,18 @@ mod tests {
     async fn who_asks_meanwhile_shares_the_next_call() {
         let (server, batches) = (Server::new(), Batches::default());
         let first = alone(batches.join(1, server.ask()));
+
+        // Calls that arrive while the first is in flight form one batch.
         let others: Vec<_> = (0..5).map(|_| polled(shared(batches.join(2, server.ask())))).collect();
         let offsets: Vec<_> = others.iter().map(|(_, offset)| *offset).collect();
         assert_eq!(offsets, [0, 2, 4, 6, 8]);
         assert!(server.calls.lock().unwrap().is_empty(), "the first one is on its way");
+
+        // Once that batch has been sent, a new call starts another one.
         drop(first);
         let (second, third) = (polled(others[0].clone()), shared(batches.join(7, server.ask())));
         assert_eq!(third.1, 0, "the batch has begun");
+
         server.gate.add_permits(2);
         for (batch, _) in others {
             assert_eq!(batch.await.unwrap().count, 10);
@@ -181,6 +194,8 @@ mod tests {
         drop(second);
         assert_eq!(third.0.await.unwrap().first, 10);
         assert_eq!(*server.calls.lock().unwrap(), [10, 7]);
+
+        // With nothing in flight, the next call is sent on its own.
         alone(batches.join(1, server.ask()));
     }
 
@@ -190,9 +205,11 @@ mod tests {
         let first = alone(batches.join(1, server.ask()));
         let (gone, other) =
             (polled(shared(batches.join(3, server.ask()))), shared(batches.join(4, server.ask())));
+
         drop(first);
         drop(polled(gone));
         server.gate.add_permits(1);
+
         assert_eq!((other.1, other.0.await.unwrap().count), (3, 7));
     }
 
@@ -200,8 +217,10 @@ mod tests {
     async fn a_batch_that_nobody_waits_for_is_given_up() {
         let (server, batches) = (Server::new(), Batches::default());
         let first = alone(batches.join(1, server.ask()));
+
         drop(polled(shared(batches.join(2, server.ask()))));
         drop(first);
+
         alone(batches.join(1, server.ask()));
         assert!(server.calls.lock().unwrap().is_empty());
     }
@@ -211,11 +230,13 @@ mod tests {
         let (server, batches) = (Server::new(), Batches::default());
         let first = alone(batches.join(1, server.ask()));
         let shares = [1, MAX_BATCH, 1].map(|count| polled(shared(batches.join(count, server.ask()))));
+
         server.gate.add_permits(3);
         drop(first);
         for (batch, _) in shares {
             batch.await.unwrap();
         }
+
         assert_eq!(*server.calls.lock().unwrap(), [1, MAX_BATCH, 1]);
     }
 }

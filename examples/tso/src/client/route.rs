@@ -1,4 +1,4 @@
-//! Whom to ask, and how often.
+//! Chooses the node to call, and retries failed attempts.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,13 +13,14 @@ use crate::client::Timestamps;
 use crate::error::Error;
 use crate::proto::{LeaderHint, TimestampsRequest, TsoNodeClient};
 
-/// The pause before the second attempt at most, which doubles; half of it is jitter.
+/// The maximum delay before the second attempt. It doubles after each attempt, and jitter shortens it by up to
+/// half.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// The least time for one attempt, if there is as much: a node that does not answer is not to use all of it up.
 const LEAST_TIME: Duration = Duration::from_millis(500);
 
-/// The nodes, and who leads, as far as they have said.
+/// Tracks the known nodes and the current leader.
 #[derive(Debug)]
 pub(crate) struct Route {
     binding: ClusterBinding,
@@ -30,16 +31,16 @@ pub(crate) struct Route {
 struct Known {
     configuration: Configuration,
     leader: Option<NodeId>,
-    /// The latest term that was heard of: nothing of an earlier one counts.
+    /// The latest known term. Grants and hints from earlier terms are ignored.
     epoch: u64,
-    /// Who is asked next if no leader is known.
+    /// The round-robin position for choosing a node while the leader is unknown.
     next: usize,
 }
 
 impl Route {
     pub(crate) fn new(configuration: Configuration, timeout: Duration) -> Self {
         let binding = ClusterBinding::new(configuration.clone(), timeout);
-        // Clients that begin at once do not all ask the same node.
+        // Start at a random position, so that new clients do not all call the same node.
         let next = (unique_number() % 1024) as usize;
         Self { binding, known: Mutex::new(Known { configuration, leader: None, epoch: 0, next }) }
     }
@@ -52,12 +53,15 @@ impl Route {
         })
     }
 
-    /// Asks for timestamps until some are granted, or no other attempt helps, or the time is over.
+    /// Requests timestamps, retrying until they are granted, a permanent error occurs, or the deadline
+    /// passes.
     pub(crate) async fn ask(&self, count: u32, deadline: Instant) -> Result<Timestamps, Error> {
         let mut pause = FIRST_PAUSE;
         loop {
             self.bind(deadline).await?;
             let node = self.target()?;
+
+            // Use only half of the remaining time, so that an unresponsive node leaves time to try another.
             let left = deadline.saturating_duration_since(Instant::now());
             let time = (left / 2).max(LEAST_TIME).min(left);
             let answer = node.get_timestamps(TimestampsRequest { count }).timeout(time).await;
@@ -65,10 +69,11 @@ impl Route {
                 Ok(granted) if self.answered(&node, granted.epoch) => {
                     return Ok(Timestamps { first: granted.first, count, epoch: granted.epoch });
                 }
-                // Of a leader that is none any more.
+                // The grant came from a deposed leader.
                 Ok(_) => Error::NotServing { leader: None },
                 Err(error) => Error::of_call(error),
             };
+
             let followed = match &error {
                 Error::NotServing { leader: Some(hint) } => self.learn(&node, hint),
                 Error::Exhausted => false,
@@ -82,6 +87,7 @@ impl Route {
             if followed {
                 continue;
             }
+
             let rest = pause * (512 + (unique_number() % 512) as u32) / 1024;
             pause = (pause * 2).min(LONGEST_PAUSE);
             if Instant::now() + rest >= deadline {
@@ -95,19 +101,21 @@ impl Route {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The leader if it is known, and else one node after the other.
+    /// Returns the leader if it is known, and otherwise the next node in round-robin order.
     fn target(&self) -> Result<Node, Error> {
         let mut known = self.known();
         if let Some(leader) = known.leader.and_then(|leader| known.configuration.node(leader)) {
             return Ok(leader.clone());
         }
+
         known.next = known.next.wrapping_add(1);
         let nodes = known.configuration.nodes();
         let node = nodes.get(known.next % nodes.len().max(1));
         node.cloned().ok_or_else(|| Error::Invalid("the client has no nodes".into()))
     }
 
-    /// Whether what a node has granted in this term counts: not if a later leader has been heard of.
+    /// Records that `node` granted timestamps in `epoch`. Returns false if a later term is already known, in
+    /// which case the grant must be discarded.
     fn answered(&self, node: &Node, epoch: u64) -> bool {
         let mut known = self.known();
         let counts = epoch >= known.epoch;
@@ -119,8 +127,9 @@ impl Route {
         counts
     }
 
-    /// Follows a hint, unless it is older than what is known or says nothing new. A node that is not known yet is connected
-    /// to as the others are: over TLS if they are.
+    /// Follows a leader hint from `sender`. Returns false if the hint is outdated, invalid or redundant.
+    ///
+    /// A previously unknown leader is added with the same connection options as the other nodes, including TLS.
     fn learn(&self, told_by: &Node, hint: &LeaderHint) -> bool {
         let mut known = self.known();
         let Ok(id) = NodeId::try_from(hint.node) else { return false };
@@ -130,6 +139,7 @@ impl Route {
         if hint.epoch < known.epoch || id == told_by.id() || known.leader == Some(id) {
             return false;
         }
+
         if !known.configuration.contains(id) {
             match with_member(&known.configuration, hint.node, &hint.address) {
                 Ok(extended) => known.configuration = extended,
@@ -139,10 +149,12 @@ impl Route {
                 }
             }
         }
+
         (known.leader, known.epoch) = (Some(id), hint.epoch);
         true
     }
 
+    /// Stops treating `node` as the leader.
     fn forget(&self, node: &Node) {
         let mut known = self.known();
         if known.leader == Some(node.id()) {
@@ -165,3 +177,5 @@ impl Route {
         configuration.close().await;
     }
 }
+
+/// Returns a random delay between half of `backoff` and `backoff`.

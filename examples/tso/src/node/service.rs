@@ -1,4 +1,4 @@
-//! The service of a node.
+//! The timestamp service.
 
 use gorums::{ServerContext, Status};
 use tokio::time::Instant;
@@ -9,7 +9,7 @@ use crate::node::TsoNode;
 use crate::proto::{StatusRequest, Timestamps, TimestampsRequest, Tso, TsoStatus};
 use crate::timestamp::MAX_BATCH;
 
-/// Serves clients. Granting waits for nothing: it is done when the handler is first polled.
+/// Serves clients. Granting timestamps never waits, so the handler completes on its first poll.
 #[derive(Debug)]
 pub(crate) struct TsoService(pub(crate) TsoNode);
 
@@ -23,9 +23,11 @@ impl Tso for TsoService {
             let error = format!("a batch has 1 to {MAX_BATCH} timestamps, and not {}", request.count);
             return Err(Error::Invalid(error).into());
         }
+
         let begun = Instant::now();
         let granted = self.0.grant(request.count);
         self.0.meters.latency.observe(begun.elapsed().as_secs_f64());
+
         let Grant { first, count, epoch } = granted?;
         Ok(Timestamps { first: first.raw(), count, epoch })
     }
@@ -37,12 +39,14 @@ impl Tso for TsoService {
             Phase::Serving { epoch } => (status.phase, status.epoch) = ("serving".into(), epoch),
             Phase::Poisoned { reason } => (status.phase, status.reason) = ("poisoned".into(), reason),
         }
+
         if let Some(error) = self.0.refusal() {
             (status.phase, status.reason) = ("behind".into(), error.to_string());
         }
         if let Some((next, end)) = self.0.bounds() {
             (status.next, status.end) = (next.raw(), end.raw());
         }
+
         Ok(status)
     }
 

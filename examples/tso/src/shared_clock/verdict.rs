@@ -1,18 +1,18 @@
-//! Which clocks agree. There is no I/O here.
+//! Decides which clocks agree. This module does no I/O.
 
 use std::collections::BTreeMap;
 
-/// Clocks agree if they differ by at most this. NTP keeps them far closer.
+/// Two clocks agree if they differ by at most this much. NTP keeps clocks far closer.
 pub(super) const TOLERANCE_MS: u64 = 1_000;
 
-/// What the clocks of the voters showed at one instant, in ms.
+/// The voters' clock readings for the same instant, in milliseconds.
 #[derive(Debug)]
 pub(super) struct Readings {
     own: i64,
     others: BTreeMap<u32, i64>,
-    /// All voters, this one included.
+    /// The number of voters, including this node.
     voters: usize,
-    /// The voters that have answered, but whose release does not tell its time.
+    /// The number of voters that responded, but run an old release that does not report its time.
     old_voters: usize,
 }
 
@@ -20,7 +20,7 @@ pub(super) struct Readings {
 pub(super) enum Verdict {
     /// A majority agrees with this node.
     Own,
-    /// These nodes are a majority, and agree on `origin`. This node is `off_ms` ahead of it.
+    /// These nodes form a majority and agree on `origin`. This node's clock is `off_ms` ahead of theirs.
     Others { nodes: Vec<u32>, origin: i64, off_ms: i64 },
     /// No majority agrees.
     Split { earliest: i64 },
@@ -35,7 +35,7 @@ impl Readings {
         self.others.insert(node, reading);
     }
 
-    /// Notes a voter of a release that does not tell its time.
+    /// Records a voter whose release does not report its time.
     pub(super) fn leave_out_old_node(&mut self) {
         self.old_voters += 1;
     }
@@ -52,27 +52,30 @@ impl Readings {
         self.is_majority(1 + self.agreeing(self.own).len())
     }
 
-    /// `None` if no majority of the voters has answered.
+    /// Returns the verdict, or `None` if a majority of the voters has not responded.
     pub(super) fn verdict(&self) -> Option<Verdict> {
         if self.is_own_shared() {
             return Some(Verdict::Own);
         }
+
         let mut candidates = self.others.values().map(|origin| (*origin, self.agreeing(*origin)));
         if let Some((origin, nodes)) = candidates.find(|(_, nodes)| self.is_majority(nodes.len())) {
             return Some(Verdict::Others { nodes, origin, off_ms: self.own.saturating_sub(origin) });
         }
+
         let earliest = self.others.values().copied().fold(self.own, i64::min);
-        // Old nodes count here, so that any quorum which can elect a leader also lets it serve.
+        // Old nodes count here, so that any quorum that can elect a leader also lets it serve.
         let answered = 1 + self.others.len() + self.old_voters;
         (2 * answered > self.voters).then_some(Verdict::Split { earliest })
     }
 
+    /// Returns the other nodes whose clocks are within the tolerance of `reading`.
     fn agreeing(&self, reading: i64) -> Vec<u32> {
         let near = self.others.iter().filter(|(_, other)| other.abs_diff(reading) <= TOLERANCE_MS);
         near.map(|(node, _)| *node).collect()
     }
 
-    /// Whether `count` clocks are more than half of those that may be read.
+    /// Returns whether `count` clocks are a majority, not counting voters that run an old release.
     fn is_majority(&self, count: usize) -> bool {
         2 * count > self.voters - self.old_voters
     }
@@ -100,6 +103,7 @@ mod tests {
             let mut readings = Readings::new(own, other_voters);
             (2..).zip(read).for_each(|(node, reading)| readings.add(node, *reading));
             (0..old).for_each(|_| readings.leave_out_old_node());
+
             assert_eq!(readings.verdict(), expected, "{readings:?}");
         }
     }
@@ -112,6 +116,7 @@ mod tests {
                     let mut readings = Readings::new(0, voters as usize - 1);
                     (1..=new).for_each(|node| readings.add(node, spread_ms * i64::from(node)));
                     (0..old).for_each(|_| readings.leave_out_old_node());
+
                     let is_quorum = 2 * (1 + old + new) > voters;
                     assert_eq!(
                         readings.verdict().is_some(),

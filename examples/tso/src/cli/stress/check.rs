@@ -1,11 +1,11 @@
-//! Whether what clients got is what an oracle may grant.
+//! Checks the clients' histories against the oracle's guarantees.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::cli::stress::load::{History, Seen};
 
-/// What all clients got.
+/// Totals over all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) calls: u64,
@@ -15,10 +15,10 @@ pub(crate) struct Summary {
     pub(crate) longest_gap: Duration,
 }
 
-/// Checks that no timestamp was granted twice, that each client's only grow, and that those of a call are above all that were
-/// there before it began, whoever got them: so that those after a failover are above those before.
+/// Checks the histories of a load that ran from `start` to `end`, and summarizes them.
 ///
-/// Gaps count from when the load began to when it ended: service that does not come back is the longest.
+/// Each client's timestamps must increase, and no timestamp may be granted twice. A call's timestamps must
+/// also exceed all those that any client received before the call began, even across a failover.
 pub(crate) fn check(histories: Vec<History>, begun: Instant, ended_at: Instant) -> Result<Summary, String> {
     let failed = histories.iter().map(|history| history.failed).sum();
     for (client, history) in histories.iter().enumerate() {
@@ -62,6 +62,8 @@ pub(crate) fn check(histories: Vec<History>, begun: Instant, ended_at: Instant) 
     })
 }
 
+/// Returns the longest period between `start` and `end` in which no call succeeded. This includes the time
+/// after the last success, so an outage that never ends also counts.
 fn last(seen: &Seen) -> u64 {
     seen.first + u64::from(seen.count) - 1
 }
@@ -70,7 +72,8 @@ fn last(seen: &Seen) -> u64 {
 mod tests {
     use super::*;
 
-    /// Calls of clients: when each began and ended, in milliseconds, and what it got.
+    /// Builds the histories of a 40 ms load, and returns them with its start and end. Each call is given as
+    /// `(start in ms, end in ms, first timestamp)`, and receives four timestamps.
     fn histories(clients: &[&[(u64, u64, u64)]]) -> (Vec<History>, Instant, Instant) {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);

@@ -1,4 +1,4 @@
-//! Clients that ask all the time, and note what they get.
+//! Clients that request timestamps continuously and record the results.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -14,7 +14,7 @@ use crate::cli::failure::Failure;
 
 const BURST: Duration = Duration::from_millis(300);
 
-/// A call that got timestamps.
+/// A successful call and the timestamps that it received.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen {
     pub(crate) begun: Instant,
@@ -24,14 +24,14 @@ pub(crate) struct Seen {
     pub(crate) epoch: u64,
 }
 
-/// What one client got, in order, and how many of its calls failed.
+/// One client's successful calls, in order, and the number of its failed calls.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) seen: Vec<Seen>,
     pub(crate) failed: u64,
 }
 
-/// Clients at work, each with connections of its own.
+/// A set of running clients, each with its own connections.
 pub(crate) struct Load {
     done: Arc<AtomicBool>,
     clients: JoinSet<History>,
@@ -41,6 +41,7 @@ impl Load {
     pub(crate) fn start(options: &StressOptions, nodes: &Connection) -> Result<Self, Failure> {
         let (done, mut clients) = (Arc::<AtomicBool>::default(), JoinSet::new());
         let burst = options.scenario == Scenario::Burst;
+
         for _ in 0..options.clients {
             clients.spawn(ask(new_client(nodes)?, options.batch, options.pause, burst, done.clone()));
         }
@@ -71,7 +72,8 @@ async fn ask(client: Client, batch: u32, pause: Duration, burst: bool, done: Arc
                 history.failed += 1;
             }
         }
-        // All at once for a while, and nothing for as long.
+
+        // Burst mode alternates between calling at full speed and calling slowly, for equal periods.
         let in_burst = (start.elapsed().as_millis() / BURST.as_millis()).is_multiple_of(2);
         match (burst, in_burst) {
             (true, true) => tokio::task::yield_now().await,
@@ -79,6 +81,7 @@ async fn ask(client: Client, batch: u32, pause: Duration, burst: bool, done: Arc
             (false, _) => sleep(pause).await,
         }
     }
+
     client.close().await;
     history
 }
