@@ -119,7 +119,8 @@ impl Allocator {
     /// Starts serving with an injected defect: it rounds `floor` down to a quarter of an hour, so it grants
     /// the same timestamps as earlier leaders.
     pub(crate) fn serve_below(&self, epoch: u64, floor: u64, mark: u64) {
-        self.begin(epoch, floor - floor % 900_000, mark, false);
+        const QUARTER_HOUR_MS: u64 = 900_000;
+        self.begin(epoch, floor - floor % QUARTER_HOUR_MS, mark, false);
     }
 
     fn begin(&self, epoch: u64, floor: u64, mark: u64, follows_clock: bool) {
@@ -183,7 +184,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn what_the_log_has_not_granted_is_not_granted() {
+    fn grants_only_within_reserved_window() {
         let allocator = Allocator::new(MINUTE);
         assert!(matches!(allocator.grant(1, 1_000), Err(Error::NotServing { leader: None })));
 
@@ -195,13 +196,16 @@ mod tests {
         assert!(matches!(allocator.grant(1, 1_001), Err(Error::Exhausted)));
 
         allocator.extend(2, 2_000);
-        assert!(matches!(allocator.grant(1, 1_001), Err(Error::Exhausted)), "of another leader");
+        assert!(
+            matches!(allocator.grant(1, 1_001), Err(Error::Exhausted)),
+            "another term's extension is ignored"
+        );
         allocator.extend(3, 2_000);
         assert_eq!(allocator.grant(1, 1_500).unwrap().first.raw(), 1_500 << LOGICAL_BITS);
     }
 
     #[test]
-    fn too_far_ahead_of_the_clock_is_an_error() {
+    fn rejects_timestamps_too_far_ahead_of_clock() {
         let allocator = Allocator::new(MINUTE);
         allocator.serve(1, 100_000, 200_000);
 
@@ -210,11 +214,11 @@ mod tests {
         let error = allocator.grant(1, 39_999).unwrap_err();
         assert!(matches!(error, Error::ClockBehind { ahead } if ahead == Duration::from_millis(60_001)));
 
-        assert!(allocator.grant(1, 150_000).is_ok(), "and goes on when the clock has caught up");
+        assert!(allocator.grant(1, 150_000).is_ok(), "grants resume once the clock has caught up");
     }
 
     #[test]
-    fn poison_is_for_good() {
+    fn poisoning_is_permanent() {
         let allocator = Allocator::new(MINUTE);
         allocator.poison("broken");
         allocator.idle(None);
@@ -228,7 +232,9 @@ mod tests {
         #[test]
         fn timestamps_only_grow(steps in prop::collection::vec((0_u8..5, 0_u64..5_000, 1_u32..2_000), 1..200)) {
             let allocator = Allocator::new(Duration::from_secs(1 << 30));
-            let (mut mark, mut epoch, mut last) = (10_000, 1, 0);
+            let mut mark = 10_000;
+            let mut epoch = 1;
+            let mut last = 0;
             allocator.serve(epoch, 10_000, mark);
 
             for (step, ms, count) in steps {

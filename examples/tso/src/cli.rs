@@ -34,7 +34,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(args: Args) -> Result<ExitCode, Failure> {
-    log(args.verbose);
+    init_logging(args.verbose);
     let runtime = Runtime::new().map_err(Failure::Runtime)?;
 
     let connection = args.connection;
@@ -52,7 +52,7 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
 }
 
 /// Sets up logging to stderr. By default, the log shows which node is serving, and any problems.
-fn log(verbose: u8) {
+fn init_logging(verbose: u8) {
     use LevelFilter as Level;
 
     let (own, others, engine) = match verbose {

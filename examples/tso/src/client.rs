@@ -15,11 +15,10 @@ use self::batch::{Batches, Share};
 use self::route::Route;
 use crate::error::Error;
 use crate::proto::{FaultsNodeClient, FaultsRequest, StatusRequest, TsoNodeClient, TsoStatus};
-use crate::timestamp::MAX_BATCH;
-use crate::timestamp::Timestamp;
+use crate::timestamp::{MAX_BATCH, Timestamp};
 
 /// How long a call may take by default, including all its attempts.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A range of consecutive timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +106,8 @@ impl ClientBuilder {
     ///
     /// Fails if the node list is invalid.
     pub fn build(self) -> Result<Client, ConfigError> {
-        let route = Arc::new(Route::new(self.options.node_map(self.nodes).connect_lazy()?, self.timeout));
+        let configuration = self.options.node_map(self.nodes).connect_lazy()?;
+        let route = Arc::new(Route::new(configuration, self.timeout));
         let inner = Inner { route, batches: Batches::default(), timeout: self.timeout };
         Ok(Client { inner: Arc::new(inner) })
     }
@@ -116,7 +116,11 @@ impl ClientBuilder {
 impl Client {
     /// Returns a builder with no nodes and the default options.
     pub fn builder() -> ClientBuilder {
-        ClientBuilder { nodes: Vec::new(), timeout: TIMEOUT, options: gorums::Configuration::builder() }
+        ClientBuilder {
+            nodes: Vec::new(),
+            timeout: DEFAULT_TIMEOUT,
+            options: gorums::Configuration::builder(),
+        }
     }
 
     /// Gets a single timestamp.
@@ -140,7 +144,8 @@ impl Client {
         }
 
         let deadline = Instant::now() + self.inner.timeout;
-        let (route, timeout) = (self.inner.route.clone(), self.inner.timeout);
+        let route = self.inner.route.clone();
+        let timeout = self.inner.timeout;
         let ask = move |total| async move { route.ask(total, Instant::now() + timeout).await };
 
         let (stamps, offset) = match self.inner.batches.join(count, ask) {

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_on_the_wire_is_what_is_heard() {
+    fn errors_round_trip_through_status() {
         let leader = Some(LeaderHint { node: 2, address: "b:1".into(), epoch: 7 });
         for error in [
             Error::NotServing { leader },
@@ -126,8 +126,8 @@ mod tests {
             Error::Poisoned("the mark went back".into()),
             Error::Invalid("a batch of 0".into()),
         ] {
-            let heard = Error::of_status(&Status::from(error.clone())).expect("it is one of ours");
-            assert_eq!(format!("{heard:?}"), format!("{error:?}"));
+            let decoded = Error::of_status(&Status::from(error.clone())).expect("the status should decode");
+            assert_eq!(format!("{decoded:?}"), format!("{error:?}"));
         }
 
         assert!(Error::of_status(&Status::unavailable("of something else")).is_none());

@@ -18,7 +18,7 @@ pub(crate) struct FaultyStore<S> {
 }
 
 impl<S> FaultyStore<S> {
-    fn pass(&self) -> Result<(), Trouble> {
+    fn inject_failure(&self) -> Result<(), Trouble> {
         match self.failures.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)) {
             Ok(_) => Err(Trouble::Transient("it was ordered to fail".into())),
             Err(_) => Ok(()),
@@ -28,12 +28,12 @@ impl<S> FaultyStore<S> {
 
 impl<S: MarkStore> MarkStore for FaultyStore<S> {
     async fn load(&self) -> Result<Option<Mark>, Trouble> {
-        self.pass()?;
+        self.inject_failure()?;
         self.store.load().await
     }
 
     async fn persist(&self, mark: Mark) -> Result<(), Trouble> {
-        self.pass()?;
+        self.inject_failure()?;
         self.store.persist(mark).await
     }
 }

@@ -63,7 +63,7 @@ impl Raised {
         match bytes.split_first() {
             Some((0, _)) => Self::Done,
             Some((1, epoch)) => {
-                epoch.try_into().map_or(Self::Malformed, |e| Self::Fenced(u64::from_be_bytes(e)))
+                epoch.try_into().map_or(Self::Malformed, |epoch| Self::Fenced(u64::from_be_bytes(epoch)))
             }
             Some((2, _)) => Self::Backwards,
             _ => Self::Malformed,
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mark_only_grows_and_only_by_the_newest_leader() {
+    fn only_newest_leader_raises_mark() {
         let mark = |epoch, physical| Mark { epoch, physical };
         for (old, new, expected) in [
             (None, mark(1, 0), (Raised::Done, mark(1, 0))),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_read() {
+    fn marks_and_outcomes_round_trip() {
         let mark = Mark { epoch: 3, physical: 1 << 40 };
         assert_eq!(Mark::decode(&mark.encode()), Some(mark));
         assert_eq!(Mark::decode(b"short"), None);

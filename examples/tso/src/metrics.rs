@@ -46,9 +46,9 @@ impl Meters {
         serving.set(i64::from(is_serving));
         registry.register("serving", "1 if this node serves timestamps", serving);
 
-        let lead = Gauge::<i64>::default();
-        lead.set(ahead.as_secs().cast_signed());
-        registry.register("ahead_seconds", "How far the next timestamp is ahead of the clock", lead);
+        let ahead_seconds = Gauge::<i64>::default();
+        ahead_seconds.set(ahead.as_secs().cast_signed());
+        registry.register("ahead_seconds", "How far the next timestamp is ahead of the clock", ahead_seconds);
 
         let mut text = String::new();
         if let Err(error) = text::encode_registry(&mut text, &registry) {

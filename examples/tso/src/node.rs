@@ -25,7 +25,7 @@ use crate::store::RaftStore;
 use crate::timestamp::Timestamp;
 
 /// How long a read or write of the mark may take before it is retried.
-const ACCESS: Duration = Duration::from_secs(1);
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cluster node that serves timestamps while it is the leader. This handle is cheap to clone.
 #[derive(Clone, Debug)]
@@ -74,8 +74,9 @@ impl TsoNode {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, raft::Error> {
         let connect = Arc::new(connect);
-        let of_raft = connect.clone();
-        let raft = raft::Node::start(raft, storage, move |builder| of_raft(builder), MarkMachine).await?;
+        let raft_connect = connect.clone();
+        let raft =
+            raft::Node::start(raft, storage, move |builder| raft_connect(builder), MarkMachine).await?;
         Ok(Self::start_oracle(raft, connect, options, defect, clock))
     }
 
@@ -87,20 +88,22 @@ impl TsoNode {
         defect: Option<Defect>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (clock, failures) =
-            (Arc::new(SharedClock::new(clock, raft.clone(), connect)), Arc::<AtomicU32>::default());
+        let clock = Arc::new(SharedClock::new(clock, raft.clone(), connect));
         let watched = clock.clone();
         raft.on_leadership("clock", move |_| watched.clone().watch());
 
-        let (max_ahead, meters) = (options.max_ahead, Meters::default());
-        let allocator = Arc::new(Allocator::new(max_ahead));
         let reserve = options.window_ahead.max(options.failover_advance);
-        let store =
-            ComparingStore { store: RaftStore::new(raft.clone(), ACCESS), clock: clock.clone(), reserve };
+        let failures = Arc::<AtomicU32>::default();
+        let store = RaftStore::new(raft.clone(), STORE_TIMEOUT);
+        let store = ComparingStore { store, clock: clock.clone(), reserve };
         let store = FaultyStore { store, failures: failures.clone() };
-        let oracle = Oracle::new(store, clock.clone(), allocator.clone(), options);
-        let oracle = oracle.with(meters.clone(), defect).run(raft.leadership());
-        let oracle = tokio::spawn(oracle).abort_handle();
+
+        let max_ahead = options.max_ahead;
+        let meters = Meters::default();
+        let allocator = Arc::new(Allocator::new(max_ahead));
+        let oracle =
+            Oracle::new(store, clock.clone(), allocator.clone(), options).with(meters.clone(), defect);
+        let oracle = tokio::spawn(oracle.run(raft.leadership())).abort_handle();
 
         Self { raft, allocator, clock, system_clock: Arc::default(), max_ahead, failures, meters, oracle }
     }
@@ -116,8 +119,8 @@ impl TsoNode {
             return server;
         }
 
-        let (failures, clock) = (self.failures.clone(), self.system_clock.clone());
-        server.add_service(FaultsServer::new(FaultsService { failures, clock }))
+        let service = FaultsService { failures: self.failures.clone(), clock: self.system_clock.clone() };
+        server.add_service(FaultsServer::new(service))
     }
 
     /// Returns the underlying Raft node.

@@ -22,20 +22,20 @@ use crate::clock::Clock;
 use crate::mark::Mark;
 use crate::metrics::Meters;
 use crate::store::{MarkStore, Trouble, hint};
-use crate::timestamp::{LOGICAL_BITS, MAX_PHYSICAL};
+use crate::timestamp::MAX_PHYSICAL;
 
 /// The delay after the first failed attempt. It doubles after each further failure.
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(25);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
 /// The number of failed fence attempts before the first warning is logged.
 const FIRST_WARNING: u64 = 8;
 /// The number of failed fence attempts between later warnings.
 const WARNING_EVERY: u64 = 20;
 /// The longest time between two readings of the clock, which may jump at any moment.
-const LONGEST_LOOK: Duration = Duration::from_millis(100);
-const SHORTEST_LOOK: Duration = Duration::from_millis(5);
-/// After which a node that is said to lead, and was told that it does not, tries again.
-const RECHECK: Duration = Duration::from_secs(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long to wait before retrying when the store rejects this node, but Raft still reports it as the leader.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// A bug that can be injected on purpose, to check that the stress test detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Default for Options {
 
 impl Options {
     /// Returns the remaining window length at which the window is extended.
-    fn least(&self) -> Duration {
+    fn extension_threshold(&self) -> Duration {
         self.window_ahead.min(self.failover_advance) / 2
     }
 }
@@ -104,12 +104,14 @@ pub struct Oracle<S, C> {
 impl<S: MarkStore, C: Clock> Oracle<S, C> {
     /// Creates an oracle, which does nothing until you call [`run`](Self::run).
     pub fn new(store: S, clock: Arc<C>, allocator: Arc<Allocator>, options: Options) -> Self {
-        let (store, meters) = (Arc::new(store), Meters::default());
+        let store = Arc::new(store);
+        let meters = Meters::default();
         Self { store, clock, allocator, options, meters, defect: None, raising: None }
     }
 
     pub(crate) fn with(mut self, meters: Meters, defect: Option<Defect>) -> Self {
-        (self.meters, self.defect) = (meters, defect);
+        self.meters = meters;
+        self.defect = defect;
         self
     }
 
@@ -122,9 +124,9 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
     pub async fn run(mut self, mut leadership: watch::Receiver<Leadership>) -> Result<(), Poison> {
         let _idle = IdleOnDrop(self.allocator.clone());
         loop {
-            let now = leadership.borrow_and_update().clone();
-            let Leadership::Leading { term, .. } = now else {
-                self.allocator.idle(now.other().map(|(_, leader)| hint(leader)));
+            let current = leadership.borrow_and_update().clone();
+            let Leadership::Leading { term, .. } = current else {
+                self.allocator.idle(current.other().map(|(_, leader)| hint(leader)));
                 if leadership.changed().await.is_err() {
                     return Ok(());
                 }
@@ -155,7 +157,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return Ok(()) },
-                () = sleep(RECHECK) => {}
+                () = sleep(RECHECK_DELAY) => {}
             }
         }
     }
@@ -171,9 +173,9 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
 
     /// Runs the fence, retrying after transient errors.
     async fn fence(&mut self, term: u64) -> Result<(), Trouble> {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
         for attempt in 1_u64.. {
-            match self.attempt(term).await {
+            match self.try_fence(term).await {
                 Err(Trouble::Transient(reason)) => {
                     self.meters.transient.inc();
                     if attempt >= FIRST_WARNING && (attempt - FIRST_WARNING).is_multiple_of(WARNING_EVERY) {
@@ -183,14 +185,14 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 done => return done,
             }
 
-            sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
         Ok(())
     }
 
     /// Makes one attempt at the fence.
-    async fn attempt(&mut self, term: u64) -> Result<(), Trouble> {
+    async fn try_fence(&mut self, term: u64) -> Result<(), Trouble> {
         self.drain().await;
         let prior = self.store.load().await?;
         if let Some(prior) = prior.filter(|prior| prior.epoch > term) {
@@ -219,17 +221,17 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
 
     /// Keeps extending the window before it runs out, until a non-transient error occurs.
     async fn extend(&mut self, term: u64) -> Trouble {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let Some((next, end)) = self.allocator.bounds() else {
                 return Trouble::Permanent("the fence is up, and nothing is served".into());
             };
 
-            let now = self.clock.now_ms().max(next.raw() >> LOGICAL_BITS);
-            let left = Duration::from_millis((end.raw() >> LOGICAL_BITS).saturating_sub(now));
-            let least = self.options.least();
-            if left > least {
-                sleep(left.saturating_sub(least).clamp(SHORTEST_LOOK, LONGEST_LOOK)).await;
+            let now = self.clock.now_ms().max(next.physical());
+            let remaining = Duration::from_millis(end.physical().saturating_sub(now));
+            let threshold = self.options.extension_threshold();
+            if remaining > threshold {
+                sleep(remaining.saturating_sub(threshold).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
                 continue;
             }
 
@@ -241,13 +243,13 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 Ok(mark) => {
                     self.meters.extensions.inc();
                     self.allocator.extend(term, mark.physical);
-                    pause = FIRST_PAUSE;
+                    backoff = INITIAL_BACKOFF;
                 }
                 Err(Trouble::Transient(reason)) => {
                     self.meters.transient.inc();
                     tracing::debug!("the window was not extended: {reason}");
-                    sleep(pause).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    sleep(backoff).await;
+                    backoff = (backoff * 2).min(MAX_BACKOFF);
                 }
                 Err(trouble) => return trouble,
             }

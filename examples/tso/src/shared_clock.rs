@@ -99,10 +99,9 @@ impl SharedClock {
     /// Reads the voters' clocks, and updates the shared time from them.
     async fn compare(&self) -> Result<Verdict, Trouble> {
         let peers = self.peers()?;
-        let mut readings = Readings::new(
-            self.origin_by(self.own.now_ms(), Instant::now()),
-            peers.as_ref().map_or(0, Configuration::len),
-        );
+        let own_origin = self.origin_from(self.own.now_ms(), Instant::now());
+        let other_voters = peers.as_ref().map_or(0, Configuration::len);
+        let mut readings = Readings::new(own_origin, other_voters);
 
         if let Some(peers) = peers {
             let sent = Instant::now();
@@ -113,7 +112,8 @@ impl SharedClock {
                 match reply.result {
                     Ok(time) => {
                         // Assume that the peer read its clock halfway through the round trip.
-                        readings.add(reply.node.get(), self.origin_by(time.ms, sent + sent.elapsed() / 2));
+                        let read_at = sent + sent.elapsed() / 2;
+                        readings.add(reply.node.get(), self.origin_from(time.ms, read_at));
                     }
                     Err(error)
                         if error.status().is_some_and(|status| status.code() == Code::Unimplemented) =>
@@ -162,7 +162,7 @@ impl SharedClock {
     }
 
     /// Returns the time at `started` according to a clock that read `ms` at the instant `at`.
-    fn origin_by(&self, ms: u64, at: Instant) -> i64 {
+    fn origin_from(&self, ms: u64, at: Instant) -> i64 {
         i64::try_from(ms).unwrap_or(i64::MAX) - (at - self.started).as_millis() as i64
     }
 
@@ -203,8 +203,8 @@ impl<S: MarkStore> MarkStore for ComparingStore<S> {
         // The old cluster may have raised the mark after this copy was made, but at most to its clock plus
         // the reserve.
         if let Some(mark) = mark.as_mut().filter(|mark| mark.epoch == RECOVERED) {
-            mark.physical =
-                mark.physical.max(self.clock.now_ms().saturating_add(self.reserve.as_millis() as u64));
+            let highest_possible = self.clock.now_ms().saturating_add(self.reserve.as_millis() as u64);
+            mark.physical = mark.physical.max(highest_possible);
         }
         Ok(mark)
     }

@@ -72,19 +72,21 @@ impl MarkStore for RaftStore {
             .await
             .map_err(|error| Trouble::of(&error))?;
 
-        let bytes = self.node.application_value(KEY).map_err(|error| Trouble::of(&error))?;
-        bytes
-            .map(|bytes| {
-                Mark::decode(&bytes)
-                    .ok_or_else(|| Trouble::Permanent("the mark in the state is damaged".into()))
-            })
-            .transpose()
+        let Some(bytes) = self.node.application_value(KEY).map_err(|error| Trouble::of(&error))? else {
+            return Ok(None);
+        };
+        match Mark::decode(&bytes) {
+            Some(mark) => Ok(Some(mark)),
+            None => Err(Trouble::Permanent("the mark in the state is damaged".into())),
+        }
     }
 
     async fn persist(&self, mark: Mark) -> Result<(), Trouble> {
         let deadline = Instant::now() + self.timeout;
-        let answer = self.node.propose(mark.encode(), Some(deadline)).await;
-        match Raised::decode(&answer.map_err(|error| Trouble::of(&error))?) {
+        let reply =
+            self.node.propose(mark.encode(), Some(deadline)).await.map_err(|error| Trouble::of(&error))?;
+
+        match Raised::decode(&reply) {
             Raised::Done => Ok(()),
             Raised::Fenced(epoch) => Err(Trouble::Fenced(epoch)),
             Raised::Backwards => {
@@ -102,11 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_of_a_node_has_its_class() {
+    fn classifies_raft_errors() {
         let leader = raft::proto::LeaderHint { node: 2, address: "b:1".into(), term: 7 };
-        let told = LeaderHint { node: 2, address: "b:1".into(), epoch: 7 };
+        let expected = LeaderHint { node: 2, address: "b:1".into(), epoch: 7 };
         let not_leader = raft::Error::NotLeader { leader: Some(leader) };
-        assert_eq!(Trouble::of(&not_leader), Trouble::NotLeader(Some(told)));
+        assert_eq!(Trouble::of(&not_leader), Trouble::NotLeader(Some(expected)));
 
         for error in [raft::Error::OutcomeUnknown, raft::Error::Unconfirmed, raft::Error::Overloaded] {
             assert!(matches!(Trouble::of(&error), Trouble::Transient(_)), "{error}");

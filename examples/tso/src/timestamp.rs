@@ -53,9 +53,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_of_a_timestamp() {
+    fn splits_into_physical_and_logical_parts() {
         let stamp = Timestamp::from_raw(first_of(50_000).unwrap() + 7);
-        assert_eq!((stamp.physical(), stamp.logical()), (50_000, 7));
+        assert_eq!(stamp.physical(), 50_000);
+        assert_eq!(stamp.logical(), 7);
 
         assert_eq!(Timestamp::from_raw(u64::MAX).logical(), (1 << 18) - 1);
         assert_eq!(first_of(MAX_PHYSICAL + 1), None);

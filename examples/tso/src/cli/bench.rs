@@ -24,19 +24,16 @@ const SECOND: Duration = Duration::from_secs(1);
 const ROUNDS: u32 = 5;
 
 /// A node of the `--in-process` cluster.
+struct LocalNode {
+    id: u32,
+    address: String,
+    node: TsoNode,
+}
 
 /// Runs the benchmark and prints the results.
 pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Result<ExitCode, Failure> {
-    let (client, cluster) = if options.in_process {
-        let cluster = join_all((1..=3).map(start)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let nodes: Vec<_> = cluster.iter().map(|(id, address, _)| (*id, address.clone())).collect();
-        for (_, _, node) in &cluster {
-            node.raft().initialize(nodes.iter().cloned().collect()).await?;
-        }
-        (Client::builder().nodes(nodes).timeout(10 * SECOND).build()?, cluster)
-    } else {
-        (new_client(connection)?, Vec::new())
-    };
+    let (client, cluster) =
+        if options.in_process { start_cluster().await? } else { (new_client(connection)?, Vec::new()) };
 
     // Wait until the cluster is serving before measuring anything.
     client.get().await?;
@@ -44,14 +41,28 @@ pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Resu
     latency(&client, options.duration, connection).await?;
 
     client.close().await;
-    for (_, _, node) in cluster {
-        node.shutdown().await;
+    for local in cluster {
+        local.node.shutdown().await;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Starts three nodes in this process, and returns them with a client.
-async fn start(id: u32) -> Result<(u32, String, TsoNode), Failure> {
+async fn start_cluster() -> Result<(Client, Vec<LocalNode>), Failure> {
+    let started = join_all((1..=3).map(start_node)).await;
+    let cluster = started.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+    let members: Vec<_> = cluster.iter().map(|local| (local.id, local.address.clone())).collect();
+    for local in &cluster {
+        local.node.raft().initialize(members.iter().cloned().collect()).await?;
+    }
+
+    let client = Client::builder().nodes(members).timeout(10 * SECOND).build()?;
+    Ok((client, cluster))
+}
+
+/// Starts an in-memory node in this process, listening on a free port.
+async fn start_node(id: u32) -> Result<LocalNode, Failure> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.map_err(Failure::Runtime)?;
     let address = listener.local_addr().map_err(Failure::Runtime)?.to_string();
 
@@ -62,32 +73,41 @@ async fn start(id: u32) -> Result<(u32, String, TsoNode), Failure> {
     let accepted = futures_util::stream::unfold(listener, |listener| async {
         Some((listener.accept().await.map(|(stream, _)| stream), listener))
     });
-    tokio::spawn(node.add_services(Server::builder(), false, false).with_incoming(accepted).serve());
-    Ok((id, address, node))
+    let certified = false;
+    let allow_faults = false;
+    let server = node.add_services(Server::builder(), certified, allow_faults);
+    tokio::spawn(server.with_incoming(accepted).serve());
+    Ok(LocalNode { id, address, node })
 }
 
-#[allow(clippy::cast_precision_loss)] // No run is so long.
+#[allow(clippy::cast_precision_loss)] // The count stays far below 2^53.
 async fn throughput(client: &Client, options: &BenchOptions) -> Result<(), Failure> {
-    let (end, granted) = (Instant::now() + options.duration, Arc::<AtomicU64>::default());
-    let (begun, used) = (Instant::now(), processor_time());
+    let end = Instant::now() + options.duration;
+    let granted = Arc::<AtomicU64>::default();
+    let start = Instant::now();
+    let cpu_before = processor_time();
 
     let mut callers = JoinSet::new();
     for _ in 0..options.callers {
-        let (client, granted, batch) = (client.clone(), granted.clone(), options.batch);
+        let client = client.clone();
+        let granted = granted.clone();
+        let batch = options.batch;
         callers.spawn(async move {
             while Instant::now() < end {
-                granted.fetch_add(client.get_batch(batch).await?.iter().count() as u64, Relaxed);
+                let stamps = client.get_batch(batch).await?;
+                granted.fetch_add(stamps.iter().count() as u64, Relaxed);
             }
             Ok::<_, tso::Error>(())
         });
     }
 
-    while let Some(ended) = callers.join_next().await {
-        ended.map_err(|error| Failure::Runtime(error.into()))??;
+    while let Some(joined) = callers.join_next().await {
+        joined.map_err(|error| Failure::Runtime(error.into()))??;
     }
 
-    let (seconds, granted) = (begun.elapsed().as_secs_f64(), granted.load(Relaxed) as f64);
-    let cpu = processor_time().zip(used).map_or(String::new(), |(after, before)| {
+    let seconds = start.elapsed().as_secs_f64();
+    let granted = granted.load(Relaxed) as f64;
+    let cpu = processor_time().zip(cpu_before).map_or(String::new(), |(after, before)| {
         format!(", {:.3} us of CPU each, in this process", (after - before) * 1e6 / granted)
     });
     result(&format!(
@@ -101,9 +121,9 @@ async fn throughput(client: &Client, options: &BenchOptions) -> Result<(), Failu
 
 /// Compares the latency of sequential timestamp calls with no-op calls to the same node.
 async fn latency(client: &Client, duration: Duration, connection: &Connection) -> Result<(), Failure> {
-    let nobody = || Failure::Call(tso::Error::NotServing { leader: None });
-    let leader = leader(client).await.ok_or_else(nobody)?;
-    let address = client.nodes().into_iter().find(|(id, _)| *id == leader).ok_or_else(nobody)?.1;
+    let no_leader = || Failure::Call(tso::Error::NotServing { leader: None });
+    let leader = leader(client).await.ok_or_else(no_leader)?;
+    let (_, address) = client.nodes().into_iter().find(|(id, _)| *id == leader).ok_or_else(no_leader)?;
 
     let mut bare = Configuration::builder().node(leader, address);
     if let Some(tls) = connection.tls.tls().map_err(SetupError::Usage)? {
@@ -112,7 +132,8 @@ async fn latency(client: &Client, duration: Duration, connection: &Connection) -
     let bare = bare.connect().await?;
     let node = bare.nodes()[0].clone();
 
-    let (mut stamps, mut pings) = (Vec::new(), Vec::new());
+    let mut stamps = Vec::new();
+    let mut pings = Vec::new();
     for _ in 0..ROUNDS {
         let end = Instant::now() + duration / ROUNDS / 2;
         while Instant::now() < end {
@@ -137,7 +158,8 @@ async fn latency(client: &Client, duration: Duration, connection: &Connection) -
         times.sort_unstable();
         times[times.len() / 2]
     };
-    let (stamp, ping) = (median(&mut stamps), median(&mut pings));
+    let stamp = median(&mut stamps);
+    let ping = median(&mut pings);
 
     result(&format!(
         "one at a time: median {:.1} us; a call that does nothing {:.1} us; ratio {:.2}",

@@ -18,7 +18,7 @@ pub(crate) async fn get(connection: &Connection, count: u32) -> Result<ExitCode,
     let stamps = client.get_batch(count).await?;
 
     for stamp in stamps.iter() {
-        if !result(&line(stamp)) {
+        if !result(&format_timestamp(stamp)) {
             break;
         }
     }
@@ -27,7 +27,7 @@ pub(crate) async fn get(connection: &Connection, count: u32) -> Result<ExitCode,
     Ok(ExitCode::SUCCESS)
 }
 
-fn line(stamp: Timestamp) -> String {
+fn format_timestamp(stamp: Timestamp) -> String {
     format!("{stamp}  {} ms + {}", stamp.physical(), stamp.logical())
 }
 
@@ -40,9 +40,10 @@ pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure>
 
     let leader = statuses.iter().filter_map(|status| status.leader.clone()).max_by_key(|leader| leader.epoch);
     if let Some(leader) = leader.filter(|leader| connection.nodes.iter().all(|(id, _)| *id != leader.node)) {
-        let (nodes, cluster_id) = (vec![(leader.node, leader.address)], client.cluster_id().await?);
-        let client = new_client(&Connection { nodes, cluster_id, ..connection.clone() })?;
-        statuses.extend(print_each(&client, connection, &mut answered).await?);
+        let nodes = vec![(leader.node, leader.address)];
+        let cluster_id = client.cluster_id().await?;
+        let leader_client = new_client(&Connection { nodes, cluster_id, ..connection.clone() })?;
+        statuses.extend(print_each(&leader_client, connection, &mut answered).await?);
     }
 
     print_unfinished_change(answered, connection).await?;
@@ -63,13 +64,20 @@ async fn print_each(
     connection: &Connection,
     all_answered: &mut Vec<(u32, String)>,
 ) -> Result<Vec<TsoStatus>, Failure> {
-    let (mut statuses, mut answered) = (Vec::new(), Vec::new());
+    let mut statuses = Vec::new();
+    let mut answered = Vec::new();
     for (id, address) in client.nodes() {
         let status = client.status(id).await;
-        let said = status.as_ref().map_or_else(|error| for_operators(&format!("{error:#}")), describe);
-        result(&format!("node {id}  {address}  {said}"));
-        answered.extend(status.is_ok().then_some((id, address)));
-        statuses.extend(status);
+        let description = match &status {
+            Ok(status) => describe(status),
+            Err(error) => for_operators(&format!("{error:#}")),
+        };
+        result(&format!("node {id}  {address}  {description}"));
+
+        if let Ok(status) = status {
+            answered.push((id, address));
+            statuses.push(status);
+        }
     }
 
     all_answered.extend(answered.clone());
@@ -80,10 +88,10 @@ async fn print_each(
 }
 
 async fn print_unfinished_change(nodes: Vec<(u32, String)>, connection: &Connection) -> Result<(), Failure> {
-    let client =
+    let builder =
         raft::Client::builder().nodes(nodes).timeout(connection.timeout).connections(connection.options()?);
     // Building the client fails if no node responded.
-    if let Ok(client) = client.build()
+    if let Ok(client) = builder.build()
         && let Some(change) = client.unfinished_change().await
     {
         result(&change.to_string());
@@ -96,7 +104,11 @@ fn describe(status: &TsoStatus) -> String {
         "serving" => {
             let next = Timestamp::from_raw(status.next);
             let left = Timestamp::from_raw(status.end).physical().saturating_sub(next.physical());
-            format!("serving in term {}, next {}; granted {left} ms ahead", status.epoch, line(next))
+            format!(
+                "serving in term {}, next {}; granted {left} ms ahead",
+                status.epoch,
+                format_timestamp(next)
+            )
         }
         "behind" => format!("leads, and refuses calls: {}", status.reason),
         "poisoned" => format!("stopped for good: {}", status.reason),

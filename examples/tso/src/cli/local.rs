@@ -8,7 +8,7 @@ use common::options::node_list;
 use common::output::{notice, result};
 use common::terminate;
 use tokio::time::{Instant, interval, sleep, sleep_until};
-use tso::Client;
+use tso::{Client, Timestamps};
 
 use crate::cli::args::LocalOptions;
 use crate::cli::failure::Failure;
@@ -29,13 +29,15 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
     result(&format!("three nodes; from another terminal: tso --nodes {nodes} get 3"));
     let client = Client::builder().nodes(processes.nodes.clone()).timeout(10 * SECOND).build()?;
 
-    let begun = Instant::now();
-    let end = options.duration.map(|duration| begun + duration);
+    let start = Instant::now();
+    let end = options.duration.map(|duration| start + duration);
     let mut kills = interval(options.kill_every);
     // The first tick completes immediately.
     kills.tick().await;
 
-    let (mut last, mut dead, mut got) = (Instant::now(), None, 0_u64);
+    let mut last_event = Instant::now();
+    let mut dead = None;
+    let mut received = 0_u64;
     // Kill a leader only after it has served. Otherwise, frequent kills could leave no timestamps to show.
     let mut has_served = false;
 
@@ -56,23 +58,22 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
                         spawned = processes.spawn(dead) => drop(spawned?),
                         () = &mut requested => break,
                     }
-                    result(&format!("{:>5.1} s  node {dead} is back", begun.elapsed().as_secs_f64()));
+                    print_event(start, &format!("node {dead} is back"));
                 }
                 if has_served && let Some(leader) = leader(&client).await {
                     processes.kill(leader).await?;
-                    result(&format!("{:>5.1} s  killed node {leader}, the leader", begun.elapsed().as_secs_f64()));
-                    (dead, has_served, last) = (Some(leader), false, Instant::now());
+                    print_event(start, &format!("killed node {leader}, the leader"));
+                    dead = Some(leader);
+                    has_served = false;
+                    last_event = Instant::now();
                 }
             }
             stamp = client.get_batch(1) => {
                 match stamp {
                     Ok(stamps) => {
-                        let late = last.elapsed();
-                        let after = if late > 2 * SECOND { format!(", after {late:.1?} without") } else { String::new() };
-                        let (first, epoch) = (stamps.first(), stamps.epoch());
-                        result(&format!("{:>5.1} s  {first} of term {epoch}{after}", begun.elapsed().as_secs_f64()));
-                        last = Instant::now();
-                        got += 1;
+                        print_event(start, &describe_grant(stamps, last_event.elapsed()));
+                        last_event = Instant::now();
+                        received += 1;
                         has_served = true;
                     }
                     Err(error) => notice(&format!("error: {error:#}")),
@@ -84,10 +85,19 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
 
     client.close().await;
     processes.finish().await;
-    Ok(if got > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if received > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Prints an event, prefixed with the time since `start`.
+fn print_event(start: Instant, event: &str) {
+    result(&format!("{:>5.1} s  {event}", start.elapsed().as_secs_f64()));
+}
+
+/// Describes a granted timestamp, and the gap before it if that was unusually long.
+fn describe_grant(stamps: Timestamps, gap: Duration) -> String {
+    let after = if gap > 2 * SECOND { format!(", after {gap:.1?} without") } else { String::new() };
+    format!("{} of term {}{after}", stamps.first(), stamps.epoch())
+}
 
 /// Returns the id of the node that is serving timestamps, if any.
 pub(crate) async fn leader(client: &Client) -> Option<u32> {

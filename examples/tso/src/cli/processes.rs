@@ -58,10 +58,18 @@ impl Processes {
     }
 
     /// Suspends a node's process with SIGSTOP, which the node cannot observe.
-    pub(crate) async fn pause(&mut self, id: u32, paused: bool) -> Result<(), Failure> {
+    pub(crate) async fn suspend(&mut self, id: u32) -> Result<(), Failure> {
+        self.send_signal(id, "-STOP").await
+    }
+
+    /// Resumes a suspended node.
+    pub(crate) async fn resume(&mut self, id: u32) -> Result<(), Failure> {
+        self.send_signal(id, "-CONT").await
+    }
+
+    async fn send_signal(&mut self, id: u32, signal: &str) -> Result<(), Failure> {
         let Some(pid) = self.slot(id).and_then(|slot| slot.as_ref()?.id()) else { return Ok(()) };
 
-        let signal = if paused { "-STOP" } else { "-CONT" };
         let sent = Command::new("kill").args([signal, &pid.to_string()]).status().await;
         match sent {
             Ok(status) if status.success() => Ok(()),

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_floor_is_a_timestamp_or_its_milliseconds() {
+    fn parses_floor_as_timestamp_or_milliseconds() {
         let physical = 1_800_000_000_000_u64;
         for number in [physical, physical << 18, (physical << 18) + 77] {
             assert_eq!(floor(&number.to_string()).unwrap().physical(), physical);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_mark_ahead_of_the_clock_is_warned_of() {
+    fn warns_only_if_mark_is_ahead_of_clock() {
         assert_eq!(warning(5_000, Floor::new(4_000), 5_000), None);
         assert!(warning(5_001, None, 5_000).unwrap().contains("1ms ahead of the clock. Just after"));
         assert!(

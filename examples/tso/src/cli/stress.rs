@@ -23,9 +23,9 @@ use crate::cli::local::leader;
 use crate::cli::processes::Processes;
 
 /// How long to wait for the first timestamp after starting the nodes.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const KILL_EVERY: Duration = Duration::from_secs(2);
+const FAULT_INTERVAL: Duration = Duration::from_secs(2);
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs a scenario and prints the results.
@@ -36,74 +36,76 @@ pub(crate) async fn run(options: StressOptions, connection: Connection) -> Resul
     })
 }
 
-async fn stress(options: &StressOptions, running: Connection) -> Result<ExitCode, Failure> {
+async fn stress(options: &StressOptions, connection: Connection) -> Result<ExitCode, Failure> {
     if options.scenario == Scenario::Running {
-        let load = Load::start(options, &running)?;
-        let begun = Instant::now();
+        let load = Load::start(options, &connection)?;
+        let start = Instant::now();
         let requested = terminate::requested().map_err(Failure::Runtime)?;
         // Run until the duration has passed or the user interrupts.
         let _ = timeout(options.duration, requested).await;
-        let ended = Instant::now();
-        return judge(options, load.finish().await, begun..ended, 0);
+        let end = Instant::now();
+        return report(options, load.finish().await, start..end, 0);
     }
 
-    let mut serve = vec!["--heartbeat", "50ms", "--election-timeout", "300ms", "--allow-faults"];
+    let mut serve_options = vec!["--heartbeat", "50ms", "--election-timeout", "300ms", "--allow-faults"];
     if options.scenario == Scenario::InjectViolation {
-        serve.push("--below-the-floor");
+        serve_options.push("--below-the-floor");
     }
-    let mut processes = Processes::start(3, &serve).await?;
-    let admin = Client::builder().nodes(processes.nodes.clone()).timeout(PATIENCE).build()?;
+    let mut processes = Processes::start(3, &serve_options).await?;
+    let admin = Client::builder().nodes(processes.nodes.clone()).timeout(STARTUP_TIMEOUT).build()?;
     admin.get().await.map_err(|error| Failure::Stress(format!("no first timestamp: {error:#}")))?;
 
     let nodes = Connection::new(processes.nodes.clone(), CALL_TIMEOUT);
     let load = Load::start(options, &nodes)?;
-    let begun = Instant::now();
-    let done = torment(options, &mut processes, &admin, begun + options.duration).await;
-    let ended = Instant::now();
+    let start = Instant::now();
+    let injected = inject_faults(options, &mut processes, &admin, start + options.duration).await;
+    let end = Instant::now();
 
     // Clean up even if injecting a fault failed.
     let histories = load.finish().await;
     admin.close().await;
     processes.finish().await;
 
-    let faults = done?;
-    judge(options, histories, begun..ended, faults)
+    let faults = injected?;
+    report(options, histories, start..end, faults)
 }
 
 /// Checks the clients' histories and prints a summary.
-fn judge(
+fn report(
     options: &StressOptions,
     histories: Vec<History>,
     period: Range<Instant>,
     faults: u32,
 ) -> Result<ExitCode, Failure> {
-    let seen = check::check(histories, period.start.into_std(), period.end.into_std());
-    let seen = seen.map_err(|wrong| Failure::Violation(format!("a timestamp is wrong: {wrong}")))?;
-    let harmless = matches!(options.scenario, Scenario::Steady | Scenario::Burst | Scenario::Running);
-    if seen.calls == 0 || (faults == 0 && !harmless) {
-        return Err(Failure::Stress(format!("{} calls and {faults} faults prove nothing", seen.calls)));
+    let summary = check::check(histories, period.start.into_std(), period.end.into_std())
+        .map_err(|wrong| Failure::Violation(format!("a timestamp is wrong: {wrong}")))?;
+
+    let injects_faults = !matches!(options.scenario, Scenario::Steady | Scenario::Burst | Scenario::Running);
+    if summary.calls == 0 || (injects_faults && faults == 0) {
+        return Err(Failure::Stress(format!("{} calls and {faults} faults prove nothing", summary.calls)));
     }
 
-    #[allow(clippy::cast_precision_loss)] // No run is so long.
-    let per_second = seen.timestamps as f64 / (period.end - period.start).as_secs_f64();
+    #[allow(clippy::cast_precision_loss)] // The count stays far below 2^53.
+    let per_second = summary.timestamps as f64 / (period.end - period.start).as_secs_f64();
     result(&format!(
         "{} calls, {} timestamps ({per_second:.0}/s) in {} terms; {} calls failed; {faults} faults; longest gap {:.0?}",
-        seen.calls, seen.timestamps, seen.terms, seen.failed, seen.longest_gap
+        summary.calls, summary.timestamps, summary.terms, summary.failed, summary.longest_gap
     ));
     result(
         "no duplicate, no regression, and every timestamp above all that were there before it was asked for",
     );
 
     match options.max_gap {
-        Some(max) if seen.longest_gap > max => {
-            Err(Failure::Violation(format!("no timestamp for {:?}, longer than {max:?}", seen.longest_gap)))
-        }
+        Some(max) if summary.longest_gap > max => Err(Failure::Violation(format!(
+            "no timestamp for {:?}, longer than {max:?}",
+            summary.longest_gap
+        ))),
         _ => Ok(ExitCode::SUCCESS),
     }
 }
 
 /// Injects the scenario's faults until `end`, and returns how many were injected.
-async fn torment(
+async fn inject_faults(
     options: &StressOptions,
     processes: &mut Processes,
     admin: &Client,
@@ -112,7 +114,7 @@ async fn torment(
     let mut rng = SmallRng::seed_from_u64(options.seed);
     let mut faults = 0;
     loop {
-        let next = (Instant::now() + KILL_EVERY).min(end);
+        let next = (Instant::now() + FAULT_INTERVAL).min(end);
         sleep_until(next).await;
         if next == end {
             return Ok(faults);
@@ -128,7 +130,7 @@ async fn torment(
             Scenario::FenceFaults => {
                 let failures = rng.random_range(1..12);
                 for (id, _) in &processes.nodes {
-                    order(admin, *id, FaultsRequest { failures, clock_shift_ms: 0 }).await;
+                    send_faults(admin, *id, FaultsRequest { failures, clock_shift_ms: 0 }).await;
                 }
                 if rng.random_bool(0.5) {
                     processes.kill(leader).await?;
@@ -138,7 +140,7 @@ async fn torment(
             Scenario::ClockJumps => {
                 for (id, _) in &processes.nodes {
                     let clock_shift_ms = rng.random_range(-20_000..20_000);
-                    order(admin, *id, FaultsRequest { failures: 0, clock_shift_ms }).await;
+                    send_faults(admin, *id, FaultsRequest { failures: 0, clock_shift_ms }).await;
                 }
                 if rng.random_bool(0.5) {
                     processes.kill(leader).await?;
@@ -146,9 +148,9 @@ async fn torment(
                 }
             }
             Scenario::Partition => {
-                processes.pause(leader, true).await?;
+                processes.suspend(leader).await?;
                 sleep(ELECTION_TIMEOUT * rng.random_range(1..6)).await;
-                processes.pause(leader, false).await?;
+                processes.resume(leader).await?;
             }
         }
         faults += 1;
@@ -156,7 +158,7 @@ async fn torment(
 }
 
 /// Asks a node to inject faults. Failures are only logged, because a node that was just killed may not respond.
-async fn order(admin: &Client, node: u32, faults: FaultsRequest) {
+async fn send_faults(admin: &Client, node: u32, faults: FaultsRequest) {
     let ordered = timeout(ELECTION_TIMEOUT, admin.order_faults(node, faults)).await;
     if !matches!(ordered, Ok(Ok(()))) {
         tracing::debug!("node {node} took no order: {ordered:?}");

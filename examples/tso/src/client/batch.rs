@@ -86,7 +86,7 @@ impl Batches {
             return Share::Alone(end.drop_guard());
         };
 
-        let before = match running {
+        let previous = match running {
             Running::Alone(end) => end.cancelled_owned().boxed(),
             Running::Batch(asked, batch) => {
                 let mut asked = asked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -103,10 +103,10 @@ impl Batches {
         };
 
         let asked = Arc::new(Mutex::new(Some(count)));
-        let all = asked.clone();
+        let batch_asked = asked.clone();
         let batch = async move {
-            before.await;
-            let total = all.lock().unwrap_or_else(PoisonError::into_inner).take();
+            previous.await;
+            let total = batch_asked.lock().unwrap_or_else(PoisonError::into_inner).take();
             ask(total.unwrap_or(count)).await
         };
 
@@ -154,14 +154,14 @@ mod tests {
     fn alone(share: Share) -> DropGuard {
         match share {
             Share::Alone(guard) => guard,
-            Share::Of { .. } => panic!("it is not alone"),
+            Share::Of { .. } => panic!("expected a lone call"),
         }
     }
 
     fn shared(share: Share) -> (Batch, u32) {
         match share {
             Share::Of { batch, offset } => (batch, offset),
-            Share::Alone(_) => panic!("it is alone"),
+            Share::Alone(_) => panic!("expected a batched call"),
         }
     }
 
@@ -172,27 +172,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_meanwhile_shares_the_next_call() {
-        let (server, batches) = (Server::new(), Batches::default());
+    async fn concurrent_calls_share_next_request() {
+        let server = Server::new();
+        let batches = Batches::default();
         let first = alone(batches.join(1, server.ask()));
 
         // Calls that arrive while the first is in flight form one batch.
         let others: Vec<_> = (0..5).map(|_| polled(shared(batches.join(2, server.ask())))).collect();
         let offsets: Vec<_> = others.iter().map(|(_, offset)| *offset).collect();
         assert_eq!(offsets, [0, 2, 4, 6, 8]);
-        assert!(server.calls.lock().unwrap().is_empty(), "the first one is on its way");
+        assert!(server.calls.lock().unwrap().is_empty(), "the batch waits for the first call");
 
         // Once that batch has been sent, a new call starts another one.
         drop(first);
-        let (second, third) = (polled(others[0].clone()), shared(batches.join(7, server.ask())));
-        assert_eq!(third.1, 0, "the batch has begun");
+        let second = polled(others[0].clone());
+        let (third, third_offset) = shared(batches.join(7, server.ask()));
+        assert_eq!(third_offset, 0, "a batch that has been sent cannot be joined");
 
         server.gate.add_permits(2);
         for (batch, _) in others {
             assert_eq!(batch.await.unwrap().count, 10);
         }
         drop(second);
-        assert_eq!(third.0.await.unwrap().first, 10);
+        assert_eq!(third.await.unwrap().first, 10);
         assert_eq!(*server.calls.lock().unwrap(), [10, 7]);
 
         // With nothing in flight, the next call is sent on its own.
@@ -200,22 +202,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_goes_leaves_the_others_alone() {
-        let (server, batches) = (Server::new(), Batches::default());
+    async fn dropped_call_does_not_affect_its_batch() {
+        let server = Server::new();
+        let batches = Batches::default();
         let first = alone(batches.join(1, server.ask()));
-        let (gone, other) =
-            (polled(shared(batches.join(3, server.ask()))), shared(batches.join(4, server.ask())));
+        let cancelled = polled(shared(batches.join(3, server.ask())));
+        let (batch, offset) = shared(batches.join(4, server.ask()));
 
         drop(first);
-        drop(polled(gone));
+        drop(polled(cancelled));
         server.gate.add_permits(1);
 
-        assert_eq!((other.1, other.0.await.unwrap().count), (3, 7));
+        assert_eq!(offset, 3);
+        assert_eq!(batch.await.unwrap().count, 7);
     }
 
     #[tokio::test]
-    async fn a_batch_that_nobody_waits_for_is_given_up() {
-        let (server, batches) = (Server::new(), Batches::default());
+    async fn abandoned_batch_is_never_sent() {
+        let server = Server::new();
+        let batches = Batches::default();
         let first = alone(batches.join(1, server.ask()));
 
         drop(polled(shared(batches.join(2, server.ask()))));
@@ -226,8 +231,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_is_not_larger_than_a_call_may_be() {
-        let (server, batches) = (Server::new(), Batches::default());
+    async fn batch_size_is_limited_to_max_batch() {
+        let server = Server::new();
+        let batches = Batches::default();
         let first = alone(batches.join(1, server.ask()));
         let shares = [1, MAX_BATCH, 1].map(|count| polled(shared(batches.join(count, server.ask()))));
 

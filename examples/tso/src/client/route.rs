@@ -15,10 +15,10 @@ use crate::proto::{LeaderHint, TimestampsRequest, TsoNodeClient};
 
 /// The maximum delay before the second attempt. It doubles after each attempt, and jitter shortens it by up to
 /// half.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
-/// The least time for one attempt, if there is as much: a node that does not answer is not to use all of it up.
-const LEAST_TIME: Duration = Duration::from_millis(500);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
+/// The minimum timeout for one attempt, unless less time remains before the deadline.
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Tracks the known nodes and the current leader.
 #[derive(Debug)]
@@ -56,17 +56,17 @@ impl Route {
     /// Requests timestamps, retrying until they are granted, a permanent error occurs, or the deadline
     /// passes.
     pub(crate) async fn ask(&self, count: u32, deadline: Instant) -> Result<Timestamps, Error> {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             self.bind(deadline).await?;
             let node = self.target()?;
 
             // Use only half of the remaining time, so that an unresponsive node leaves time to try another.
-            let left = deadline.saturating_duration_since(Instant::now());
-            let time = (left / 2).max(LEAST_TIME).min(left);
-            let answer = node.get_timestamps(TimestampsRequest { count }).timeout(time).await;
-            let error = match answer {
-                Ok(granted) if self.answered(&node, granted.epoch) => {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let timeout = (remaining / 2).max(MIN_ATTEMPT_TIMEOUT).min(remaining);
+            let reply = node.get_timestamps(TimestampsRequest { count }).timeout(timeout).await;
+            let error = match reply {
+                Ok(granted) if self.accept_grant(&node, granted.epoch) => {
                     return Ok(Timestamps { first: granted.first, count, epoch: granted.epoch });
                 }
                 // The grant came from a deposed leader.
@@ -74,8 +74,8 @@ impl Route {
                 Err(error) => Error::of_call(error),
             };
 
-            let followed = match &error {
-                Error::NotServing { leader: Some(hint) } => self.learn(&node, hint),
+            let has_new_leader = match &error {
+                Error::NotServing { leader: Some(hint) } => self.follow_hint(&node, hint),
                 Error::Exhausted => false,
                 Error::ClockBehind { .. } | Error::Invalid(_) => return Err(error),
                 Error::Call(call) if call.class() == ErrorClass::Permanent => return Err(error),
@@ -84,16 +84,16 @@ impl Route {
                     false
                 }
             };
-            if followed {
+            if has_new_leader {
                 continue;
             }
 
-            let rest = pause * (512 + (unique_number() % 512) as u32) / 1024;
-            pause = (pause * 2).min(LONGEST_PAUSE);
-            if Instant::now() + rest >= deadline {
+            let delay = with_jitter(backoff);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+            if Instant::now() + delay >= deadline {
                 return Err(error);
             }
-            sleep(rest).await;
+            sleep(delay).await;
         }
     }
 
@@ -116,27 +116,28 @@ impl Route {
 
     /// Records that `node` granted timestamps in `epoch`. Returns false if a later term is already known, in
     /// which case the grant must be discarded.
-    fn answered(&self, node: &Node, epoch: u64) -> bool {
+    fn accept_grant(&self, node: &Node, epoch: u64) -> bool {
         let mut known = self.known();
-        let counts = epoch >= known.epoch;
-        if counts {
-            (known.leader, known.epoch) = (Some(node.id()), epoch);
+        let is_current = epoch >= known.epoch;
+        if is_current {
+            known.leader = Some(node.id());
+            known.epoch = epoch;
         } else if known.leader == Some(node.id()) {
             known.leader = None;
         }
-        counts
+        is_current
     }
 
     /// Follows a leader hint from `sender`. Returns false if the hint is outdated, invalid or redundant.
     ///
     /// A previously unknown leader is added with the same connection options as the other nodes, including TLS.
-    fn learn(&self, told_by: &Node, hint: &LeaderHint) -> bool {
+    fn follow_hint(&self, sender: &Node, hint: &LeaderHint) -> bool {
         let mut known = self.known();
         let Ok(id) = NodeId::try_from(hint.node) else { return false };
-        if known.leader == Some(told_by.id()) {
+        if known.leader == Some(sender.id()) {
             known.leader = None;
         }
-        if hint.epoch < known.epoch || id == told_by.id() || known.leader == Some(id) {
+        if hint.epoch < known.epoch || id == sender.id() || known.leader == Some(id) {
             return false;
         }
 
@@ -150,7 +151,8 @@ impl Route {
             }
         }
 
-        (known.leader, known.epoch) = (Some(id), hint.epoch);
+        known.leader = Some(id);
+        known.epoch = hint.epoch;
         true
     }
 
@@ -179,3 +181,6 @@ impl Route {
 }
 
 /// Returns a random delay between half of `backoff` and `backoff`.
+fn with_jitter(backoff: Duration) -> Duration {
+    backoff * (512 + (unique_number() % 512) as u32) / 1024
+}

@@ -35,16 +35,27 @@ impl Tso for TsoService {
     async fn get_status(&self, _: &ServerContext, _: StatusRequest) -> Result<TsoStatus, Status> {
         let mut status = TsoStatus { node: self.0.raft().id(), ..TsoStatus::default() };
         match self.0.phase().borrow().clone() {
-            Phase::Idle { leader } => (status.phase, status.leader) = ("idle".into(), leader),
-            Phase::Serving { epoch } => (status.phase, status.epoch) = ("serving".into(), epoch),
-            Phase::Poisoned { reason } => (status.phase, status.reason) = ("poisoned".into(), reason),
+            Phase::Idle { leader } => {
+                status.phase = "idle".into();
+                status.leader = leader;
+            }
+            Phase::Serving { epoch } => {
+                status.phase = "serving".into();
+                status.epoch = epoch;
+            }
+            Phase::Poisoned { reason } => {
+                status.phase = "poisoned".into();
+                status.reason = reason;
+            }
         }
 
         if let Some(error) = self.0.refusal() {
-            (status.phase, status.reason) = ("behind".into(), error.to_string());
+            status.phase = "behind".into();
+            status.reason = error.to_string();
         }
         if let Some((next, end)) = self.0.bounds() {
-            (status.next, status.end) = (next.raw(), end.raw());
+            status.next = next.raw();
+            status.end = end.raw();
         }
 
         Ok(status)

@@ -86,10 +86,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_decides() {
+    fn verdict_follows_majority_of_clocks() {
         let others =
             |nodes: &[u32], off_ms| Some(Verdict::Others { nodes: nodes.to_vec(), origin: 0, off_ms });
-        for (own, read, other_voters, old, expected) in [
+        for (own, other_clocks, other_voters, old_voters, expected) in [
             (5_000, &[][..], 0, 0, Some(Verdict::Own)),
             (1_000, &[0], 2, 0, Some(Verdict::Own)),
             (0, &[0, 9_000], 2, 0, Some(Verdict::Own)),
@@ -101,8 +101,12 @@ mod tests {
             (9_000, &[], 2, 2, Some(Verdict::Own)),
         ] {
             let mut readings = Readings::new(own, other_voters);
-            (2..).zip(read).for_each(|(node, reading)| readings.add(node, *reading));
-            (0..old).for_each(|_| readings.leave_out_old_node());
+            for (node, reading) in (2..).zip(other_clocks) {
+                readings.add(node, *reading);
+            }
+            for _ in 0..old_voters {
+                readings.leave_out_old_node();
+            }
 
             assert_eq!(readings.verdict(), expected, "{readings:?}");
         }
@@ -114,8 +118,12 @@ mod tests {
             for (old, new) in (0..voters).flat_map(|old| (0..voters - old).map(move |new| (old, new))) {
                 for spread_ms in [0, 5_000] {
                     let mut readings = Readings::new(0, voters as usize - 1);
-                    (1..=new).for_each(|node| readings.add(node, spread_ms * i64::from(node)));
-                    (0..old).for_each(|_| readings.leave_out_old_node());
+                    for node in 1..=new {
+                        readings.add(node, spread_ms * i64::from(node));
+                    }
+                    for _ in 0..old {
+                        readings.leave_out_old_node();
+                    }
 
                     let is_quorum = 2 * (1 + old + new) > voters;
                     assert_eq!(

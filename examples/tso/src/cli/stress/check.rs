@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::cli::stress::load::{History, Seen};
+use crate::cli::stress::load::{Call, History};
 
 /// Totals over all clients.
 #[derive(Debug, Default)]
@@ -19,53 +19,69 @@ pub(crate) struct Summary {
 ///
 /// Each client's timestamps must increase, and no timestamp may be granted twice. A call's timestamps must
 /// also exceed all those that any client received before the call began, even across a failover.
-pub(crate) fn check(histories: Vec<History>, begun: Instant, ended_at: Instant) -> Result<Summary, String> {
+pub(crate) fn check(histories: Vec<History>, start: Instant, end: Instant) -> Result<Summary, String> {
     let failed = histories.iter().map(|history| history.failed).sum();
     for (client, history) in histories.iter().enumerate() {
-        if let Some(pair) = history.seen.windows(2).find(|pair| last(&pair[0]) >= pair[1].first) {
+        if let Some(pair) = history.calls.windows(2).find(|pair| last(&pair[0]) >= pair[1].first) {
             return Err(format!("client {client} got {} after {}", pair[1].first, last(&pair[0])));
         }
     }
-    let mut all: Vec<Seen> = histories.into_iter().flat_map(|history| history.seen).collect();
 
-    all.sort_unstable_by_key(|seen| seen.first);
-    if let Some(pair) = all.windows(2).find(|pair| last(&pair[0]) >= pair[1].first) {
+    let mut calls: Vec<Call> = histories.into_iter().flat_map(|history| history.calls).collect();
+    calls.sort_unstable_by_key(|call| call.first);
+    if let Some(pair) = calls.windows(2).find(|pair| last(&pair[0]) >= pair[1].first) {
         return Err(format!("{} was granted twice", pair[1].first));
     }
 
-    let mut by_end: Vec<&Seen> = all.iter().collect();
-    by_end.sort_unstable_by_key(|seen| seen.ended);
-    let mut by_begin = by_end.clone();
-    by_begin.sort_unstable_by_key(|seen| seen.begun);
-    let (mut ended, mut highest) = (0, 0);
-    for seen in by_begin {
-        while let Some(before) = by_end.get(ended).filter(|before| before.ended < seen.begun) {
-            highest = highest.max(last(before));
-            ended += 1;
+    let mut by_end: Vec<&Call> = calls.iter().collect();
+    by_end.sort_unstable_by_key(|call| call.ended);
+    check_real_time_order(&by_end)?;
+
+    Ok(Summary {
+        calls: calls.len() as u64,
+        failed,
+        timestamps: calls.iter().map(|call| u64::from(call.count)).sum(),
+        terms: calls.iter().map(|call| call.epoch).collect::<BTreeSet<_>>().len(),
+        longest_gap: longest_gap(&by_end, start, end),
+    })
+}
+
+/// Checks that each call got higher timestamps than every call that ended before it started.
+fn check_real_time_order(by_end: &[&Call]) -> Result<(), String> {
+    let mut by_start = by_end.to_vec();
+    by_start.sort_unstable_by_key(|call| call.started);
+
+    let mut finished = 0;
+    let mut highest = 0;
+    for call in by_start {
+        while let Some(earlier) = by_end.get(finished).filter(|earlier| earlier.ended < call.started) {
+            highest = highest.max(last(earlier));
+            finished += 1;
         }
-        if seen.first <= highest && ended > 0 {
+        if call.first <= highest && finished > 0 {
             return Err(format!(
                 "{} of term {} was granted although {highest} was there before it was asked for",
-                seen.first, seen.epoch
+                call.first, call.epoch
             ));
         }
     }
-    let answers = by_end.iter().map(|seen| seen.ended.clamp(begun, ended_at));
-    let ends = std::iter::once(begun).chain(answers.clone());
-    let gaps = ends.zip(answers.chain([ended_at])).map(|(from, to)| to.saturating_duration_since(from));
-    Ok(Summary {
-        calls: all.len() as u64,
-        failed,
-        timestamps: all.iter().map(|seen| u64::from(seen.count)).sum(),
-        terms: all.iter().map(|seen| seen.epoch).collect::<BTreeSet<_>>().len(),
-        longest_gap: gaps.max().unwrap_or_default(),
-    })
+    Ok(())
 }
 
 /// Returns the longest period between `start` and `end` in which no call succeeded. This includes the time
 /// after the last success, so an outage that never ends also counts.
-fn last(seen: &Seen) -> u64 {
-    seen.first + u64::from(seen.count) - 1
+fn longest_gap(by_end: &[&Call], start: Instant, end: Instant) -> Duration {
+    let successes = by_end.iter().map(|call| call.ended.clamp(start, end));
+    let gap_starts = std::iter::once(start).chain(successes.clone());
+    let gap_ends = successes.chain([end]);
+
+    let gaps = gap_starts.zip(gap_ends).map(|(from, to)| to.saturating_duration_since(from));
+    gaps.max().unwrap_or_default()
+}
+
+/// Returns the last timestamp that a call received.
+fn last(call: &Call) -> u64 {
+    call.first + u64::from(call.count) - 1
 }
 
 #[cfg(test)]
@@ -75,38 +91,41 @@ mod tests {
     /// Builds the histories of a 40 ms load, and returns them with its start and end. Each call is given as
     /// `(start in ms, end in ms, first timestamp)`, and receives four timestamps.
     fn histories(clients: &[&[(u64, u64, u64)]]) -> (Vec<History>, Instant, Instant) {
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let seen = |&(begun, ended, first): &(u64, u64, u64)| Seen {
-            begun: at(begun),
+        let origin = Instant::now();
+        let at = |ms| origin + Duration::from_millis(ms);
+        let call = |&(started, ended, first): &(u64, u64, u64)| Call {
+            started: at(started),
             ended: at(ended),
             first,
             count: 4,
             epoch: 1,
         };
-        let history = |calls: &&[_]| History { seen: calls.iter().map(seen).collect(), failed: 0 };
-        (clients.iter().map(history).collect(), start, at(40))
+        let history = |calls: &&[_]| History { calls: calls.iter().map(call).collect(), failed: 0 };
+        (clients.iter().map(history).collect(), origin, at(40))
     }
 
     #[test]
-    fn what_is_right_is_taken() {
-        let (seen, begun, ended) =
-            histories(&[&[(0, 10, 100), (20, 25, 112)], &[(1, 9, 104), (10, 30, 108)]]);
-        let seen = check(seen, begun, ended).unwrap();
-        assert_eq!((seen.calls, seen.timestamps, seen.longest_gap), (4, 16, Duration::from_millis(15)));
-        let nothing = check(Vec::new(), begun, ended).unwrap();
-        assert_eq!(nothing.longest_gap, ended - begun, "service that never comes back");
+    fn summarizes_valid_histories() {
+        let (valid, start, end) = histories(&[&[(0, 10, 100), (20, 25, 112)], &[(1, 9, 104), (10, 30, 108)]]);
+
+        let summary = check(valid, start, end).unwrap();
+        assert_eq!(summary.calls, 4);
+        assert_eq!(summary.timestamps, 16);
+        assert_eq!(summary.longest_gap, Duration::from_millis(15));
+
+        let empty = check(Vec::new(), start, end).unwrap();
+        assert_eq!(empty.longest_gap, end - start, "an outage that never ends counts as a gap");
     }
 
     #[test]
-    fn what_is_wrong_is_found() {
-        for ((wrong, begun, ended), what) in [
+    fn detects_duplicate_and_out_of_order_timestamps() {
+        for ((invalid, start, end), expected) in [
             (histories(&[&[(0, 10, 100)], &[(0, 10, 103)]]), "twice"),
             (histories(&[&[(0, 10, 100), (11, 12, 96)]]), "after"),
             (histories(&[&[(0, 10, 100)], &[(11, 12, 96)]]), "was there before"),
         ] {
-            let found = check(wrong, begun, ended).unwrap_err();
-            assert!(found.contains(what), "{found}");
+            let error = check(invalid, start, end).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

@@ -16,8 +16,8 @@ const BURST: Duration = Duration::from_millis(300);
 
 /// A successful call and the timestamps that it received.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
-    pub(crate) begun: Instant,
+pub(crate) struct Call {
+    pub(crate) started: Instant,
     pub(crate) ended: Instant,
     pub(crate) first: u64,
     pub(crate) count: u32,
@@ -27,7 +27,7 @@ pub(crate) struct Seen {
 /// One client's successful calls, in order, and the number of its failed calls.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    pub(crate) seen: Vec<Seen>,
+    pub(crate) calls: Vec<Call>,
     pub(crate) failed: u64,
 }
 
@@ -39,11 +39,13 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn start(options: &StressOptions, nodes: &Connection) -> Result<Self, Failure> {
-        let (done, mut clients) = (Arc::<AtomicBool>::default(), JoinSet::new());
+        let done = Arc::<AtomicBool>::default();
         let burst = options.scenario == Scenario::Burst;
 
+        let mut clients = JoinSet::new();
         for _ in 0..options.clients {
-            clients.spawn(ask(new_client(nodes)?, options.batch, options.pause, burst, done.clone()));
+            let client = new_client(nodes)?;
+            clients.spawn(run_client(client, options.batch, options.pause, burst, done.clone()));
         }
         Ok(Self { done, clients })
     }
@@ -54,14 +56,20 @@ impl Load {
     }
 }
 
-async fn ask(client: Client, batch: u32, pause: Duration, burst: bool, done: Arc<AtomicBool>) -> History {
+async fn run_client(
+    client: Client,
+    batch: u32,
+    pause: Duration,
+    burst: bool,
+    done: Arc<AtomicBool>,
+) -> History {
     let mut history = History::default();
-    let start = Instant::now();
+    let load_start = Instant::now();
     while !done.load(Relaxed) {
-        let begun = Instant::now();
+        let started = Instant::now();
         match client.get_batch(batch).await {
-            Ok(stamps) => history.seen.push(Seen {
-                begun,
+            Ok(stamps) => history.calls.push(Call {
+                started,
                 ended: Instant::now(),
                 first: stamps.first().raw(),
                 count: batch,
@@ -74,7 +82,7 @@ async fn ask(client: Client, batch: u32, pause: Duration, burst: bool, done: Arc
         }
 
         // Burst mode alternates between calling at full speed and calling slowly, for equal periods.
-        let in_burst = (start.elapsed().as_millis() / BURST.as_millis()).is_multiple_of(2);
+        let in_burst = (load_start.elapsed().as_millis() / BURST.as_millis()).is_multiple_of(2);
         match (burst, in_burst) {
             (true, true) => tokio::task::yield_now().await,
             (true, false) => sleep(BURST / 10).await,
