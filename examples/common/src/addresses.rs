@@ -1,10 +1,10 @@
-//! Addresses of members that change hands, or that other machines cannot dial.
+//! Handles member addresses that are reused by another node, or that other machines cannot dial.
 
 use std::net::SocketAddr;
 
 use gorums::{ConfigError, Configuration};
 
-/// Adds a member to the nodes of a client. It takes the place of a node that had its address before.
+/// Adds a member to a client's configuration, replacing any node that previously had the same address.
 ///
 /// # Errors
 ///
@@ -14,7 +14,7 @@ pub fn with_member(nodes: &Configuration, id: u32, address: &str) -> Result<Conf
     nodes.without(replaced).extend([(id, address)])
 }
 
-/// Whether only the machine itself can dial this `host:port`.
+/// Returns whether this `host:port` can be dialled only from the same machine.
 pub fn is_local_only(address: &str) -> bool {
     is_wildcard(address)
         || address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
@@ -25,7 +25,7 @@ fn is_wildcard(address: &str) -> bool {
     address.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified())
 }
 
-/// Logs a warning for each member that peers and clients would dial in vain.
+/// Logs a warning for each member whose address other machines cannot dial.
 pub fn warn_of_undialable<'a>(members: impl IntoIterator<Item = (u32, &'a str)>) {
     for (id, address) in undialable(&Vec::from_iter(members)) {
         tracing::warn!(
@@ -35,7 +35,9 @@ pub fn warn_of_undialable<'a>(members: impl IntoIterator<Item = (u32, &'a str)>)
     }
 }
 
-/// A wildcard is always a mistake. A loopback address is one beside the IP address of a network; a name may mean either.
+/// Returns the members that other machines cannot dial. A wildcard address is always a mistake. A loopback
+/// address is a mistake only if another member has a remote IP address; host names do not count, because they
+/// may be either.
 fn undialable<'a>(members: &[(u32, &'a str)]) -> Vec<(u32, &'a str)> {
     let is_remote = |address: &str| address.parse::<SocketAddr>().is_ok() && !is_local_only(address);
     let has_remote = members.iter().any(|(_, address)| is_remote(address));

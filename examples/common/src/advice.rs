@@ -1,8 +1,10 @@
-//! Rewords the library's errors for operators. The library advises its methods, but the user of a program has only flags.
+//! Rewords the library's errors for operators. The library suggests methods to call, but operators can only
+//! set flags.
 
 use std::io::{self, Write};
 
-/// Phrases of the library, and their replacements, applied in this order. An empty one drops advice that has no flag.
+/// Library phrases and their replacements, applied in order. An empty replacement removes advice that has no
+/// matching flag.
 const REWORDINGS: &[(&str, &str)] = &[
     ("set `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),
     ("call `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),
@@ -24,12 +26,12 @@ const REWORDINGS: &[(&str, &str)] = &[
     (": raise that limit, or give long calls such as streams an order key of their own", ""),
 ];
 
-/// Replaces the library's advice in a message.
+/// Rewrites the library's advice in `message` in terms of command-line flags.
 pub fn for_operators(message: &str) -> String {
     REWORDINGS.iter().fold(message.to_owned(), |message, (from, to)| message.replace(from, to))
 }
 
-/// Rewords the lines of a log. Each call of `write` has to get whole lines.
+/// A log writer that applies [`for_operators`]. Each call to `write` must contain whole lines.
 #[derive(Debug)]
 pub struct LogWriter<W>(pub W);
 
@@ -50,7 +52,7 @@ mod tests {
 
     use super::*;
 
-    /// The sources under a path, with the lines of long strings joined.
+    /// Concatenates the source files under `path`, joining string literals that continue over several lines.
     fn sources(path: &Path) -> String {
         match path.read_dir() {
             Ok(entries) => entries.map(|entry| sources(&entry.unwrap().path())).collect(),

@@ -1,4 +1,4 @@
-//! Databases that detect corruption of the disk.
+//! Opens redb databases that detect disk corruption.
 
 mod checked;
 mod deferred;
@@ -16,12 +16,13 @@ pub(crate) use self::deferred::Deferred;
 use self::read_only::ReadOnly;
 use crate::monitor::{CACHE_BYTES, RESERVE};
 
-/// The free space that a node needs to start, in bytes. Without this check, a node with a full disk would fail at its first
-/// write, and its supervisor would restart it again and again, which disturbs the other nodes. It is well within
-/// the reserve, so that a node which refuses new values can start again.
+/// The free space that a node needs to start, in bytes. Without this check, a node with a full disk would
+/// fail on its first write and be restarted over and over, which disturbs the other nodes. The amount is well
+/// below `RESERVE`, so that a node that is rejecting new values can still restart.
 const ROOM: usize = RESERVE as usize / 4;
 
-/// Opens or creates a file. Reads all of it and verifies the checksums. Later reads are verified, too.
+/// Opens or creates a database file, and verifies the checksums of the whole file. Later reads are verified
+/// too.
 ///
 /// # Errors
 ///
@@ -30,7 +31,7 @@ pub fn open(path: &Path) -> Result<Database, DatabaseError> {
     on(file(path)?)
 }
 
-/// Opens or creates a file whose reads are verified. Only its owner can read a new one.
+/// Opens or creates a file whose reads are verified. A new file is accessible only to its owner.
 pub(crate) fn file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     let mut options = File::options();
     #[cfg(unix)]
@@ -39,32 +40,34 @@ pub(crate) fn file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     Ok(Checked::new(FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?))
 }
 
-/// Like [`file()`], for a file that exists and is never written.
+/// Like [`file()`], but opens an existing file without write access.
 pub(crate) fn read_only_file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     let file = File::open(path).map_err(|error| DatabaseError::Storage(error.into()))?;
     Ok(Checked::new(ReadOnly(FileBackend::new(file)?)))
 }
 
-/// Opens or creates a database on another kind of storage.
+/// Opens or creates a database on a custom storage backend.
 ///
 /// # Errors
 ///
-/// The storage contains something else than a database, or is corrupted.
+/// The storage does not contain a database, or is corrupted.
 pub fn on(disk: impl StorageBackend) -> Result<Database, DatabaseError> {
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(disk)
 }
 
-/// Empties a file whose creation was interrupted, which redb would refuse for ever. redb syncs the header before it adds the
-/// magic number, so such a file has a header and otherwise only zeros, or it ends within its first page. Any other file may be
-/// damaged data, and stays.
+/// Truncates a file whose creation was interrupted, because redb would never accept it. redb syncs the header
+/// before it adds the magic number, so an unfinished file either has a header followed only by zeros, or ends
+/// within its first page. Any other file might be damaged data, and is left untouched.
 pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> {
     const MAGIC_BYTES: usize = 9;
     const PAGE_BYTES: usize = 4096;
+
     let is_zero = |offset, len| {
         let mut bytes = vec![0; len];
         disk.read(offset, &mut bytes).map(|()| bytes == vec![0; len])
     };
+
     let len = disk.len()?;
     if len < MAGIC_BYTES as u64 || !is_zero(0, MAGIC_BYTES)? {
         return Ok(());
@@ -75,6 +78,7 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
     if len % PAGE_BYTES as u64 != 0 || is_zero(0, PAGE_BYTES)? {
         return Ok(());
     }
+
     for offset in (0..len).step_by(PAGE_BYTES).skip(1) {
         if !is_zero(offset, PAGE_BYTES)? {
             return Ok(());
@@ -87,19 +91,20 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
 ///
 /// # Errors
 ///
-/// Less than 4 MiB are free, or the directory cannot be written.
+/// Less than 4 MiB is free, or the directory is not writable.
 pub fn check_room(directory: &Path) -> io::Result<()> {
     let path = directory.join("room");
     let (mut file, block) = (File::create(&path)?, vec![1; 1 << 20]);
     let written = (0..ROOM / block.len()).try_for_each(|_| file.write_all(&block));
     fs::remove_file(&path)?;
+
     written.map_err(|error| {
         io::Error::new(error.kind(), format!("a node needs {} MiB of free space: {error}", ROOM >> 20))
     })?;
     sync_directory(directory)
 }
 
-/// Makes the entries of a directory survive a crash.
+/// Syncs a directory, so that its entries survive a crash.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(directory)?.sync_all() } else { Ok(()) }
 }

@@ -1,13 +1,13 @@
-//! The limit for connections that follows from the limit for open files.
+//! Derives the server's connection limit from the open file limit.
 
-/// The highest limit for connections, however many files the process may open.
+/// The upper bound on the connection limit, regardless of the open file limit.
 const MOST: usize = 16_384;
-/// Files that are reserved for the data, the connections to peers, and HTTP. If the process may open only a few files, two
-/// thirds of them are reserved.
+/// The number of file descriptors reserved for data files, peer connections and HTTP. If the open file limit
+/// is very low, two thirds of it are reserved instead.
 const RESERVED: usize = 256;
 
-/// Raises the limit for open files as far as the system permits, and returns a limit for the connections of the server. So
-/// clients cannot use up the files that `/health` needs.
+/// Raises the open file limit as far as the system permits, and returns a connection limit for the server.
+/// The limit keeps clients from using up the file descriptors that `/health` needs.
 pub fn max_connections() -> usize {
     let files = files();
     files.saturating_sub(RESERVED.min(files / 3 * 2)).clamp(1, MOST)
@@ -16,6 +16,7 @@ pub fn max_connections() -> usize {
 #[cfg(unix)]
 fn files() -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
     let files = if raised { maximum } else { current };

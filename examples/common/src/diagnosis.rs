@@ -1,4 +1,4 @@
-//! The problems of a node's machine, for `status`: its disk, its certificate and its clock.
+//! Detects problems with a node's disk, certificate and clock, for the `status` command.
 
 mod validity;
 
@@ -17,10 +17,10 @@ use crate::Tls;
 use crate::advice::for_operators;
 use crate::monitor::Monitor;
 
-/// NTP keeps clocks far closer than this.
+/// The largest clock offset that is not reported. NTP keeps clocks far closer than this.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// How often the log repeats a problem that lasts.
+/// How often a persistent problem is logged again.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 
 /// Releases up to 0.1.3 do not have this service.
@@ -34,12 +34,12 @@ trait Diagnosis {
 struct Findings {
     #[prost(string, repeated, tag = "1")]
     problems: Vec<String>,
-    /// Since 1970, by the node's clock.
+    /// The node's wall-clock time, in milliseconds since 1970.
     #[prost(uint64, tag = "2")]
     time_ms: u64,
 }
 
-/// The checks that a node makes on its own machine.
+/// The checks that a node runs on its own machine.
 #[derive(Clone, Debug)]
 pub struct Checks {
     disk: Monitor,
@@ -47,18 +47,19 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Reads the certificate once, as the node does.
+    /// Creates the checks. Like the node itself, this reads the certificate only once.
     pub fn new(disk: &Monitor, tls: Option<&Tls>) -> Self {
         let certificate = tls.and_then(|tls| Validity::of_file(&std::fs::read(tls.certificate()?).ok()?));
         Self { disk: disk.clone(), certificate }
     }
 
-    /// The service that answers [`problems`].
+    /// Returns the service that [`problems`] queries.
     pub fn service(&self) -> impl Service + use<> {
         DiagnosisServer::new(self.clone())
     }
 
-    /// Warns of slow syncs and of the certificate until it is dropped. The monitor logs the disk's other problems.
+    /// Logs warnings about slow syncs and certificate validity until the future is dropped. The [`Monitor`]
+    /// logs other disk problems.
     pub async fn log(&self) -> Infallible {
         loop {
             let mut pause = CHECK_EVERY;
@@ -70,7 +71,8 @@ impl Checks {
         }
     }
 
-    /// The expiry of the certificate, in the text format of `OpenMetrics`, without the end mark. Empty without TLS.
+    /// Returns the certificate's expiry time in the `OpenMetrics` text format, without the `# EOF` marker.
+    /// The result is empty without TLS.
     pub fn metrics(&self, prefix: &str) -> String {
         let Some(certificate) = self.certificate else { return String::new() };
         let name = format!("{prefix}_certificate_expiry_timestamp_seconds");
@@ -90,7 +92,8 @@ impl Diagnosis for Checks {
     }
 }
 
-/// Asks each node for its problems. Leaves out nodes that do not answer, such as those of earlier releases.
+/// Asks each node for its problems. Nodes that do not answer, such as those running earlier releases, are
+/// omitted.
 pub async fn problems(nodes: &Configuration) -> BTreeMap<u32, Vec<String>> {
     join_all(nodes.iter().map(ask)).await.into_iter().flatten().collect()
 }
@@ -105,7 +108,7 @@ pub async fn report(
     lines(&problems(&nodes).await).collect()
 }
 
-/// A line for each problem, with the id of its node.
+/// Formats each problem as a line that starts with its node's id.
 pub fn lines(problems: &BTreeMap<u32, Vec<String>>) -> impl Iterator<Item = String> {
     problems
         .iter()
@@ -116,10 +119,12 @@ async fn ask(node: &Node) -> Option<(u32, Vec<String>)> {
     let sent = now();
     let Findings { problems, time_ms } = node.diagnose(()).await.ok()?;
     let clock = clock_problem(Duration::from_millis(time_ms), sent..=now());
+
     Some((node.id().get(), problems.iter().map(|problem| one_line(problem)).chain(clock).collect()))
 }
 
-/// Judges a clock that was read during a call. The duration of the call never counts against it.
+/// Checks a remote clock that was read during `call`. Only the offset outside that interval counts, so a slow
+/// call never makes the clock look wrong.
 fn clock_problem(shown: Duration, call: RangeInclusive<Duration>) -> Option<String> {
     let (offset, direction) =
         (shown.saturating_sub(*call.end()), "ahead of").max((call.start().saturating_sub(shown), "behind"));
@@ -127,7 +132,7 @@ fn clock_problem(shown: Duration, call: RangeInclusive<Duration>) -> Option<Stri
         .then(|| format!("the clock is {:.1} s {direction} that of this machine", offset.as_secs_f64()))
 }
 
-/// Says why a call to a node has failed, without naming the node.
+/// Describes why a call to a node failed, without naming the node.
 pub fn cause(error: &NodeError) -> String {
     match (error.kind(), error.source()) {
         (NodeErrorKind::Status(status), _) => one_line(status.message()),
@@ -137,16 +142,16 @@ pub fn cause(error: &NodeError) -> String {
     }
 }
 
-/// An error and its sources as one line for operators.
+/// Formats an error and its sources as a single line for operators.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
     let sources = std::iter::successors(error.source(), |&error| error.source()).map(ToString::to_string);
-    // Some errors print their source themselves.
     let add =
         |text: String, source: String| if text.contains(&source) { text } else { text + ": " + &source };
     one_line(&sources.fold(error.to_string(), add))
 }
 
-/// The text comes from another process, and must not control the terminal.
+/// Rewords `text` for operators and replaces control characters, because text from another process must not
+/// be able to control the terminal.
 fn one_line(text: &str) -> String {
     for_operators(text).replace(char::is_control, " ")
 }
@@ -163,6 +168,7 @@ mod tests {
     fn a_clock_is_wrong_only_beyond_the_duration_of_the_call() {
         let at = Duration::from_secs;
         let problem = |shown| clock_problem(at(shown), at(100)..=at(110));
+
         assert_eq!([99, 105, 111].map(problem), [None, None, None]);
         assert_eq!(problem(70).unwrap(), "the clock is 30.0 s behind that of this machine");
         assert_eq!(problem(112).unwrap(), "the clock is 2.0 s ahead of that of this machine");

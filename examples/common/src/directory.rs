@@ -1,11 +1,11 @@
-//! The directory for the data of local nodes.
+//! The data directory for local nodes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 
 use crate::output::notice;
 
-/// A directory. A temporary one is deleted when this is dropped.
+/// A data directory. If it is temporary, it is deleted on drop.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -13,12 +13,12 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The directory `kept`, or else a new temporary one, whose name starts with that of the program.
+    /// Uses `kept` if it is set. Otherwise, creates a temporary directory whose name starts with `program`.
     pub fn new(kept: Option<PathBuf>, program: &str) -> Self {
         let is_temporary = kept.is_none();
         let temporary = || match tempfile::TempDir::with_prefix(format!("{program}-")) {
             Ok(directory) => directory.keep(),
-            // The first node creates this with its parents, or reports why it cannot.
+            // The first node will create this path and its parents, or report why it cannot.
             Err(_) => {
                 std::env::temp_dir().join(format!("{program}-{:x}", RandomState::new().hash_one(program)))
             }
@@ -26,12 +26,12 @@ impl Directory {
         Self { path: resolve(&kept.unwrap_or_else(temporary)), is_temporary }
     }
 
-    /// Whether it is deleted at the end.
+    /// Returns whether the directory is deleted on drop.
     pub fn is_temporary(&self) -> bool {
         self.is_temporary
     }
 
-    /// The path of the directory. It does not depend on the working directory.
+    /// Returns the directory's absolute path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -48,8 +48,8 @@ impl Drop for Directory {
     }
 }
 
-/// Makes a path absolute, and resolves the links and `..` in the part of it that exists. The result stays valid if the working
-/// directory is removed.
+/// Makes a path absolute, and resolves symlinks and `..` in the part that exists. The result stays valid if
+/// the working directory is removed.
 pub(crate) fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolved = path.ancestors().find_map(|known| {
@@ -69,7 +69,9 @@ mod tests {
         let first = Directory::new(None, "test");
         let data = first.path().join("data");
         std::fs::create_dir_all(&data).unwrap();
+
         assert!(!Directory::new(None, "test").path().join("data").exists());
+
         drop(first);
         assert!(!data.exists());
     }

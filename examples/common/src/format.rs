@@ -1,7 +1,8 @@
-//! Names and versions of stored data.
+//! Identifies the program and format version of stored data.
 //!
-//! Each database has a table `format` with one row: the name of its program, and the version of its format. The releases
-//! 0.1.0 and 0.1.1 wrote no such mark; their data is recognized by its files and tables.
+//! Each database has a `format` table with a single row, the *mark*, which holds the program's name and its
+//! format version. Releases 0.1.0 and 0.1.1 did not write a mark, so their data is recognized by its files
+//! and tables.
 
 use std::fs;
 use std::io;
@@ -18,7 +19,7 @@ use crate::monitor::{Activity, Monitor};
 
 const MARK: TableDefinition<&str, u32> = TableDefinition::new("format");
 
-/// The files of the programs: the name, a table that only this file has, and the program.
+/// The known database files, as (file name, a table unique to that file, the program that owns it).
 const FILES: [(&str, &str, &str); 3] = [
     ("storage.redb", "entries", "storage"),
     ("log.redb", "log", "raft or tso"),
@@ -36,28 +37,28 @@ pub struct Format<'a> {
     pub tables: &'a [&'a str],
 }
 
-/// What a database contains.
+/// The format that was found in a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Nothing: it is new.
+    /// The database is new and has no tables.
     Empty,
-    /// The tables of the format, from a release that wrote no mark.
+    /// The database has the expected tables, but was written by a release that did not write a mark.
     Unmarked,
-    /// This version of the format.
+    /// The database is marked with this format version.
     Version(u32),
 }
 
-/// Why data was refused.
+/// The reason why a database was rejected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// It belongs to the named program.
+    /// The data belongs to the named program.
     #[error(
         "this is the data of another program, {0}. Nothing was changed: open it with that program, or choose another \
          directory"
     )]
     OtherProgram(String),
-    /// A later release wrote it.
+    /// The data was written by a later release.
     #[error(
         "the data has format {found} of {name}, which is newer than format {known} of this release. Nothing was changed: \
          open it with a newer release"
@@ -67,10 +68,10 @@ pub enum Error {
         name: String,
         /// The version of the data.
         found: u32,
-        /// The version of the program.
+        /// The newest version that this program supports.
         known: u32,
     },
-    /// It lacks a table of the format.
+    /// The data lacks a table that the format requires.
     #[error(
         "the data is not in the format of {name}: the table {table:?} is missing among {found:?}. Nothing was changed: \
          open it with the program that wrote it, or replace the node"
@@ -80,20 +81,20 @@ pub enum Error {
         name: String,
         /// The missing table.
         table: String,
-        /// The tables of the data.
+        /// The tables that the data contains.
         found: Vec<String>,
     },
-    /// It cannot be read or written.
+    /// The database cannot be read or written.
     #[error(transparent)]
     Database(#[from] redb::Error),
 }
 
-/// Makes a directory ready for the `files` of a program. A new one is private, and is synced into its parent, so that it
-/// survives a power failure.
+/// Prepares a directory to hold a program's `files`. A new directory is accessible only to its owner, and its
+/// parent is synced so that it survives a power failure.
 ///
 /// # Errors
 ///
-/// The directory cannot be created, or has the files of another program and none of `files`.
+/// The directory cannot be created, or it contains another program's files and none of `files`.
 pub fn prepare_directory(directory: &Path, files: &[&str]) -> io::Result<()> {
     prepare(directory, files, database::sync_directory)
 }
@@ -105,6 +106,7 @@ fn prepare(
 ) -> io::Result<()> {
     let directory = std::path::absolute(Path::new(".").join(directory))?;
     let has = |file: &str| directory.join(file).exists();
+
     // Earlier releases let two programs share a directory.
     if files.iter().any(|file| has(file)) {
         return Ok(());
@@ -112,15 +114,17 @@ fn prepare(
     if let Some((.., program)) = FILES.iter().find(|(file, ..)| has(file)) {
         return Err(io::Error::other(Error::OtherProgram((*program).to_owned())));
     }
+
     let missing = directory.ancestors().take_while(|path| !path.exists()).count();
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.recursive(true).create(&directory)?;
-    // An empty directory may have been made a moment ago, and not be on disk either.
+
+    // Sync the parent of an existing empty directory too, because it may have been created only a moment ago.
     for parent in directory.ancestors().skip(1).take(missing.max(1)) {
         match sync(parent) {
-            // The parent of a mounted volume may be read-only, or closed to this process.
+            // The parent of a mounted volume may be read-only or inaccessible.
             Err(error) if missing == 0 => tracing::debug!("{} was not synced: {error}", parent.display()),
             synced => synced?,
         }
@@ -128,7 +132,8 @@ fn prepare(
     Ok(())
 }
 
-/// An open database whose format is not known yet. Its disk stays as it is until it is [accepted](Self::accept).
+/// An open database whose format has not been checked yet. Nothing is written to its disk until it is
+/// [accepted](Self::accept).
 #[derive(Debug)]
 pub struct Unchecked {
     database: Database,
@@ -144,40 +149,41 @@ impl Unchecked {
         Ok(file)
     }
 
-    /// Opens a file without write access. Changes stay in memory, and it cannot be [accepted](Self::accept).
+    /// Opens a file without write access. Changes stay in memory, and the database cannot be
+    /// [accepted](Self::accept).
     pub fn open_read_only(path: &Path) -> Result<Self, DatabaseError> {
         Self::on(database::read_only_file(path)?)
     }
 
-    /// Opens or creates a database on another kind of storage, with the errors of [`database::on`].
+    /// Opens or creates a database on a custom storage backend. See [`database::on`] for the errors.
     pub fn on(disk: impl StorageBackend) -> Result<Self, DatabaseError> {
         let disk = Deferred::new(disk);
         database::clear_if_unfinished(&disk).map_err(|error| DatabaseError::Storage(error.into()))?;
         Ok(Self { database: database::on(disk.clone())?, disk, monitor: Monitor::default() })
     }
 
-    /// Lets a monitor watch the file.
+    /// Registers the file with `monitor`.
     #[must_use]
     pub fn monitored(self, monitor: &Monitor) -> Self {
         monitor.add_file(self.activity());
         Self { monitor: monitor.clone(), ..self }
     }
 
-    /// The writes and syncs of the file.
+    /// Returns the counters for the file's writes and syncs.
     pub fn activity(&self) -> Arc<Activity> {
         self.disk.activity.clone()
     }
 
-    /// The database, for further checks.
+    /// Returns the database, for further checks.
     pub fn database(&self) -> &Database {
         &self.database
     }
 
-    /// Tells what the database contains.
+    /// Checks the database against `format`, and returns the version that it found.
     ///
     /// # Errors
     ///
-    /// It belongs to another program, has a newer version, or lacks a table.
+    /// The data belongs to another program, has a newer version, or lacks a table.
     pub fn check(&self, format: &Format<'_>) -> Result<Found, Error> {
         let tables = self.tables()?;
         let has = |table: &str| tables.iter().any(|name| name == table);
@@ -193,6 +199,7 @@ impl Unchecked {
             }
             Some((_, version)) => Found::Version(version),
         };
+
         let Some(&table) = format.tables.iter().find(|table| !has(table)) else { return Ok(found) };
         match FILES.iter().find(|(_, table, _)| has(table)) {
             Some(&(.., program)) if !format.tables.iter().any(|table| has(table)) => {
@@ -202,19 +209,20 @@ impl Unchecked {
         }
     }
 
-    /// Checks the database, and opens it for writing. Unless it has the current version, `migrate` creates or changes its
-    /// tables. The mark is written in the same transaction, so a crash leaves the old version or the new one. If space is
-    /// low, the file gives that of deleted data back.
+    /// Checks the database, and opens it for writing. If it does not have the current version, `migrate` is
+    /// called to create or update its tables. The mark is written in the same transaction, so a crash leaves
+    /// either the old version or the new one. If disk space is low, the file is also compacted.
     ///
     /// # Errors
     ///
-    /// Those of [`check`](Self::check), of `migrate`, and of the disk.
+    /// Fails if [`check`](Self::check) or `migrate` fails, or on a disk error.
     pub fn accept(
         mut self,
         format: &Format<'_>,
         migrate: impl FnOnce(&WriteTransaction, Found) -> Result<(), redb::Error>,
     ) -> Result<Database, Error> {
         let found = self.check(format)?;
+
         let write = || {
             self.disk.release()?;
             if found != Found::Version(format.version) {
@@ -229,6 +237,7 @@ impl Unchecked {
             Ok::<_, redb::Error>(())
         };
         write()?;
+
         if self.monitor.is_low() {
             tracing::info!("the disk is nearly full: compacting a file of {}", format.name);
             self.database.compact().map_err(redb::Error::from)?;

@@ -1,4 +1,4 @@
-//! Health and metrics over HTTP.
+//! Serves health checks and metrics over HTTP.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -20,22 +20,22 @@ use tokio::time::sleep;
 use crate::listener;
 use crate::output::notice;
 
-/// The number of concurrent connections. Others wait to be accepted.
+/// The maximum number of concurrent connections. Further connections wait to be accepted.
 const CONNECTIONS: usize = 64;
 /// The time limit for a client to send the headers of its request.
 const PATIENCE: Duration = Duration::from_secs(5);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The text of a page: `Ok` with status 200, `Err` with status 503.
+/// The body of a page. `Ok` is sent with status 200, and `Err` with status 503.
 pub type Answer = Result<String, String>;
 
-/// The pages of a program.
+/// The handlers for a program's HTTP pages.
 pub struct Pages {
-    /// `/health`: whether the process works.
+    /// `/health`: whether the process is healthy.
     pub health: Box<dyn Fn() -> Answer + Send + Sync>,
-    /// `/ready`: whether it accepts calls.
+    /// `/ready`: whether the process accepts calls.
     pub ready: Box<dyn Fn() -> Answer + Send + Sync>,
-    /// `/metrics`, in the text format of `OpenMetrics`.
+    /// `/metrics`, in the `OpenMetrics` text format.
     pub metrics: Box<dyn Fn() -> Answer + Send + Sync>,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Debug for Pages {
 ///
 /// # Errors
 ///
-/// It cannot listen on the address.
+/// The address cannot be bound.
 pub async fn listen(address: &str) -> io::Result<TcpListener> {
     let listener = listener::bind(address).await?;
     notice(&format!("http on {}", listener.local_addr()?));
@@ -65,12 +65,13 @@ pub async fn serve(listener: TcpListener, pages: Pages) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // For example too many open files, which is temporary.
+                // Accept errors, such as too many open files, are usually temporary.
                 tracing::warn!("http: {error}");
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
+
         let pages = pages.clone();
         tokio::spawn(async move {
             let answer = service_fn(|request| {
@@ -91,12 +92,14 @@ fn answer(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::GET {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
     }
+
     let page = match request.uri().path() {
         "/health" => &pages.health,
         "/ready" => &pages.ready,
         "/metrics" => &pages.metrics,
         _ => return text(StatusCode::NOT_FOUND, "there are /health, /ready and /metrics\n".to_owned()),
     };
+
     let mut response = match page() {
         Ok(body) => text(StatusCode::OK, body),
         Err(reason) => return text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),

@@ -1,22 +1,25 @@
-//! Values from files and stdin, and lines from a prompt.
+//! Reads values from files and stdin, and splits prompt input into lines.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Whether the name of a file stands for stdin or stdout.
+/// Returns whether `file` is `-`, which stands for stdin or stdout.
 pub fn is_standard_stream(file: &Path) -> bool {
     file == Path::new("-")
 }
 
-/// Reads the bytes of a file, or of stdin for `-`.
+/// Reads the contents of a file, or of stdin for `-`.
 ///
 /// # Errors
 ///
-/// The file cannot be read, or has more than `limit_mib` MiB. The rest is not read.
+/// Fails if the file cannot be read or is larger than `limit_mib` MiB. Reading stops as soon as the limit is
+/// exceeded.
 pub fn read_value(file: &Path, limit_mib: u64) -> io::Result<Vec<u8>> {
     let source: Box<dyn Read> =
         if is_standard_stream(file) { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
+
+    // Read one extra byte to detect a value that is too long.
     let (limit, mut value) = (limit_mib << 20, Vec::new());
     if source.take(limit + 1).read_to_end(&mut value)? as u64 > limit {
         return Err(io::Error::other(format!("it is longer than {limit_mib} MiB, the limit for a value")));
@@ -24,8 +27,9 @@ pub fn read_value(file: &Path, limit_mib: u64) -> io::Result<Vec<u8>> {
     Ok(value)
 }
 
-/// Splits what a prompt has read, which has several lines after a paste. A line goes on after a newline until it `is_complete`,
-/// as within quotes. Blank lines are left out, and so are [copied prompts](without_prompt).
+/// Splits prompt input, which can contain several lines after a paste. A line continues past a newline until
+/// `is_complete` accepts it, for example while a quote is open. Blank lines and [copied
+/// prompts](without_prompt) are removed.
 pub fn pasted_lines(text: &str, is_complete: impl Fn(&str) -> bool) -> Vec<&str> {
     let (mut lines, mut start) = (Vec::new(), 0);
     for (end, _) in text.match_indices('\n') {
@@ -35,11 +39,13 @@ pub fn pasted_lines(text: &str, is_complete: impl Fn(&str) -> bool) -> Vec<&str>
         }
     }
     lines.push(without_prompt(&text[start..]));
+
     lines.retain(|line| !line.trim().is_empty());
     lines
 }
 
-/// Removes the `> ` from a line that was copied from a README or a terminal. No command begins with `>`.
+/// Strips the leading `> ` from a line that was copied from a README or a terminal. No command begins with
+/// `>`.
 pub fn without_prompt(mut line: &str) -> &str {
     while let Some(command) = line.trim_start().strip_prefix('>') {
         line = command.trim_start();

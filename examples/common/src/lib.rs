@@ -1,4 +1,5 @@
-//! Code that the example programs share: databases on disk, options, TLS, HTTP for health and metrics, processes and shutdown.
+//! Code shared by the example programs: on-disk databases, options, TLS, HTTP health and metrics endpoints,
+//! child processes and shutdown.
 //!
 //! The programs exit with 0 on success, 1 on failure, 2 on an invalid command line, and 3 if a change failed but may still
 //! take effect.
@@ -29,12 +30,13 @@ use futures_util::future::BoxFuture;
 pub use directory::Directory;
 pub use tls::{Tls, TlsOptions};
 
-/// Boxes a task to save compile time: Tokio compiles its scheduler anew for each type of task.
+/// Boxes a task to save compile time, because Tokio's scheduler is monomorphized for each task type.
 pub fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
     Box::pin(task)
 }
 
-/// A random number that is not 0. In a simulation it follows from the seed, so that a run can be repeated.
+/// Returns a nonzero random number. In a simulation, it is derived from the seed so that runs are
+/// reproducible.
 pub fn unique_number() -> u64 {
     let bits = u128::from_be_bytes(gorums::ClusterId::random().to_bytes());
     ((bits >> 64) as u64 ^ bits as u64).max(1)

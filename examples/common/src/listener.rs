@@ -1,4 +1,4 @@
-//! Binds the listening sockets of a node.
+//! Binds a node's listening sockets.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

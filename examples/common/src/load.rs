@@ -1,4 +1,4 @@
-//! Benchmarks of key-value stores: throughput and latency under load.
+//! A load generator that measures the throughput and latency of key-value stores.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -16,6 +16,7 @@ use crate::options::duration;
 use crate::output::{notice, result};
 
 const SECOND: Duration = Duration::from_secs(1);
+/// Spreads consecutive counters evenly over all 64-bit numbers (Fibonacci hashing).
 
 /// The latencies of each kind of call, in microseconds, and the number of failures.
 #[derive(Default)]
@@ -25,7 +26,7 @@ struct Seen {
     last_error: Option<String>,
 }
 
-/// The options of a benchmark.
+/// Options for a benchmark.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Load {
     /// The duration of the benchmark.
@@ -34,7 +35,7 @@ pub struct Load {
     /// The number of concurrent calls.
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u16).range(1..))]
     clients: u16,
-    /// Start this many calls per second, whether or not earlier ones have finished, instead of --clients at a time.
+    /// Start this many calls per second, even if earlier ones have not finished. Overrides --clients.
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// The percentage of reads.
@@ -43,16 +44,18 @@ pub struct Load {
     /// The size of each value in bytes.
     #[arg(long, default_value_t = 128)]
     size: usize,
-    /// The number of different keys.
+    /// The number of distinct keys.
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
     keys: u32,
 }
 
 impl Load {
-    /// Reads and writes evenly distributed keys in concurrent tasks; each run uses the same keys. Prints the successes to stderr
-    /// each second, and then the rate and latency of reads and writes to stdout.
+    /// Reads and writes evenly distributed keys from concurrent tasks. Every run uses the same keys. Prints
+    /// the number of successful calls to stderr each second, and finally the rate and latency of reads and
+    /// writes to stdout.
     ///
-    /// Returns the exit code of the program: a failure if a call failed, or the results could not be written.
+    /// Returns the program's exit code, which indicates failure if any call failed or the results could not
+    /// be written.
     pub async fn run<G, P, E>(
         &self,
         get: impl Fn(String) -> G + Clone + Send + 'static,
@@ -80,6 +83,7 @@ impl Load {
                     } else {
                         ("writes", put(key, value.clone()).await)
                     };
+
                     done.fetch_add(outcome.is_ok().into(), Relaxed);
                     match outcome {
                         Ok(()) => seen.times.entry(kind).or_default().push(micros(called)),
@@ -88,6 +92,7 @@ impl Load {
                             seen.last_error = Some(format!("{error:#}"));
                         }
                     }
+
                     called = Instant::now();
                     if rate.is_some() || called - begun >= duration {
                         return seen;
@@ -95,10 +100,13 @@ impl Load {
                 }
             }
         };
+
+        // Returns how long after the start a caller is due, or `None` if there is no such caller.
         let due = |caller: u64| match rate {
             Some(rate) => Some(Duration::from_secs(caller) / rate).filter(|after| *after < duration),
             None => (caller < clients.into()).then_some(Duration::ZERO),
         };
+
         let (mut running, mut started) = (JoinSet::new(), 0);
         let (mut seen, mut last, mut progress) = (Seen::default(), 0, interval_at(begun + SECOND, SECOND));
         while due(started).is_some() || !running.is_empty() {
@@ -115,6 +123,7 @@ impl Load {
                     while let Some(ended) = running.try_join_next() {
                         seen.add(ended);
                     }
+
                     let now = begun.elapsed();
                     while let Some(after) = due(started).filter(|after| *after <= now) {
                         running.spawn(caller(started * 7_919, begun + after));
@@ -123,6 +132,7 @@ impl Load {
                 }
             }
         }
+
         seen.print(begun.elapsed())
     }
 }
@@ -138,6 +148,7 @@ impl Seen {
             Ok(other) => other,
             Err(error) => return notice(&format!("a caller has stopped: {error}")),
         };
+
         for (kind, times) in other.times {
             self.times.entry(kind).or_default().extend(times);
         }
@@ -148,7 +159,7 @@ impl Seen {
     fn print(self, duration: Duration) -> ExitCode {
         let lines = self.times.into_iter().map(|(kind, mut times)| {
             times.sort_unstable();
-            // In thousandths, to avoid rounding errors.
+            // Percentiles are given in thousandths, to avoid rounding errors.
             let at = |part: usize| f64::from(times[(times.len() - 1) * part / 1000]) / 1e3;
             let rate = f64::from(u32::try_from(times.len()).unwrap_or(u32::MAX)) / duration.as_secs_f64();
             format!(
@@ -161,6 +172,7 @@ impl Seen {
             )
         });
         let lines: Vec<_> = lines.chain([format!("failed  {}", self.failed)]).collect();
+
         let is_written = result(&lines.join("\n"));
         if !is_written {
             notice("error: cannot write the results to stdout");
@@ -168,6 +180,7 @@ impl Seen {
         if let Some(error) = self.last_error {
             notice(&format!("the last failure: {error}"));
         }
+
         if self.failed == 0 && is_written { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
@@ -189,7 +202,9 @@ mod tests {
                     Ok::<_, String>(())
                 }
             };
+
             load.run(call.clone(), move |key, _| call(key)).await;
+
             assert_eq!((calls.load(Relaxed), begun.elapsed().as_secs()), (expected, 3));
         }
     }

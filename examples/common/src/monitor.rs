@@ -1,4 +1,4 @@
-//! Watches the disk of a node: whether it hangs or is slow, whether it has room, and whether the files are still there.
+//! Monitors a node's disk for hung or slow writes, low free space, and missing files.
 
 mod location;
 mod syncs;
@@ -18,13 +18,13 @@ use self::location::Location;
 use self::syncs::Syncs;
 use crate::directory::resolve;
 
-/// The size of the page cache of a database.
+/// The size of a database's page cache.
 pub(crate) const CACHE_BYTES: usize = 64 << 20;
-/// The free space that new values leave for deletions, votes and the next start, in bytes.
+/// The free space, in bytes, that new values must leave for deletions, votes and the next start.
 pub const RESERVE: u64 = 16 << 20;
-/// A value takes up to twice its length, because pages come in powers of two.
+/// A value can take up to twice its length on disk, because page sizes are powers of two.
 const OVERHEAD: u64 = 2;
-/// How often the files are looked at within the time that they may take.
+/// How many times the files are checked within the time limit for a write.
 const CHECKS: u32 = 10;
 
 /// The state of a node's disk. Clones share it.
@@ -34,25 +34,25 @@ pub struct Monitor(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     directory: Option<PathBuf>,
-    /// Replaces what the directory says, in tests.
+    /// Overrides the directory's real usage in tests.
     pretended: Mutex<Option<Usage>>,
     files: Mutex<Vec<Arc<Activity>>>,
-    /// For how long the disk has hung, when that was noticed.
+    /// The time limit that a write has exceeded, while the disk is hung.
     hung: watch::Sender<Option<Duration>>,
     /// A file that is no longer at its path.
     missing: watch::Sender<Option<PathBuf>>,
     syncs: Arc<Syncs>,
-    /// The space for values that were admitted and are not written yet.
+    /// The space reserved for values that have been admitted but not yet written.
     reserved: AtomicU64,
     was_full: AtomicBool,
 }
 
-/// The space of a directory, in bytes.
+/// A directory's disk usage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// What its files take.
+    /// The space that the directory's files occupy.
     pub size: u64,
-    /// What is left on their file system.
+    /// The free space on the directory's file system.
     pub free: u64,
 }
 
@@ -69,13 +69,13 @@ pub struct Full {
 }
 
 impl Monitor {
-    /// Watches the space of a directory. The default monitor has none, and is never full.
+    /// Creates a monitor for the space in `directory`. A default monitor has no directory, and is never full.
     pub fn of(directory: &Path) -> Self {
         Self(Arc::new(Shared { directory: Some(resolve(directory)), ..Shared::default() }))
     }
 
-    /// Checks the [monitored](crate::format::Unchecked::monitored) files until it is dropped. The disk counts as hung while a
-    /// write or sync takes longer than `limit`.
+    /// Checks the [monitored](crate::format::Unchecked::monitored) files until the future is dropped. The
+    /// disk counts as hung while a write or sync has been running for longer than `limit`.
     pub async fn run(self, limit: Duration) {
         let files = self.files();
         let mut stuck = vec![(0, 0); files.len()];
@@ -98,6 +98,7 @@ impl Monitor {
         }
     }
 
+    /// Records whether any of `files` is missing, and logs when that changes.
     fn look_for(&self, files: &[Arc<Activity>]) {
         let missing = files.iter().find_map(|file| file.location.get()?.missing_path());
         if self.0.missing.send_replace(missing.map(Path::to_owned)).is_some() != missing.is_some() {
@@ -108,12 +109,13 @@ impl Monitor {
         }
     }
 
-    /// Fails with the reason while the disk hangs or a file is gone.
+    /// Returns an error with the reason while the disk is hung or a file is missing.
     pub fn check(&self) -> Result<(), String> {
         self.check_responsive().and_then(|()| self.check_present())
     }
 
-    /// Fails with the reason while a file is gone. The node can still read it, but would not find it after a restart.
+    /// Returns an error with the reason while a file is missing. The node can still read the open file, but
+    /// would not find it after a restart.
     pub fn check_present(&self) -> Result<(), String> {
         let Some(path) = &*self.0.missing.borrow() else { return Ok(()) };
         Err(format!(
@@ -123,12 +125,12 @@ impl Monitor {
         ))
     }
 
-    /// Describes a slow sync that is running, or has ended within the last minute.
+    /// Describes a slow sync that is still running or ended within the last minute.
     pub fn slow_sync(&self) -> Option<String> {
         self.0.syncs.problem(std::time::Instant::now())
     }
 
-    /// Describes each current problem of the disk.
+    /// Describes each of the disk's current problems.
     pub fn problems(&self) -> Vec<String> {
         let space = self.free().filter(|_| self.is_low()).map(|free| {
             if free <= RESERVE {
@@ -140,11 +142,12 @@ impl Monitor {
                 RESERVE >> 20
             )
         });
+
         let speed = self.check_responsive().err().or_else(|| self.slow_sync());
         [self.check_present().err(), speed, space].into_iter().flatten().collect()
     }
 
-    /// Fails with the reason while the disk hangs.
+    /// Returns an error with the reason while the disk is hung.
     pub fn check_responsive(&self) -> Result<(), String> {
         self.0.hung.borrow().map_or(Ok(()), |limit| Err(hang(limit)))
     }
@@ -155,13 +158,14 @@ impl Monitor {
         hang(hung.wait_for(Option::is_some).await.ok().and_then(|limit| *limit).unwrap_or_default())
     }
 
-    /// Reserves room for new values of this length until the result is dropped. With `is_urgent`, half of the [`RESERVE`] may
-    /// be used: for values that a read or a deletion has to write first.
+    /// Reserves space for `bytes` of new values until the reservation is dropped. Set `is_urgent` for values
+    /// that a read or a deletion has to write first; they may use half of the [`RESERVE`].
     pub fn admit(&self, bytes: usize, is_urgent: bool) -> Result<Reservation, Full> {
         self.admit_within(self.free(), bytes, is_urgent)
     }
 
-    /// Like [`admit`](Self::admit), if `free` bytes are left: for values that also have to fit on the disks of other nodes.
+    /// Like [`admit`](Self::admit), but assumes that `free` bytes are available. Use this for values that
+    /// must also fit on other nodes' disks.
     pub fn admit_within(
         &self,
         free: Option<u64>,
@@ -171,37 +175,41 @@ impl Monitor {
         let bytes = bytes as u64 * OVERHEAD;
         let needed = self.0.reserved.fetch_add(bytes, Relaxed) + bytes;
         let reservation = Reservation { monitor: self.clone(), bytes };
+
         let Some(free) = free.filter(|_| bytes > 0) else { return Ok(reservation) };
         if free >= needed + if is_urgent { RESERVE / 2 } else { RESERVE } {
-            // Short values still fit when long ones do not. That is no news for the log.
+            // Small values can fit on a nearly full disk, so log the recovery only once there is ample space.
             if free >= 2 * RESERVE && self.0.was_full.swap(false, Relaxed) {
                 tracing::info!("the disk has room again");
             }
             return Ok(reservation);
         }
+
         if !self.0.was_full.swap(true, Relaxed) {
             tracing::warn!("refusing new values: {}", Full { free });
         }
         Err(Full { free })
     }
 
-    /// Whether less than twice the [`RESERVE`] is free, so that values may soon be refused.
+    /// Returns whether less than twice the [`RESERVE`] is free, which means that values may soon be rejected.
     pub fn is_low(&self) -> bool {
         self.free().is_some_and(|free| free < 2 * RESERVE)
     }
 
-    /// Whether a database may commit without a sync. Such commits stay in its cache, where the free space does not show them,
-    /// so the whole cache has to fit on the disk.
+    /// Returns whether a database may commit without syncing. Unsynced commits stay in the cache and are not
+    /// reflected in the free space, so the whole cache has to fit on the disk.
     pub fn has_room_for_cache(&self) -> bool {
         self.free().is_none_or(|free| free >= 2 * RESERVE + OVERHEAD * CACHE_BYTES as u64)
     }
 
-    /// The free bytes on the file system, if there is a directory and the system tells.
+    /// Returns the free bytes on the file system, or `None` if there is no directory or the system does not
+    /// report them.
     pub fn free(&self) -> Option<u64> {
         self.pretended().map(|usage| usage.free).or_else(|| free_space(self.0.directory.as_ref()?))
     }
 
-    /// The space of the directory, if there is one and the system tells.
+    /// Returns the directory's disk usage, or `None` if there is no directory or the system does not report
+    /// it.
     pub fn usage(&self) -> Option<Usage> {
         self.pretended().or_else(|| {
             let files =
@@ -210,10 +218,12 @@ impl Monitor {
         })
     }
 
-    /// The state as metrics whose names start with `prefix`, in the text format of `OpenMetrics`, without the end mark.
+    /// Returns the disk's metrics in the `OpenMetrics` text format, without the `# EOF` marker. Their names
+    /// start with `prefix`.
     pub fn metrics(&self, prefix: &str) -> String {
         let usage = self.usage();
         let mut registry = Registry::with_prefix(format!("{prefix}_disk"));
+
         for (name, help, value) in [
             ("hung", "1 while the disk does not answer", Some(self.check_responsive().is_err().into())),
             ("missing", "1 while a file of the node is gone", Some(self.check_present().is_err().into())),
@@ -225,19 +235,20 @@ impl Monitor {
             }
         }
         registry.register("sync_seconds", "How long syncs took", self.0.syncs.seconds.clone());
+
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = encode_registry(&mut text, &registry);
         text
     }
 
-    /// Reports this usage from now on.
+    /// Makes the monitor report `usage` instead of the real disk usage.
     #[cfg(feature = "testing")]
     pub fn pretend(&self, usage: Usage) {
         *self.0.pretended.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
     }
 
-    /// Lets files in memory count as deleted from the next check on.
+    /// Makes the next check treat in-memory files as deleted.
     #[cfg(feature = "testing")]
     pub fn pretend_deleted(&self) {
         for file in self.files() {
@@ -245,7 +256,7 @@ impl Monitor {
         }
     }
 
-    /// The monitored files, in the order in which they were added.
+    /// Returns the monitored files, in the order in which they were added.
     pub fn files(&self) -> Vec<Arc<Activity>> {
         self.0.files.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -260,7 +271,9 @@ impl Monitor {
     }
 }
 
-/// Room that is promised to a write.
+/// Tracks whether one file's writes and syncs are completing.
+
+/// Disk space that is reserved for a write.
 #[derive(Debug)]
 #[must_use = "the room is given back when this is dropped"]
 pub struct Reservation {
@@ -279,10 +292,10 @@ impl Drop for Reservation {
 pub struct Activity {
     begun: AtomicU64,
     ended: AtomicU64,
-    /// A test holds the only permit while it lets the file hang.
+    /// A test holds the only permit while it simulates a hung file.
     gate: Semaphore,
     location: OnceLock<Location>,
-    /// Those of the monitor, once the file has one.
+    /// The monitor's sync statistics, which are set when the file is added to a monitor.
     syncs: OnceLock<Arc<Syncs>>,
 }
 
@@ -299,14 +312,15 @@ impl Default for Activity {
 }
 
 impl Activity {
-    /// Waits while a test lets the file hang. Writers without a thread call this before they write, because they cannot block.
+    /// Waits while a test simulates a hung file. Writers that have no thread of their own call this before
+    /// writing, because they must not block.
     pub async fn writable(&self) {
         if self.gate.available_permits() == 0 {
             drop(self.gate.acquire().await);
         }
     }
 
-    /// Lets the file hang for this long, as if one sync took that time.
+    /// Simulates a sync that hangs for `time`.
     #[cfg(feature = "testing")]
     pub async fn hang(&self, time: Duration) {
         let end = sleep(time);
@@ -341,7 +355,7 @@ fn hang(limit: Duration) -> String {
 
 #[cfg(unix)]
 fn free_space(directory: &Path) -> Option<u64> {
-    // Some file systems do not count their blocks.
+    // Some file systems do not report block counts.
     let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0)?;
     Some(space.f_bavail.saturating_mul(space.f_frsize))
 }
@@ -351,7 +365,7 @@ fn free_space(_: &Path) -> Option<u64> {
     None
 }
 
-/// A database file has holes, so its length says too much.
+/// Returns the space allocated to a file. Database files are sparse, so their length overstates it.
 fn allocated(file: &std::fs::Metadata) -> u64 {
     #[cfg(unix)]
     return std::os::unix::fs::MetadataExt::blocks(file) * 512;

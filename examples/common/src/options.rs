@@ -1,4 +1,4 @@
-//! Options of a program, from its command line, the environment, and a file.
+//! Parses a program's options from its command line, the environment and a configuration file.
 
 use std::any::TypeId;
 use std::env;
@@ -15,9 +15,9 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Parses the options of this process. If they are invalid, prints a message and exits with code 2.
 ///
-/// If an option `--some-name` is not on the command line, it comes from the environment variable `PREFIX_SOME_NAME`, or else
-/// from the TOML file that `--config` names. The file lists options by their long names, and those of a subcommand in a
-/// table with its name:
+/// If an option `--some-name` is not on the command line, it is read from the `PREFIX_SOME_NAME` environment
+/// variable, or else from the TOML file given by `--config`. The file lists options by their long names, and
+/// a subcommand's options go in a table named after the subcommand:
 ///
 /// ```toml
 /// nodes = ["1=10.0.0.1:7000", "2=10.0.0.2:7000"]
@@ -25,7 +25,8 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 /// id = 1
 /// ```
 ///
-/// In the file, a path may begin with `~`. Everywhere, commas, spaces or newlines separate the nodes of `--nodes`.
+/// Paths in the file may begin with `~`. The nodes in `--nodes` may be separated by commas, spaces or
+/// newlines, wherever the option is set.
 pub fn parse<T: Parser>(prefix: &str) -> T {
     T::from_arg_matches(&read_options(T::command(), prefix)).unwrap_or_else(|error| error.exit())
 }
@@ -41,10 +42,12 @@ fn read_options(command: Command, prefix: &str) -> ArgMatches {
             .value_parser(value_parser!(PathBuf))
             .help("Read options from this TOML file; the command line and the environment override it"),
     );
+
     let line = tidy_line(&command, env::args_os());
     let nodes = env::var(format!("{prefix}_NODES")).ok();
     let command = with_nodes(command, nodes.as_deref());
-    // Ignore errors, because required options may be in the file.
+
+    // This first pass only looks for `--config`. It ignores errors, because required options may be in the file.
     let matches = command.clone().ignore_errors(true).get_matches_from(&line);
     let command = match matches.get_one::<PathBuf>("config") {
         None => command,
@@ -63,6 +66,7 @@ fn fail(mut command: Command, message: String) -> ! {
     command.error(ErrorKind::InvalidValue, message).exit()
 }
 
+/// Lets each visible long option be set through an environment variable.
 fn with_environment(command: Command, prefix: &str) -> Command {
     let command = command.mut_args(|arg| match arg.get_long() {
         Some(name) if !arg.is_hide_set() => {
@@ -78,14 +82,14 @@ fn is_node_list(arg: &Arg) -> bool {
     arg.get_long() == Some("nodes")
 }
 
-/// Puts exactly one comma between the nodes of a list, where clap splits it.
+/// Separates the nodes in a list with exactly one comma, which is the delimiter that clap expects.
 fn tidy_nodes(list: &str) -> String {
     let list = list.split('=').map(str::trim).collect::<Vec<_>>().join("=");
     let nodes = list.split(|c: char| c == ',' || c == BYTE_ORDER_MARK || c.is_whitespace());
     nodes.filter(|node| !node.is_empty()).collect::<Vec<_>>().join(",")
 }
 
-/// Tidies the lists of nodes on a command line.
+/// Normalizes every node list on a command line.
 fn tidy_line(command: &Command, line: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut flags = Vec::new();
     for arg in command.get_arguments().filter(|arg| is_node_list(arg)) {
@@ -94,6 +98,7 @@ fn tidy_line(command: &Command, line: impl Iterator<Item = OsString>) -> Vec<OsS
             names.map(|name| format!("--{name}")).chain(arg.get_short().map(|name| format!("-{name}"))),
         );
     }
+
     let (mut line, mut is_list) = (line.collect::<Vec<_>>(), false);
     for word in line.iter_mut().take_while(|word| *word != "--") {
         let text = word.to_str().unwrap_or_default();
@@ -106,7 +111,7 @@ fn tidy_line(command: &Command, line: impl Iterator<Item = OsString>) -> Vec<OsS
     line
 }
 
-/// Uses a tidy form of the nodes in the environment.
+/// Makes the normalized node list from the environment the default for `--nodes`.
 fn with_nodes(command: Command, nodes: Option<&str>) -> Command {
     command.mut_args(|arg| match nodes {
         Some(nodes) if is_node_list(&arg) => {
@@ -119,22 +124,25 @@ fn with_nodes(command: Command, nodes: Option<&str>) -> Command {
 /// Expands `~` at the start of a path, as a shell does.
 fn expand_home(path: &str) -> Result<OsString, String> {
     let Some(rest) = path.strip_prefix("~/").or((path == "~").then_some("")) else { return Ok(path.into()) };
-    // Earlier releases made a directory with the name `~`, which has the data.
+
+    // Earlier releases did not expand `~`, so the data may be in a directory that is literally named `~`.
     if PathBuf::from(path).exists() {
         return Ok(path.into());
     }
+
     let home = env::home_dir()
         .ok_or_else(|| format!("there is no home directory for `{path}`: write the whole path"))?;
     Ok(home.join(rest).into())
 }
 
+/// Parses a TOML file's contents, and uses its values as option defaults.
 fn with_text(command: Command, text: &str) -> Result<Command, String> {
     let table =
         DeTable::parse(text.trim_start_matches(BYTE_ORDER_MARK)).map_err(|error| error.to_string())?;
     with_table(command, table.get_ref())
 }
 
-/// Uses the values of a table as defaults for the options of a command.
+/// Uses the values in a TOML table as defaults for a command's options.
 fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, String> {
     for (name, value) in table {
         let name = name.get_ref().as_ref();
@@ -142,6 +150,7 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
             let Some(subcommand) = command.find_subcommand(name) else {
                 return Err(format!("there is no command `{name}`"));
             };
+
             let shared = command.get_arguments().filter(|arg| arg.is_global_set()).filter_map(Arg::get_long);
             let shared: Vec<_> = shared.collect();
             let is_own = |option: &str| subcommand.get_arguments().any(|arg| arg.get_long() == Some(option));
@@ -151,23 +160,26 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
                     "`{option}` is an option of all commands: move it from `[{name}]` to the top of the file"
                 ));
             }
+
             let subcommand = with_table(subcommand.clone(), table)?;
             command = command.mut_subcommand(name, |_| subcommand);
         } else {
             let is_it = |arg: &Arg| arg.get_long() == Some(name);
-            // The hidden flags of a program are deprecated ones, which were never in files.
+            // Hidden top-level flags are deprecated, and were never supported in files.
             let is_allowed = |arg: &Arg| !(arg.is_hide_set() && command.has_subcommands());
             let Some(arg) = command.get_arguments().find(|arg| is_it(arg) && is_allowed(arg)) else {
                 let owner = command.get_subcommands().find(|command| command.get_arguments().any(is_it));
                 let advice = owner.map(|owner| format!(" here: move it under `[{}]`", owner.get_name()));
                 return Err(format!("there is no option `{name}`{}", advice.unwrap_or_default()));
             };
+
             let (id, text) = (arg.get_id().clone(), text_of(value.get_ref()));
             let default = if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
                 expand_home(&text)?
             } else {
                 if is_node_list(arg) { tidy_nodes(&text) } else { text }.into()
             };
+
             if matches!(value.get_ref(), DeValue::Array(values) if values.is_empty()) {
                 continue;
             }
@@ -177,7 +189,7 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
     Ok(command)
 }
 
-/// Formats a value as on the command line.
+/// Formats a TOML value as it would appear on the command line.
 fn text_of(value: &DeValue<'_>) -> String {
     match value {
         DeValue::String(text) => text.to_string(),
@@ -193,7 +205,7 @@ fn text_of(value: &DeValue<'_>) -> String {
     }
 }
 
-/// Parses a node on the command line: `id=host:port`.
+/// Parses a node given as `id=host:port`.
 ///
 /// # Errors
 ///
@@ -207,7 +219,7 @@ pub fn node(text: &str) -> Result<(u32, String), String> {
     Ok((id, address.trim().to_owned()))
 }
 
-/// Like [`node`], but also takes `host:port` without an id.
+/// Like [`node`], but also accepts `host:port` without an id.
 pub fn node_or_address(text: &str) -> Result<(Option<u32>, String), String> {
     if !text.contains('=') {
         return Ok((None, text.trim().to_owned()));
@@ -215,13 +227,13 @@ pub fn node_or_address(text: &str) -> Result<(Option<u32>, String), String> {
     node(text).map(|(id, address)| (Some(id), address))
 }
 
-/// Formats nodes as [`node`] parses them, with commas between them.
+/// Formats nodes as a comma-separated list, in the syntax that [`node`] parses.
 pub fn node_list(nodes: impl IntoIterator<Item = (impl Display, impl Display)>) -> String {
     let nodes = nodes.into_iter().map(|(id, address)| format!("{id}={address}"));
     nodes.collect::<Vec<_>>().join(",")
 }
 
-/// Parses a duration on the command line: `2s`, `500ms`, `1m`, or a number of seconds. The minimum is 1 ms.
+/// Parses a duration such as `2s`, `500ms`, `1m`, or a plain number of seconds. The minimum is 1 ms.
 ///
 /// # Errors
 ///
@@ -233,7 +245,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Like [`duration`], without a minimum.
+/// Like [`duration`], but without a minimum.
 pub fn duration_or_zero(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(seconds(text)?).map_err(|error| error.to_string())
 }
@@ -249,6 +261,7 @@ fn seconds(text: &str) -> Result<f64, String> {
         "d" => 86_400.0,
         other => return Err(format!("`{other}` is not a unit of time: use `s`, `ms`, `m`, `h` or `d`")),
     };
+
     let seconds: f64 = number.trim().parse().map_err(|_| "write it as `2s`, `500ms` or `0.5`".to_owned())?;
     Ok(seconds * unit)
 }
@@ -289,11 +302,13 @@ mod tests {
     #[test]
     fn the_command_line_goes_before_the_file() {
         let file = "nodes = ['1=a:1', '2=b:1']\ntimeout = '2s'\n[serve]\nid = 2\nhttp = 'a:80'";
+
         let options = parse(file, &["serve", "--id", "3"]).unwrap();
         assert_eq!(options.nodes, [(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         assert_eq!(options.timeout, Duration::from_secs(2));
         let Serve::Serve { id, http } = options.command;
         assert_eq!((id, http.as_deref()), (3, Some("a:80")));
+
         let Serve::Serve { id, .. } = parse(file, &["serve"]).unwrap().command;
         assert_eq!(id, 2, "what is required may be in the file");
     }
@@ -328,6 +343,7 @@ mod tests {
         for (text, millis) in [("2s", 2_000), ("500ms", 500), ("0.5", 500), ("1", 1_000), (" 1 m ", 60_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
+
         for text in ["", "s", "1y", "-1s", "0", "nan", "inf", "1e400", "1s1"] {
             assert!(duration(text).is_err(), "{text}");
         }
@@ -337,6 +353,7 @@ mod tests {
     fn nodes() {
         assert_eq!(node("3=a:1"), Ok((3, "a:1".to_owned())));
         assert_eq!(node_list([(3, "a:1"), (4, "b:1")]), "3=a:1,4=b:1");
+
         for text in ["a:1", "0=a:1", "x=a:1", "1048576=a:1"] {
             assert!(node(text).is_err(), "{text}");
         }

@@ -1,4 +1,4 @@
-//! Output: results to stdout, all else to stderr.
+//! Program output. Results go to stdout, and everything else goes to stderr.
 //!
 //! Unlike `println!`, these functions do not panic when stdout is closed, as in `storage status | head -0`.
 
@@ -16,17 +16,18 @@ pub fn result(line: &str) -> bool {
     writeln!(out, "{line}").and_then(|()| out.flush()).is_ok()
 }
 
-/// Writes a line to stderr, with advice [for operators](for_operators).
+/// Writes a line to stderr, after rewording its advice [for operators](for_operators).
 pub fn notice(line: &str) {
     // There is nowhere else to report that this failed.
     let _ = writeln!(io::stderr(), "{}", for_operators(line));
 }
 
-/// Writes exactly these bytes to a file, or to stdout for `-`.
+/// Writes `value` unmodified to a file, or to stdout for `-`.
 pub fn write_value(file: &Path, value: &[u8]) -> io::Result<()> {
     if !is_standard_stream(file) {
         return std::fs::write(file, value);
     }
+
     let mut out = io::stdout().lock();
     match out.write_all(value).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -34,12 +35,13 @@ pub fn write_value(file: &Path, value: &[u8]) -> io::Result<()> {
     }
 }
 
-/// The number of columns of the terminal; 80 if it is not known.
+/// Returns the terminal's width in columns, or 80 if it is unknown.
 pub fn width() -> u16 {
     terminal_size::terminal_size().map_or(80, |(width, _)| width.0.max(1))
 }
 
-/// Formats rows as lines with aligned columns. On a narrow terminal, the columns move closer, and then long cells wrap.
+/// Formats rows as a table with aligned columns. On a narrow terminal, the gaps between columns shrink first,
+/// and then long cells wrap.
 pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
     table_within(rows, io::stdout().is_terminal().then(width))
 }
@@ -47,6 +49,7 @@ pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
 fn table_within<R: AsRef<[String]>>(rows: &[R], width: Option<u16>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).add_rows(rows.iter().map(AsRef::as_ref));
+
     let needed: usize = table.column_max_content_widths().iter().map(|width| usize::from(*width) + 2).sum();
     let mut gap = 2;
     if let Some(width) = width.filter(|width| needed > usize::from(*width) + 2) {
@@ -54,6 +57,7 @@ fn table_within<R: AsRef<[String]>>(rows: &[R], width: Option<u16>) -> String {
         // The gap after the last column is trimmed.
         table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width.saturating_add(gap));
     }
+
     for column in table.column_iter_mut() {
         column.set_padding((0, gap));
     }
@@ -68,6 +72,7 @@ mod tests {
     fn columns_are_as_wide_as_their_longest_cell() {
         let rows = [vec!["node", "state"], vec!["1", "é"], vec!["12345", "", "more"]];
         let rows = rows.map(|row| row.into_iter().map(str::to_owned).collect::<Vec<_>>());
+
         assert_eq!(table(&rows), "node   state\n1      é\n12345         more");
         assert_eq!(table::<Vec<_>>(&[]), "");
     }

@@ -1,4 +1,4 @@
-//! Starts nodes as processes of the current program.
+//! Runs nodes as child processes of the current executable.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -15,28 +15,29 @@ use crate::options::node_list;
 
 /// How long a node may take to stop.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The only variable that a node inherits. On Windows, a process cannot open a socket without it.
+/// The only environment variable that a node inherits. On Windows, a process cannot open a socket without it.
 const SYSTEM_ROOT: &str = "SystemRoot";
-/// The flag of `CreateProcess` with this name.
+/// The Windows `CreateProcess` flag that starts a new process group.
 #[cfg(windows)]
 const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
 
 /// A node that this process has started. It exits when this process does, even after a crash.
 ///
-/// The node has a process group of its own, so Ctrl-C reaches only this process, which decides what it ends.
+/// The node runs in its own process group, so Ctrl-C reaches only this process, which decides what to stop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// The node exits when this closes.
+    /// The node's stdin. The node exits when this pipe closes.
     lifeline: Option<ChildStdin>,
 }
 
 impl Process {
-    /// Runs this program with `serve --until-stdin-closes` and `arguments`, and waits until the node prints that it listens.
-    /// This takes long if the node has much data, because it verifies all of it first. If `log` is set, the node writes its log
-    /// to the stderr of this process.
+    /// Runs this program with `serve --until-stdin-closes` and `arguments`, and waits until the node prints
+    /// that it is listening. This can take a while for a node with a lot of data, because it verifies all of
+    /// it first. If `log` is set, the node logs to this process's stderr.
     ///
-    /// The node inherits only `SystemRoot` from the environment, which may contain options for another node.
+    /// The node inherits no environment variables except `SystemRoot`, because they may contain options meant
+    /// for another node.
     ///
     /// # Errors
     ///
@@ -55,7 +56,7 @@ impl Process {
         Self::start_command(arguments, log).await
     }
 
-    /// Like [`start`](Self::start), with the whole command line.
+    /// Like [`start`](Self::start), but takes the whole command line.
     pub async fn start_command(arguments: Vec<OsString>, log: bool) -> Result<Self, String> {
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
         let mut command = Command::new(program);
@@ -71,10 +72,13 @@ impl Process {
         command.process_group(0);
         #[cfg(windows)]
         command.creation_flags(CREATE_NEW_PROCESS_GROUP);
+
         let mut child = command.spawn().map_err(|error| error.to_string())?;
         let lifeline = child.stdin.take();
         let said = child.stdout.take().map(|stdout| BufReader::new(stdout).lines());
         let mut this = Self { child, lifeline };
+
+        // The node's first line of output says that it is listening.
         if let Some(mut lines) = said
             && matches!(lines.next_line().await, Ok(Some(_)))
         {
@@ -83,12 +87,12 @@ impl Process {
         Err(this.ended().await)
     }
 
-    /// The id of the process; `None` if it has exited.
+    /// Returns the process id, or `None` if the process has exited.
     pub fn id(&self) -> Option<u32> {
         self.child.id()
     }
 
-    /// Whether the node has not exited yet.
+    /// Returns whether the node is still running.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
@@ -106,20 +110,20 @@ impl Process {
     ///
     /// # Errors
     ///
-    /// The operating system does not permit it.
+    /// The operating system refused to kill the process.
     pub async fn kill(mut self) -> io::Result<()> {
         self.child.kill().await
     }
 
-    /// Shuts the node down cleanly; kills it if that takes longer than 10 s.
+    /// Shuts the node down cleanly, or kills it if that takes longer than 10 s.
     pub async fn stop(mut self) {
         drop(self.lifeline.take());
-        // If the node still runs then, dropping its handle kills it.
+        // If the node is still running after the timeout, dropping its handle kills it.
         let _ = timeout(PATIENCE, self.child.wait()).await;
     }
 }
 
-/// Returns the options of `serve` for one of these nodes, with its data in a subdirectory of `data`.
+/// Returns the `serve` options for node `id`, which keeps its data in a subdirectory of `data`.
 pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsString> {
     let data = data.path().join(id.to_string());
     let nodes = node_list(nodes.iter().cloned());
@@ -127,8 +131,8 @@ pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsSt
         .into()
 }
 
-/// Returns free addresses on the loopback interface. On Linux they stay reserved as long as this process lives, so that the
-/// system gives them to nobody else while a node is down.
+/// Returns free addresses on the loopback interface. On Linux, they stay reserved until this process exits,
+/// so that no other process takes a node's port while the node is down.
 ///
 /// # Errors
 ///
@@ -142,7 +146,8 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
         addresses.push(socket.local_addr()?.to_string());
         sockets.push(socket);
     }
-    // Only Linux lets a server listen beside a socket that is merely bound.
+
+    // Only Linux lets a server listen on a port that another socket has bound but is not listening on.
     if cfg!(target_os = "linux") {
         std::mem::forget(sockets);
     }

@@ -1,4 +1,4 @@
-//! Signals to stop a process.
+//! Futures that resolve when the process should stop.
 
 use std::future::{Future, pending};
 use std::io;
@@ -6,8 +6,8 @@ use std::thread;
 
 use tokio::sync::oneshot;
 
-/// Returns a future that resolves on SIGINT (Ctrl-C) or SIGTERM. This function installs the handlers, before the future is
-/// polled.
+/// Returns a future that resolves on SIGINT (Ctrl-C) or SIGTERM. The signal handlers are installed
+/// immediately, rather than on the first poll.
 ///
 /// # Errors
 ///
@@ -29,8 +29,8 @@ pub fn requested() -> io::Result<impl Future<Output = ()>> {
     Ok(interrupted())
 }
 
-/// Resolves on Ctrl-C. It listens from its first poll until it is dropped, and misses any signal outside that time. So poll it
-/// before the work that it ends, and keep the same future for all steps of that work.
+/// Resolves on Ctrl-C. The future only sees signals that arrive between its first poll and its drop, so poll
+/// it before starting the work that it should interrupt, and reuse it for every step of that work.
 pub async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
         pending::<()>().await;
@@ -40,11 +40,12 @@ pub async fn interrupted() {
 /// Resolves when stdin closes, which also happens when the process at the other end crashes.
 pub async fn stdin_closed() {
     let (closed, on_closed) = oneshot::channel();
-    // Use a separate thread, because a blocked thread of the runtime would keep the runtime from shutting down.
+    // Use a dedicated thread, because a blocked runtime thread would keep the runtime from shutting down.
     let reader = thread::Builder::new().name("stdin".to_owned()).spawn(move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
         let _ = closed.send(());
     });
+
     if reader.is_err() || on_closed.await.is_err() {
         pending::<()>().await;
     }

@@ -5,34 +5,35 @@ use std::path::{Path, PathBuf};
 
 use gorums::{ClientTls, ConfigurationBuilder, ServerBuilder, ServerTls, TlsError};
 
-/// The certificates of a process, as options of its command line.
+/// Command-line options for a process's TLS certificates.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsOptions {
-    /// Use TLS, and accept only nodes and clients with a certificate of this CA (PEM).
+    /// Use TLS, and accept only nodes and clients whose certificate is signed by this CA (PEM).
     #[arg(long, global = true, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
 
-    /// The certificate of this process (PEM); that of a node must contain the URI `gorums://node/<id>`.
+    /// This process's certificate (PEM). A node's certificate must contain the URI `gorums://node/<id>`.
     #[arg(long, global = true, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
 
-    /// The private key of the certificate (PEM).
+    /// The certificate's private key (PEM).
     #[arg(long, global = true, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
 }
 
 impl TlsOptions {
-    /// The certificates, or `None` without TLS.
+    /// Returns the certificate files, or `None` if TLS is not enabled.
     ///
     /// # Errors
     ///
-    /// An option is missing.
+    /// Fails if a required TLS option is missing.
     pub fn tls(&self) -> Result<Option<Tls>, &'static str> {
         let identity = match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
             (None, None) => None,
             _ => return Err("--tls-cert and --tls-key need each other"),
         };
+
         match &self.tls_ca {
             Some(ca) => Ok(Some(Tls { ca: ca.clone(), identity })),
             None if identity.is_some() => Err("TLS needs --tls-ca"),
@@ -40,11 +41,11 @@ impl TlsOptions {
         }
     }
 
-    /// The certificates of a node, which needs one of its own; `None` without TLS.
+    /// Like [`tls`](Self::tls), but for a node, which must have its own certificate.
     ///
     /// # Errors
     ///
-    /// An option is missing.
+    /// Fails if a required TLS option is missing.
     pub fn of_node(&self) -> Result<Option<Tls>, &'static str> {
         match self.tls()? {
             Some(Tls { identity: None, .. }) => {
@@ -55,22 +56,23 @@ impl TlsOptions {
     }
 }
 
-/// The certificates of a process.
+/// The paths of a process's TLS certificate files.
 #[derive(Clone, Debug)]
 pub struct Tls {
     /// The CA that signs the certificates of all processes.
     ca: PathBuf,
-    /// The certificate of this process and its key. Servers reject clients without one.
+    /// This process's certificate and private key. Servers reject clients without a certificate.
     identity: Option<(PathBuf, PathBuf)>,
 }
 
 impl Tls {
-    /// The file of the CA, and those of this process: its certificate and its key.
+    /// Creates a `Tls` from the path of the CA certificate and, optionally, the paths of this process's
+    /// certificate and key.
     pub fn new(ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
         Self { ca, identity }
     }
 
-    /// The file with the certificate of this process.
+    /// Returns the path of this process's certificate.
     pub(crate) fn certificate(&self) -> Option<&Path> {
         self.identity.as_ref().map(|(certificate, _)| certificate.as_path())
     }
@@ -92,7 +94,8 @@ impl Tls {
         Ok(builder.tls(self.client()?))
     }
 
-    /// Returns a function that makes configurations connect over TLS, or leaves them as they are without `tls`.
+    /// Returns a function that makes configurations connect over TLS. If `tls` is `None`, the function leaves
+    /// them unchanged.
     ///
     /// # Errors
     ///
@@ -107,7 +110,7 @@ impl Tls {
         })
     }
 
-    /// Makes a server accept only clients with a certificate of the CA.
+    /// Makes a server accept only clients whose certificate is signed by the CA.
     ///
     /// # Errors
     ///
@@ -121,7 +124,7 @@ impl Tls {
         }
     }
 
-    /// The options that give another process the same certificates.
+    /// Returns the command-line options that give another process the same certificates.
     pub fn arguments(&self) -> Vec<OsString> {
         let mut arguments = vec!["--tls-ca".into(), self.ca.clone().into()];
         if let Some((certificate, key)) = &self.identity {

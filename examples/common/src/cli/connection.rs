@@ -19,7 +19,8 @@ pub struct Connection {
     #[arg(long, global = true, value_parser = duration, value_name = "TIME", default_value = "5s")]
     pub timeout: Duration,
 
-    /// For clients: use only nodes of the cluster with this id. By default, the nodes have to agree on one.
+    /// For clients: use only nodes of the cluster with this id. By default, all nodes must report the same
+    /// id.
     #[arg(long, global = true, value_name = "ID")]
     pub cluster_id: Option<ClusterId>,
 

@@ -1,7 +1,8 @@
-//! Checksums in memory for the blocks of a disk: a read returns what was written, or an error.
+//! Keeps in-memory checksums of disk blocks, so that a read either returns what was written or fails.
 //!
-//! redb verifies its checksums when it opens a file, but not when it reads a page again later. So this module remembers a
-//! checksum of each block when it is first read or last written, and verifies later reads against it.
+//! redb verifies its checksums when it opens a file, but not when it rereads a page later. This module
+//! therefore records each block's checksum when the block is written or first read, and verifies later reads
+//! against it.
 
 use std::io;
 use std::ops::Bound;
@@ -9,14 +10,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use redb::{BackendError, StorageBackend};
 
-/// The size of a block with a checksum, in bytes: a page of redb, or a part of one.
+/// The size of a checksummed block in bytes. A redb page consists of one or more blocks.
 const BLOCK: usize = 4096;
 
-/// A disk whose reads fail for corrupted blocks.
+/// A storage backend that fails reads of corrupted blocks.
 #[derive(Debug)]
 pub(super) struct Checked<B> {
     disk: B,
-    /// Indexed by block number; 0 if the checksum is not known.
+    /// The checksums, indexed by block number. 0 means unknown.
     sums: Mutex<Vec<u64>>,
 }
 
@@ -30,7 +31,8 @@ impl<B> Checked<B> {
     }
 }
 
-/// The numbers and checksums of the blocks in `data`; the checksum is 0 if `data` contains only a part of the block.
+/// Returns the number and checksum of each block that `data` overlaps. The checksum is 0 if `data` covers
+/// only part of the block.
 fn blocks(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, u64)> {
     let (start, end) = (offset as usize, offset as usize + data.len());
     (start / BLOCK..end.div_ceil(BLOCK)).map(move |number| {
@@ -39,13 +41,14 @@ fn blocks(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, u64)> {
     })
 }
 
-/// Takes a microsecond. Each step is invertible, so a change in one word always changes the sum.
+/// Computes a block's checksum in about a microsecond. Each step is invertible, so changing a single word
+/// always changes the result.
 fn sum(block: &[u8]) -> u64 {
     let (words, _) = block.as_chunks::<8>();
     let sum = words.iter().fold(0_u64, |sum, word| {
         (sum.rotate_left(5) ^ u64::from_le_bytes(*word)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     });
-    // 0 means unknown.
+    // 0 is reserved for unknown checksums.
     if sum == 0 { u64::MAX } else { sum }
 }
 
@@ -53,6 +56,7 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.disk.read(offset, out)?;
         let found: Vec<_> = blocks(offset, out).filter(|(_, sum)| *sum != 0).collect();
+
         let mut sums = self.sums();
         for (number, sum) in found {
             if sums.len() <= number {
@@ -73,6 +77,7 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let written: Vec<_> = blocks(offset, data).collect();
         self.disk.write(offset, data)?;
+
         let mut sums = self.sums();
         for (number, sum) in written {
             if sums.len() <= number {
@@ -138,14 +143,18 @@ mod tests {
         checked.write(BLOCK as u64, &[1; 2 * BLOCK]).unwrap();
         let read = |from: usize, len: usize| checked.read(from as u64, &mut vec![0; len]);
         read(0, 4 * BLOCK).unwrap();
+
+        // A change that bypasses the wrapper fails only the reads that include the block.
         other.write(2 * BLOCK as u64 + 7, &[2]).unwrap();
         read(BLOCK, BLOCK).unwrap();
         let error = read(BLOCK, 2 * BLOCK).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+
         checked.write(2 * BLOCK as u64, &[3; 10]).unwrap();
         read(BLOCK, 2 * BLOCK).expect("a part of it was written: it is new");
         other.write(2 * BLOCK as u64, &[4]).unwrap();
         read(BLOCK, 2 * BLOCK).unwrap_err();
+
         checked.set_len(2 * BLOCK as u64).unwrap();
         checked.set_len(4 * BLOCK as u64).unwrap();
         read(0, 4 * BLOCK).expect("what was cut off is forgotten");

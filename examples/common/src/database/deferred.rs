@@ -1,7 +1,7 @@
-//! A disk whose changes wait in memory until they are released.
+//! A storage backend that buffers changes in memory until they are released.
 //!
-//! redb writes to a file when it opens it, and cannot read the file of a killed process without a repair. Deferring these
-//! writes lets a program look at data, and refuse it untouched.
+//! redb writes to a file when it opens it, and must repair a killed process's file before reading it.
+//! Deferring these writes lets a program inspect the data, and reject it without modifying it.
 
 use std::io;
 use std::ops::Bound;
@@ -11,11 +11,11 @@ use redb::{BackendError, StorageBackend};
 
 use crate::monitor::Activity;
 
-/// Clones share the disk.
+/// A backend that defers its changes. Clones share the same disk and buffer.
 #[derive(Clone, Debug)]
 pub(crate) struct Deferred {
     disk: Arc<dyn StorageBackend>,
-    /// Oldest first; `None` after the release.
+    /// The buffered changes, oldest first, or `None` once they have been released.
     changes: Arc<Mutex<Option<Vec<Change>>>>,
     pub(crate) activity: Arc<Activity>,
 }
@@ -36,8 +36,8 @@ impl Deferred {
         }
     }
 
-    /// Makes the changes in their order, syncs included, so that a crash leaves a state that redb expects. Later changes go
-    /// straight to the disk, unless this fails.
+    /// Applies the buffered changes in order, including syncs, so that a crash leaves a state that redb
+    /// expects. If this succeeds, later changes go straight to the disk.
     pub(crate) fn release(&self) -> io::Result<()> {
         let mut changes = self.changes();
         let mut rest = changes.as_deref().unwrap_or_default();
@@ -52,16 +52,17 @@ impl Deferred {
             }
             rest = later;
         }
+
         *changes = None;
         Ok(())
     }
 
-    /// redb extends a new file before it writes the header. A power failure could then leave only zeros, which look like destroyed
-    /// data. So the header goes to the disk first.
+    /// Writes a new file's header before the file is extended. redb does it the other way round, so a power
+    /// failure could leave only zeros, which look like destroyed data.
     fn save_header_of_new_file(&self, later: &[Change]) -> io::Result<()> {
         match later.first() {
             Some(Change::Write(0, header)) if self.disk.len()? == 0 => {
-                // A backend in memory takes no write beyond its end.
+                // An in-memory backend rejects writes beyond its end.
                 self.disk.set_len(header.len() as u64)?;
                 self.disk.write(0, header)?;
                 self.disk.sync_data()
@@ -74,21 +75,25 @@ impl Deferred {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns false after the release.
+    /// Buffers a change, or returns false if the changes have already been released.
     fn defer(&self, change: impl FnOnce() -> Change) -> bool {
         self.changes().as_mut().map(|changes| changes.push(change())).is_some()
     }
 
+    /// Reads from the disk as if the buffered `changes` had been applied.
     fn read_through(&self, changes: &[Change], offset: u64, out: &mut [u8]) -> io::Result<()> {
         let (stored, end) = (self.disk.len()?, offset.saturating_add(out.len() as u64));
         if end > len_after(changes, stored) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
+        // Maps a position on the disk to an index into `out`, clamped to its bounds.
         let index = |position: u64| (position.clamp(offset, end) - offset) as usize;
         out[index(stored)..].fill(0);
         if offset < stored {
             self.disk.read(offset, &mut out[..index(stored)])?;
         }
+
         for change in changes {
             match change {
                 Change::Write(start, data) => {
@@ -105,6 +110,7 @@ impl Deferred {
     }
 }
 
+/// Returns the length that a file of `stored` bytes would have after `changes`.
 fn len_after(changes: &[Change], stored: u64) -> u64 {
     changes.iter().fold(stored, |len, change| match change {
         Change::Write(offset, data) => len.max(offset + data.len() as u64),
@@ -188,12 +194,14 @@ mod tests {
             let mut rng = StdRng::seed_from_u64(seed);
             let [model, disk] = [(); 2].map(|()| Disk::with_bytes(vec![255; 32]));
             let deferred = Deferred::new(disk.backend());
+
             for step in 1..10 {
                 let len: usize = rng.random_range(1..64);
                 let [written, read] = [(); 2].map(|()| {
                     let start = rng.random_range(0..len);
                     start..rng.random_range(start..=len)
                 });
+
                 let backends: [&dyn StorageBackend; 2] = [&model.backend(), &deferred];
                 for backend in backends {
                     backend.set_len(len as u64).unwrap();
@@ -201,11 +209,13 @@ mod tests {
                         .write(written.start as u64, &(step..).take(written.len()).collect::<Vec<u8>>())
                         .unwrap();
                 }
+
                 let mut out = vec![254; read.len()];
                 deferred.read(read.start as u64, &mut out).unwrap();
                 let expected: &[u8] = &model.bytes()[read];
                 assert_eq!(out, expected, "seed {seed}");
             }
+
             assert_eq!(disk.bytes(), [255; 32]);
             deferred.release().unwrap();
             assert_eq!(disk.bytes(), model.bytes(), "seed {seed}");

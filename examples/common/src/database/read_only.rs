@@ -1,4 +1,4 @@
-//! A file that was opened without write access.
+//! A storage backend for a file that was opened without write access.
 
 use std::io;
 use std::ops::Bound;
@@ -6,7 +6,8 @@ use std::ops::Bound;
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
-/// Takes shared locks where redb asks for exclusive ones, which need write access. They still exclude a running node.
+/// Takes shared locks wherever redb asks for exclusive ones, because exclusive locks need write access.
+/// Shared locks still conflict with a running node's locks.
 #[derive(Debug)]
 pub(super) struct ReadOnly(pub(super) FileBackend);
 

@@ -1,4 +1,4 @@
-//! The period in which a certificate is valid.
+//! Reads a certificate's validity period.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use der::{DateTime, Decode, SliceReader, Tag, Tagged};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-/// How long before its expiry a certificate is reported, at most.
+/// How long before its expiry a certificate is reported, unless it is short-lived.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
-/// A short-lived certificate is reported only in the last of so many parts of its life.
+/// A short-lived certificate is reported only in the last `1 / LIFETIME_DIVISOR` of its lifetime.
 const PARTS_OF_LIFE: u32 = 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// The period that all certificates of a chain share. The file is PEM or DER.
+    /// Returns the period in which every certificate in a PEM or DER file is valid.
     pub(super) fn of_file(bytes: &[u8]) -> Option<Self> {
         let chain =
             CertificateDer::pem_slice_iter(bytes).map_while(Result::ok).filter_map(|der| Self::of(&der));
@@ -29,7 +29,8 @@ impl Validity {
         })
     }
 
-    /// By RFC 5280, section 4.1, the validity is the third sequence in the first field of a certificate.
+    /// Parses one DER certificate. Per RFC 5280, section 4.1, the validity is the third sequence in the
+    /// certificate's first field.
     fn of(certificate: &[u8]) -> Option<Self> {
         let signed = fields(AnyRef::from_der(certificate).ok()?).next()?;
         let validity = fields(signed).filter(|field| field.tag() == Tag::Sequence).nth(2)?;
@@ -40,13 +41,14 @@ impl Validity {
         Some(Self { not_before: times.next()?, not_after: times.next()? })
     }
 
-    /// Describes the problem at `now`, a time since 1970.
+    /// Describes the certificate's problem, if any, at `now`, which is measured from 1970.
     pub(super) fn problem(self, now: Duration) -> Option<String> {
         let Self { not_before, not_after } = self;
         let (begin, end) = (not_before.unix_duration(), not_after.unix_duration());
         if now < begin {
             return Some(format!("the certificate is not valid before {not_before}: check the clock"));
         }
+
         let notice = NOTICE.min(end.saturating_sub(begin) / PARTS_OF_LIFE);
         let verb = if now > end { "expired" } else { "expires" };
         (now + notice > end)
@@ -68,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_chain_is_reported_outside_of_its_period_and_near_its_end() {
-        // Years from 2050 on have another encoding.
+        // Years from 2050 onwards use a different encoding.
         let chain = [(2030, 2070), (2020, 2060)].map(|(begin, end)| {
             let mut params = CertificateParams::default();
             (params.not_before, params.not_after) = (date_time_ymd(begin, 1, 1), date_time_ymd(end, 1, 20));
@@ -77,10 +79,12 @@ mod tests {
         let validity = Validity::of_file(chain.concat().as_bytes()).unwrap();
         let problem =
             |year, day| validity.problem(DateTime::new(year, 1, day, 0, 0, 0).unwrap().unix_duration());
+
         assert!(problem(2029, 1).unwrap().contains("not valid before 2030-01-01"));
         assert_eq!(problem(2060, 5), None);
         assert!(problem(2060, 7).unwrap().contains("expires at 2060-01-20"));
         assert!(problem(2060, 21).unwrap().contains("expired at 2060-01-20"));
+
         assert!(Validity::of_file(b"no certificate").is_none());
     }
 }

@@ -5,7 +5,7 @@ use crate::testing::Disk;
 const ENTRIES: TableDefinition<u8, u32> = TableDefinition::new("entries");
 const SECOND: Format<'_> = Format { name: "storage", version: 2, tables: &["entries"] };
 
-/// Each migration adds one to a row.
+/// Increments a counter, so that tests can see how many migrations took effect.
 fn migrate(transaction: &WriteTransaction, _: Found) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(ENTRIES)?;
     let count = table.get(0)?.map_or(0, |count| count.value());
@@ -17,13 +17,14 @@ fn open(disk: &Disk, format: &Format<'_>) -> Result<Database, Error> {
     Unchecked::on(disk.backend()).map_err(redb::Error::from)?.accept(format, migrate)
 }
 
-/// The disk of a killed process, which redb repairs when it opens it.
+/// Returns the disk of a killed process that wrote no mark. redb has to repair it on opening.
 fn unmarked() -> Disk {
     let disk = Disk::new();
     let database = database::on(disk.backend()).unwrap();
     let transaction = database.begin_write().unwrap();
     migrate(&transaction, Found::Empty).unwrap();
     transaction.commit().unwrap();
+
     disk.lose_power();
     disk
 }
@@ -33,6 +34,7 @@ fn refused_data_keeps_every_byte() {
     let (unmarked, marked) = (unmarked(), Disk::new());
     drop(open(&marked, &SECOND).unwrap());
     let renamed = Format { tables: &["entries", "numbers"], ..SECOND };
+
     for (disk, format, message) in [
         (&marked, Format { name: "raft", ..SECOND }, "another program, storage"),
         (&marked, Format { version: 1, ..SECOND }, "format 2 of storage, which is newer than format 1"),
@@ -41,6 +43,7 @@ fn refused_data_keeps_every_byte() {
         (&unmarked, Format { name: "raft", version: 3, tables: &["log"] }, "another program, storage"),
     ] {
         let before = disk.bytes();
+
         let error = open(disk, &format).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
         assert!(disk.bytes() == before, "{message}: the disk was changed");
@@ -54,9 +57,11 @@ fn a_migration_takes_effect_once_wherever_the_power_fails() {
         disk.fail_after_syncs(syncs);
         let finished = open(&disk, &SECOND).is_ok();
         disk.lose_power();
+
         let database = open(&disk, &SECOND).unwrap();
         let table = database.begin_read().unwrap().open_table(ENTRIES).unwrap();
         assert_eq!(table.get(0).unwrap().unwrap().value(), 2, "after {syncs} syncs");
+
         if finished {
             assert!(syncs > 0);
             break;
@@ -72,6 +77,7 @@ fn the_directory_of_another_program_is_refused() {
     let file = directory.join("storage.redb");
     let _database = Unchecked::open(&file).unwrap().accept(&SECOND, migrate).unwrap();
     assert!(matches!(Unchecked::open(&file), Err(DatabaseError::DatabaseAlreadyOpen)));
+
     prepare_directory(&directory, &["storage.redb"]).unwrap();
     let error = prepare_directory(&directory, &["log.redb", "state.redb"]).unwrap_err();
     assert!(error.to_string().contains("another program, storage"), "{error}");
@@ -81,7 +87,9 @@ fn the_directory_of_another_program_is_refused() {
 fn each_new_directory_is_synced_into_its_parent() {
     let root = Directory::new(None, "format");
     let (root, mut synced) = (root.path(), Vec::new());
-    // The second time, the directory is there, but empty.
+
+    // On the second pass, the directory already exists but is empty.
+
     for _ in 0..2 {
         let sync = |parent: &Path| {
             assert!(root.join("a/b").exists());
@@ -91,6 +99,7 @@ fn each_new_directory_is_synced_into_its_parent() {
         prepare(&root.join("a/b"), &["storage.redb"], sync).unwrap();
     }
     assert_eq!(synced, [root.join("a"), root.to_owned(), root.join("a")]);
+
     let fails = |_: &Path| Err(io::Error::other("no sync"));
     prepare(&root.join("c"), &["storage.redb"], fails).unwrap_err();
     prepare(&root.join("a/b"), &["storage.redb"], fails).expect("it may be a mounted volume");

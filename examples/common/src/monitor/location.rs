@@ -1,4 +1,5 @@
-//! Whether an open file is still at its path. Writes to a deleted file succeed, so no error shows this.
+//! Detects whether an open file is still at its path. Writes to a deleted file succeed, so no I/O error
+//! reveals this.
 
 use std::fs::Metadata;
 use std::io::ErrorKind;
@@ -6,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use crate::directory::resolve;
 
-/// The path of a file, and its identity when it was opened.
+/// A file's path, and the inode that it had when it was opened.
 #[derive(Debug)]
 pub(super) struct Location {
     /// The path as it was given, which a restart would use.
     path: PathBuf,
-    /// The same without links and `..`. Those may lead through a directory that is removed later, such as an old release's.
+    /// The path with symlinks and `..` resolved. The original path may pass through a directory that is
+    /// removed later, such as an old release's.
     resolved: PathBuf,
     inode: Option<u64>,
 }
@@ -22,7 +24,7 @@ impl Location {
         Self { inode: path.metadata().ok().as_ref().map(inode), resolved: resolve(&path), path }
     }
 
-    /// The path, if it leads to another file, or if neither it nor the resolved path leads to the file.
+    /// Returns the path if it now refers to a different file, or if neither it nor the resolved path exists.
     pub(super) fn missing_path(&self) -> Option<&Path> {
         let is_missing = match self.path.metadata().or_else(|_| self.resolved.metadata()) {
             Ok(file) => self.inode.is_some_and(|opened| opened != inode(&file)),

@@ -1,16 +1,17 @@
-//! How long the syncs of a disk take.
+//! Measures how long disk syncs take.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// A write may wait for several syncs, so from here on it can miss a default timeout.
+/// The threshold for a slow sync. A write may wait for several syncs, so at this speed it can exceed a
+/// default timeout.
 const SLOW: Duration = Duration::from_millis(500);
-/// How long a slow sync is reported: enough for an operator to run `status` after a failed write.
+/// How long a slow sync is reported for, which gives an operator time to run `status` after a failed write.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// The syncs of all files of a node.
+/// Sync statistics for all of a node's files.
 #[derive(Debug)]
 pub(super) struct Syncs {
     pub(super) seconds: Histogram,
@@ -21,13 +22,13 @@ pub(super) struct Syncs {
 struct Recent {
     /// When each running sync began.
     running: Vec<Instant>,
-    /// The end and the duration of the last slow sync.
+    /// The end time and duration of the last slow sync.
     slow: Option<(Instant, Duration)>,
 }
 
 impl Default for Syncs {
     fn default() -> Self {
-        // From 250 µs to 8 s, as for calls.
+        // The buckets range from 250 µs to 8 s, like those for call latency.
         Self { seconds: Histogram::new(exponential_buckets(0.000_25, 2.0, 16)), recent: Mutex::default() }
     }
 }
@@ -50,6 +51,7 @@ impl Syncs {
                 time.as_secs_f64()
             ));
         }
+
         let (ended, time) = recent.slow.filter(|(ended, _)| now - *ended < REMEMBERED)?;
         Some(format!(
             "the disk is slow: a sync took {:.1} s, {} s ago",
@@ -61,6 +63,7 @@ impl Syncs {
     fn record(&self, begun: Instant, ended: Instant) {
         let time = ended - begun;
         self.seconds.observe(time.as_secs_f64());
+
         let mut recent = self.recent();
         recent.running.retain(|other| *other != begun);
         if time >= SLOW {
@@ -81,12 +84,15 @@ mod tests {
     fn a_slow_sync_is_reported_while_it_runs_and_for_a_minute_after() {
         let (syncs, start) = (Syncs::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
+
         syncs.record(at(0), at(499));
         assert_eq!(syncs.problem(at(500)), None);
+
         syncs.record(at(1_000), at(4_000));
         syncs.record(at(4_000), at(4_001));
         assert_eq!(syncs.problem(at(9_000)).unwrap(), "the disk is slow: a sync took 3.0 s, 5 s ago");
         assert_eq!(syncs.problem(at(64_000)), None);
+
         let running = syncs.measure(|| syncs.problem(Instant::now() + SLOW));
         assert!(running.unwrap().contains("has been running"));
         assert_eq!(syncs.problem(Instant::now() + 2 * REMEMBERED), None);

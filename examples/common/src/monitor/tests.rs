@@ -8,6 +8,7 @@ async fn one_file_that_hangs_is_noticed_beside_a_busy_one() {
     monitor.add_file(stuck.clone());
     monitor.add_file(busy.clone());
     tokio::spawn(monitor.clone().run(10 * SECOND));
+
     busy.begun.fetch_add(1, Relaxed);
     for second in 0..40 {
         if second == 15 {
@@ -25,10 +26,12 @@ async fn one_file_that_hangs_is_noticed_beside_a_busy_one() {
 fn values_in_flight_count_and_leave_the_reserve() {
     let monitor = Monitor::default();
     *monitor.0.pretended.lock().unwrap() = Some(Usage { size: 0, free: RESERVE + 300 });
+
     let first = monitor.admit(100, false).unwrap();
     monitor.admit(100, false).unwrap_err();
     drop(monitor.admit(100, true).unwrap());
     monitor.admit(RESERVE as usize / 4 + 100, true).unwrap_err();
+
     drop(first);
     drop(monitor.admit(100, false).unwrap());
 }
@@ -39,6 +42,7 @@ fn a_directory_tells_its_size_and_free_space() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::File::create(directory.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
     let monitor = Monitor::of(directory.path());
+
     assert!(monitor.usage().is_some_and(|usage| usage.size < 1 << 20 && usage.free > 0));
     assert!(
         monitor.metrics("x").contains("\nx_disk_hung 0\n")
@@ -59,11 +63,15 @@ async fn a_file_is_missing_until_the_same_one_is_back() {
         assert_eq!(monitor.check().is_err(), monitor.metrics("x").contains("\nx_disk_missing 1\n"));
         monitor.check().is_err()
     };
+
     assert!(!is_missing().await);
+
     std::fs::rename(&path, &aside).unwrap();
     assert!(is_missing().await);
+
     std::fs::copy(&aside, &path).unwrap();
     assert!(is_missing().await, "the node does not write to the copy");
+
     std::fs::rename(&aside, &path).unwrap();
     assert!(!is_missing().await);
 }
@@ -79,10 +87,12 @@ async fn a_file_is_not_missing_if_only_the_way_to_it_is_gone() {
         let monitor = Monitor::of(&given);
         let _open = crate::format::Unchecked::open(&given.join("file")).unwrap().monitored(&monitor);
         tokio::spawn(monitor.clone().run(SECOND));
+
         std::fs::remove_dir_all(release).unwrap();
         sleep(SECOND).await;
         assert_eq!(monitor.check(), Ok(()));
         assert!(monitor.usage().is_some(), "{way}");
+
         std::fs::remove_dir_all(data).unwrap();
         sleep(SECOND).await;
         assert!(monitor.check().is_err(), "{way}");
@@ -102,10 +112,12 @@ async fn a_link_may_follow_its_file_but_not_lead_to_a_copy() {
     let monitor = Monitor::default();
     let _open = crate::format::Unchecked::open(&link).unwrap().monitored(&monitor);
     tokio::spawn(monitor.clone().run(SECOND));
+
     std::fs::copy(&first, &copy).unwrap();
     point_at(&copy);
     sleep(SECOND).await;
     assert!(monitor.check().is_err(), "a restart would open the copy");
+
     std::fs::rename(&first, &moved).unwrap();
     point_at(&moved);
     sleep(SECOND).await;
