@@ -41,7 +41,8 @@ pub fn warn_of_undialable<'a>(members: impl IntoIterator<Item = (u32, &'a str)>)
 fn undialable<'a>(members: &[(u32, &'a str)]) -> Vec<(u32, &'a str)> {
     let is_remote = |address: &str| address.parse::<SocketAddr>().is_ok() && !is_local_only(address);
     let has_remote = members.iter().any(|(_, address)| is_remote(address));
-    members.iter().copied().filter(|(_, at)| is_wildcard(at) || has_remote && is_local_only(at)).collect()
+    let is_undialable = |address: &str| is_wildcard(address) || (has_remote && is_local_only(address));
+    members.iter().copied().filter(|(_, address)| is_undialable(address)).collect()
 }
 
 /// Logs a warning if a node is bound to a loopback address only because the host name in its `address` resolves to one.
@@ -61,8 +62,8 @@ pub fn warn_of_hidden_loopback(address: &str, bound: SocketAddr) {
 /// Applies the same rule as `SystemBuilder::bind`, which these programs do not call.
 fn hides_loopback(address: &str, bound: SocketAddr) -> bool {
     let is_ip_literal = address.parse::<SocketAddr>().is_ok();
-    let says_localhost = address.split(['.', '-', ':']).any(|word| word.eq_ignore_ascii_case("localhost"));
-    bound.ip().to_canonical().is_loopback() && !is_ip_literal && !says_localhost
+    let names_localhost = address.split(['.', '-', ':']).any(|word| word.eq_ignore_ascii_case("localhost"));
+    bound.ip().to_canonical().is_loopback() && !is_ip_literal && !names_localhost
 }
 
 #[cfg(test)]
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_ordinary_host_name_hides_a_loopback_address() {
+    fn detects_host_name_that_resolves_to_loopback() {
         for (address, bound, expected) in [
             ("db1:80", "127.0.1.1:80", true),
             ("db1.example.org:80", "[::1]:80", true),
@@ -87,14 +88,15 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_and_loopback_beside_other_machines_cannot_be_dialled() {
+    fn wildcard_or_loopback_among_remote_members_is_undialable() {
         for (addresses, expected) in [
             (&["127.0.0.1:1", "localhost:2", "[::1]:3", "name:4"][..], &[][..]),
             (&["0.0.0.0:1", "[::]:2", "127.0.0.1:3"], &[1, 2]),
             (&["10.0.0.1:1", "localhost:2", "127.0.0.1:3"], &[2, 3]),
         ] {
             let members: Vec<_> = (1..).zip(addresses.iter().copied()).collect();
-            assert_eq!(undialable(&members).into_iter().map(|(id, _)| id).collect::<Vec<_>>(), expected);
+            let ids: Vec<_> = undialable(&members).into_iter().map(|(id, _)| id).collect();
+            assert_eq!(ids, expected);
         }
     }
 }

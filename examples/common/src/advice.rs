@@ -37,7 +37,9 @@ pub struct LogWriter<W>(pub W);
 
 impl<W: Write> Write for LogWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.write_all(for_operators(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+        let reworded = for_operators(&String::from_utf8_lossy(line));
+        self.0.write_all(reworded.as_bytes())?;
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -63,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_library_still_uses_each_phrase() {
+    fn library_still_uses_each_phrase() {
         let library = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../gorums-core/src"));
         for (phrase, _) in REWORDINGS {
             assert!(library.contains(phrase), "the library has reworded {phrase:?}: update the table");

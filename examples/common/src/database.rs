@@ -36,8 +36,10 @@ pub(crate) fn file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let file = options.read(true).write(true).create(true).truncate(false).open(path);
-    Ok(Checked::new(FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?))
+    options.read(true).write(true).create(true).truncate(false);
+
+    let file = options.open(path).map_err(|error| DatabaseError::Storage(error.into()))?;
+    Ok(Checked::new(FileBackend::new(file)?))
 }
 
 /// Like [`file()`], but opens an existing file without write access.
@@ -94,7 +96,8 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
 /// Less than 4 MiB is free, or the directory is not writable.
 pub fn check_room(directory: &Path) -> io::Result<()> {
     let path = directory.join("room");
-    let (mut file, block) = (File::create(&path)?, vec![1; 1 << 20]);
+    let mut file = File::create(&path)?;
+    let block = vec![1; 1 << 20];
     let written = (0..ROOM / block.len()).try_for_each(|_| file.write_all(&block));
     fs::remove_file(&path)?;
 

@@ -1,7 +1,7 @@
 //! Derives the server's connection limit from the open file limit.
 
 /// The upper bound on the connection limit, regardless of the open file limit.
-const MOST: usize = 16_384;
+const MAX_CONNECTIONS: usize = 16_384;
 /// The number of file descriptors reserved for data files, peer connections and HTTP. If the open file limit
 /// is very low, two thirds of it are reserved instead.
 const RESERVED: usize = 256;
@@ -9,12 +9,13 @@ const RESERVED: usize = 256;
 /// Raises the open file limit as far as the system permits, and returns a connection limit for the server.
 /// The limit keeps clients from using up the file descriptors that `/health` needs.
 pub fn max_connections() -> usize {
-    let files = files();
-    files.saturating_sub(RESERVED.min(files / 3 * 2)).clamp(1, MOST)
+    let files = raise_file_limit();
+    let reserved = RESERVED.min(files / 3 * 2);
+    files.saturating_sub(reserved).clamp(1, MAX_CONNECTIONS)
 }
 
 #[cfg(unix)]
-fn files() -> usize {
+fn raise_file_limit() -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -25,6 +26,6 @@ fn files() -> usize {
 }
 
 #[cfg(not(unix))]
-fn files() -> usize {
+fn raise_file_limit() -> usize {
     usize::MAX
 }

@@ -49,7 +49,8 @@ pub struct Checks {
 impl Checks {
     /// Creates the checks. Like the node itself, this reads the certificate only once.
     pub fn new(disk: &Monitor, tls: Option<&Tls>) -> Self {
-        let certificate = tls.and_then(|tls| Validity::of_file(&std::fs::read(tls.certificate()?).ok()?));
+        let contents = tls.and_then(Tls::certificate).and_then(|path| std::fs::read(path).ok());
+        let certificate = contents.and_then(|bytes| Validity::of_file(&bytes));
         Self { disk: disk.clone(), certificate }
     }
 
@@ -95,7 +96,8 @@ impl Diagnosis for Checks {
 /// Asks each node for its problems. Nodes that do not answer, such as those running earlier releases, are
 /// omitted.
 pub async fn problems(nodes: &Configuration) -> BTreeMap<u32, Vec<String>> {
-    join_all(nodes.iter().map(ask)).await.into_iter().flatten().collect()
+    let answers = join_all(nodes.iter().map(query_node)).await;
+    answers.into_iter().flatten().collect()
 }
 
 /// Connects to the nodes, if there are any, and returns a line for each of their problems.
@@ -115,19 +117,21 @@ pub fn lines(problems: &BTreeMap<u32, Vec<String>>) -> impl Iterator<Item = Stri
         .flat_map(|(id, problems)| problems.iter().map(move |problem| format!("node {id}: {problem}")))
 }
 
-async fn ask(node: &Node) -> Option<(u32, Vec<String>)> {
+async fn query_node(node: &Node) -> Option<(u32, Vec<String>)> {
     let sent = now();
     let Findings { problems, time_ms } = node.diagnose(()).await.ok()?;
     let clock = clock_problem(Duration::from_millis(time_ms), sent..=now());
 
-    Some((node.id().get(), problems.iter().map(|problem| one_line(problem)).chain(clock).collect()))
+    let problems = problems.iter().map(|problem| one_line(problem)).chain(clock).collect();
+    Some((node.id().get(), problems))
 }
 
 /// Checks a remote clock that was read during `call`. Only the offset outside that interval counts, so a slow
 /// call never makes the clock look wrong.
-fn clock_problem(shown: Duration, call: RangeInclusive<Duration>) -> Option<String> {
-    let (offset, direction) =
-        (shown.saturating_sub(*call.end()), "ahead of").max((call.start().saturating_sub(shown), "behind"));
+fn clock_problem(reading: Duration, call: RangeInclusive<Duration>) -> Option<String> {
+    let ahead = reading.saturating_sub(*call.end());
+    let behind = call.start().saturating_sub(reading);
+    let (offset, direction) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
     (offset > CLOCK_TOLERANCE)
         .then(|| format!("the clock is {:.1} s {direction} that of this machine", offset.as_secs_f64()))
 }
@@ -144,10 +148,16 @@ pub fn cause(error: &NodeError) -> String {
 
 /// Formats an error and its sources as a single line for operators.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
+    let mut text = error.to_string();
     let sources = std::iter::successors(error.source(), |&error| error.source()).map(ToString::to_string);
-    let add =
-        |text: String, source: String| if text.contains(&source) { text } else { text + ": " + &source };
-    one_line(&sources.fold(error.to_string(), add))
+    for source in sources {
+        // Some errors already include their source in their own message.
+        if !text.contains(&source) {
+            text.push_str(": ");
+            text.push_str(&source);
+        }
+    }
+    one_line(&text)
 }
 
 /// Rewords `text` for operators and replaces control characters, because text from another process must not
@@ -165,9 +175,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_wrong_only_beyond_the_duration_of_the_call() {
+    fn clock_offset_excludes_call_duration() {
         let at = Duration::from_secs;
-        let problem = |shown| clock_problem(at(shown), at(100)..=at(110));
+        let problem = |reading| clock_problem(at(reading), at(100)..=at(110));
 
         assert_eq!([99, 105, 111].map(problem), [None, None, None]);
         assert_eq!(problem(70).unwrap(), "the clock is 30.0 s behind that of this machine");

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_temporary_directory_inherits_nothing_and_leaves_nothing() {
+    fn temporary_directory_starts_empty_and_is_deleted_on_drop() {
         let first = Directory::new(None, "test");
         let data = first.path().join("data");
         std::fs::create_dir_all(&data).unwrap();

@@ -21,9 +21,9 @@ use crate::listener;
 use crate::output::notice;
 
 /// The maximum number of concurrent connections. Further connections wait to be accepted.
-const CONNECTIONS: usize = 64;
-/// The time limit for a client to send the headers of its request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MAX_CONNECTIONS: usize = 64;
+/// How long a client may take to send its request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The body of a page. `Ok` is sent with status 200, and `Err` with status 503.
@@ -59,9 +59,9 @@ pub async fn listen(address: &str) -> io::Result<TcpListener> {
 /// Answers requests until the future is dropped.
 pub async fn serve(listener: TcpListener, pages: Pages) {
     let pages = Arc::new(pages);
-    let connections = Arc::new(Semaphore::new(CONNECTIONS));
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(connection) = connections.clone().acquire_owned().await else { return };
+        let Ok(permit) = connections.clone().acquire_owned().await else { return };
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
@@ -74,21 +74,21 @@ pub async fn serve(listener: TcpListener, pages: Pages) {
 
         let pages = pages.clone();
         tokio::spawn(async move {
-            let answer = service_fn(|request| {
-                let response = answer(&pages, &request);
+            let service = service_fn(|request| {
+                let response = respond(&pages, &request);
                 async { Ok::<_, Infallible>(response) }
             });
             let mut server = http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(PATIENCE).keep_alive(false);
-            if let Err(error) = server.serve_connection(TokioIo::new(stream), answer).await {
+            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
+            if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
                 tracing::debug!("http: {error}");
             }
-            drop(connection);
+            drop(permit);
         });
     }
 }
 
-fn answer(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+fn respond(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::GET {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
     }

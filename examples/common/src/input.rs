@@ -20,8 +20,10 @@ pub fn read_value(file: &Path, limit_mib: u64) -> io::Result<Vec<u8>> {
         if is_standard_stream(file) { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
 
     // Read one extra byte to detect a value that is too long.
-    let (limit, mut value) = (limit_mib << 20, Vec::new());
-    if source.take(limit + 1).read_to_end(&mut value)? as u64 > limit {
+    let limit = limit_mib << 20;
+    let mut value = Vec::new();
+    let length = source.take(limit + 1).read_to_end(&mut value)?;
+    if length as u64 > limit {
         return Err(io::Error::other(format!("it is longer than {limit_mib} MiB, the limit for a value")));
     }
     Ok(value)
@@ -31,7 +33,8 @@ pub fn read_value(file: &Path, limit_mib: u64) -> io::Result<Vec<u8>> {
 /// `is_complete` accepts it, for example while a quote is open. Blank lines and [copied
 /// prompts](without_prompt) are removed.
 pub fn pasted_lines(text: &str, is_complete: impl Fn(&str) -> bool) -> Vec<&str> {
-    let (mut lines, mut start) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut start = 0;
     for (end, _) in text.match_indices('\n') {
         if is_complete(&text[start..end]) {
             lines.push(without_prompt(&text[start..end]));
@@ -58,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_paste_is_split_outside_of_quotes() {
+    fn pasted_text_is_split_outside_quotes() {
         for (text, expected) in [
             ("", &[][..]),
             ("a", &["a"]),

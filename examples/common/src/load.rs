@@ -17,10 +17,13 @@ use crate::output::{notice, result};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Spreads consecutive counters evenly over all 64-bit numbers (Fibonacci hashing).
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+/// The distance between the callers' initial counters, so that they start on different keys.
+const CALLER_STRIDE: u64 = 7_919;
 
 /// The latencies of each kind of call, in microseconds, and the number of failures.
 #[derive(Default)]
-struct Seen {
+struct Stats {
     times: BTreeMap<&'static str, Vec<u32>>,
     failed: u64,
     last_error: Option<String>,
@@ -68,34 +71,39 @@ impl Load {
     {
         let Self { duration, clients, rate, reads, size, keys } = *self;
         let value = Bytes::from(vec![b'x'; size]);
-        let (begun, done) = (Instant::now(), Arc::new(AtomicU64::new(0)));
-        // With a rate, each caller makes one call, whose latency counts from when it was due.
-        let caller = |mut count: u64, mut called: Instant| {
-            let (get, put, value, done) = (get.clone(), put.clone(), value.clone(), done.clone());
+        let start = Instant::now();
+        let succeeded = Arc::new(AtomicU64::new(0));
+
+        // With a fixed rate, each caller makes a single call, and its latency is measured from when it was due.
+        let caller = |mut count: u64, mut call_start: Instant| {
+            let get = get.clone();
+            let put = put.clone();
+            let value = value.clone();
+            let succeeded = succeeded.clone();
             async move {
-                let mut seen = Seen::default();
+                let mut stats = Stats::default();
                 loop {
                     count += 1;
-                    let number = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                    let key = format!("bench/{}", (number >> 32) % u64::from(keys));
-                    let (kind, outcome) = if number % 100 < u64::from(reads) {
+                    let hash = count.wrapping_mul(HASH_MULTIPLIER);
+                    let key = format!("bench/{}", (hash >> 32) % u64::from(keys));
+                    let (kind, outcome) = if hash % 100 < u64::from(reads) {
                         ("reads", get(key).await)
                     } else {
                         ("writes", put(key, value.clone()).await)
                     };
 
-                    done.fetch_add(outcome.is_ok().into(), Relaxed);
+                    succeeded.fetch_add(outcome.is_ok().into(), Relaxed);
                     match outcome {
-                        Ok(()) => seen.times.entry(kind).or_default().push(micros(called)),
+                        Ok(()) => stats.times.entry(kind).or_default().push(micros_since(call_start)),
                         Err(error) => {
-                            seen.failed += 1;
-                            seen.last_error = Some(format!("{error:#}"));
+                            stats.failed += 1;
+                            stats.last_error = Some(format!("{error:#}"));
                         }
                     }
 
-                    called = Instant::now();
-                    if rate.is_some() || called - begun >= duration {
-                        return seen;
+                    call_start = Instant::now();
+                    if rate.is_some() || call_start - start >= duration {
+                        return stats;
                     }
                 }
             }
@@ -107,44 +115,48 @@ impl Load {
             None => (caller < clients.into()).then_some(Duration::ZERO),
         };
 
-        let (mut running, mut started) = (JoinSet::new(), 0);
-        let (mut seen, mut last, mut progress) = (Seen::default(), 0, interval_at(begun + SECOND, SECOND));
-        while due(started).is_some() || !running.is_empty() {
+        let mut running = JoinSet::new();
+        let mut spawned = 0;
+        let mut totals = Stats::default();
+        let mut reported = 0;
+        let mut progress = interval_at(start + SECOND, SECOND);
+        while due(spawned).is_some() || !running.is_empty() {
             tokio::select! {
                 biased;
                 _ = progress.tick() => {
-                    let now = done.load(Relaxed);
-                    notice(&format!("{:>3.0} s  {:>8} calls/s", begun.elapsed().as_secs_f64(), now - last));
-                    last = now;
+                    let count = succeeded.load(Relaxed);
+                    notice(&format!("{:>3.0} s  {:>8} calls/s", start.elapsed().as_secs_f64(), count - reported));
+                    reported = count;
                 }
-                Some(ended) = running.join_next(), if due(started).is_none() => seen.add(ended),
-                () = sleep_until(begun + due(started).unwrap_or_default()), if due(started).is_some() => {
-                    // Waking this thread for each call that ends would take CPU time from the nodes that are measured.
-                    while let Some(ended) = running.try_join_next() {
-                        seen.add(ended);
+                Some(joined) = running.join_next(), if due(spawned).is_none() => totals.add(joined),
+                () = sleep_until(start + due(spawned).unwrap_or_default()), if due(spawned).is_some() => {
+                    // Collect finished callers in bulk. Waking up for each one would take CPU time away from the
+                    // nodes being measured.
+                    while let Some(joined) = running.try_join_next() {
+                        totals.add(joined);
                     }
 
-                    let now = begun.elapsed();
-                    while let Some(after) = due(started).filter(|after| *after <= now) {
-                        running.spawn(caller(started * 7_919, begun + after));
-                        started += 1;
+                    let now = start.elapsed();
+                    while let Some(after) = due(spawned).filter(|after| *after <= now) {
+                        running.spawn(caller(spawned * CALLER_STRIDE, start + after));
+                        spawned += 1;
                     }
                 }
             }
         }
 
-        seen.print(begun.elapsed())
+        totals.print(start.elapsed())
     }
 }
 
-fn micros(since: Instant) -> u32 {
-    u32::try_from(since.elapsed().as_micros()).unwrap_or(u32::MAX)
+fn micros_since(start: Instant) -> u32 {
+    u32::try_from(start.elapsed().as_micros()).unwrap_or(u32::MAX)
 }
 
-impl Seen {
-    /// Adds what a caller that has ended has seen.
-    fn add(&mut self, ended: Result<Self, JoinError>) {
-        let other = match ended {
+impl Stats {
+    /// Merges in the results of a finished caller.
+    fn add(&mut self, joined: Result<Self, JoinError>) {
+        let other = match joined {
             Ok(other) => other,
             Err(error) => return notice(&format!("a caller has stopped: {error}")),
         };
@@ -190,10 +202,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn with_a_rate_calls_do_not_wait_for_earlier_ones() {
+    async fn fixed_rate_calls_do_not_wait_for_earlier_calls() {
         for (rate, expected) in [(None, 2 * 3), (Some(50), 50 * 3)] {
             let load = Load { duration: 3 * SECOND, clients: 2, rate, reads: 50, size: 1, keys: 1 };
-            let (begun, calls) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+            let start = Instant::now();
+            let calls = Arc::new(AtomicU64::new(0));
             let counted = calls.clone();
             let call = move |_| {
                 counted.fetch_add(1, Relaxed);
@@ -205,7 +218,8 @@ mod tests {
 
             load.run(call.clone(), move |key, _| call(key)).await;
 
-            assert_eq!((calls.load(Relaxed), begun.elapsed().as_secs()), (expected, 3));
+            assert_eq!(calls.load(Relaxed), expected);
+            assert_eq!(start.elapsed().as_secs(), 3);
         }
     }
 }

@@ -78,16 +78,15 @@ impl Monitor {
     /// disk counts as hung while a write or sync has been running for longer than `limit`.
     pub async fn run(self, limit: Duration) {
         let files = self.files();
-        let mut stuck = vec![(0, 0); files.len()];
+        let mut progress = vec![Progress::default(); files.len()];
         loop {
             sleep(limit / CHECKS).await;
-            self.look_for(&files);
-            for (file, (ended, checks)) in files.iter().zip(&mut stuck) {
-                let now = file.ended.load(Relaxed);
-                *checks = if now == *ended && file.begun.load(Relaxed) > now { *checks + 1 } else { 0 };
-                *ended = now;
+            self.update_missing(&files);
+
+            for (file, progress) in files.iter().zip(&mut progress) {
+                progress.update(file);
             }
-            let is_hung = stuck.iter().any(|(_, checks)| *checks >= CHECKS);
+            let is_hung = progress.iter().any(|progress| progress.stalled_checks >= CHECKS);
             if is_hung != self.0.hung.borrow().is_some() {
                 self.0.hung.send_replace(is_hung.then_some(limit));
                 match self.check_responsive() {
@@ -99,9 +98,10 @@ impl Monitor {
     }
 
     /// Records whether any of `files` is missing, and logs when that changes.
-    fn look_for(&self, files: &[Arc<Activity>]) {
+    fn update_missing(&self, files: &[Arc<Activity>]) {
         let missing = files.iter().find_map(|file| file.location.get()?.missing_path());
-        if self.0.missing.send_replace(missing.map(Path::to_owned)).is_some() != missing.is_some() {
+        let was_missing = self.0.missing.send_replace(missing.map(Path::to_owned)).is_some();
+        if was_missing != missing.is_some() {
             match self.check_present() {
                 Ok(()) => tracing::info!("the files are back in their directory"),
                 Err(reason) => tracing::error!("{reason}"),
@@ -149,13 +149,14 @@ impl Monitor {
 
     /// Returns an error with the reason while the disk is hung.
     pub fn check_responsive(&self) -> Result<(), String> {
-        self.0.hung.borrow().map_or(Ok(()), |limit| Err(hang(limit)))
+        self.0.hung.borrow().map_or(Ok(()), |limit| Err(describe_hang(limit)))
     }
 
     /// Waits until the disk hangs, and returns the reason.
     pub async fn hung(&self) -> String {
         let mut hung = self.0.hung.subscribe();
-        hang(hung.wait_for(Option::is_some).await.ok().and_then(|limit| *limit).unwrap_or_default())
+        let limit = hung.wait_for(Option::is_some).await.ok().and_then(|limit| *limit);
+        describe_hang(limit.unwrap_or_default())
     }
 
     /// Reserves space for `bytes` of new values until the reservation is dropped. Set `is_urgent` for values
@@ -177,7 +178,8 @@ impl Monitor {
         let reservation = Reservation { monitor: self.clone(), bytes };
 
         let Some(free) = free.filter(|_| bytes > 0) else { return Ok(reservation) };
-        if free >= needed + if is_urgent { RESERVE / 2 } else { RESERVE } {
+        let keep_free = if is_urgent { RESERVE / 2 } else { RESERVE };
+        if free >= needed + keep_free {
             // Small values can fit on a nearly full disk, so log the recovery only once there is ample space.
             if free >= 2 * RESERVE && self.0.was_full.swap(false, Relaxed) {
                 tracing::info!("the disk has room again");
@@ -212,8 +214,8 @@ impl Monitor {
     /// it.
     pub fn usage(&self) -> Option<Usage> {
         self.pretended().or_else(|| {
-            let files =
-                self.0.directory.as_ref()?.read_dir().ok()?.filter_map(|file| file.ok()?.metadata().ok());
+            let entries = self.0.directory.as_ref()?.read_dir().ok()?;
+            let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
             Some(Usage { size: files.map(|file| allocated(&file)).sum(), free: self.free()? })
         })
     }
@@ -272,6 +274,22 @@ impl Monitor {
 }
 
 /// Tracks whether one file's writes and syncs are completing.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// The number of completed operations at the last check.
+    ended: u64,
+    /// The number of consecutive checks at which an operation was running and none had completed.
+    stalled_checks: u32,
+}
+
+impl Progress {
+    fn update(&mut self, file: &Activity) {
+        let ended = file.ended.load(Relaxed);
+        let is_stalled = ended == self.ended && file.begun.load(Relaxed) > ended;
+        self.stalled_checks = if is_stalled { self.stalled_checks + 1 } else { 0 };
+        self.ended = ended;
+    }
+}
 
 /// Disk space that is reserved for a write.
 #[derive(Debug)]
@@ -349,7 +367,7 @@ impl Activity {
     }
 }
 
-fn hang(limit: Duration) -> String {
+fn describe_hang(limit: Duration) -> String {
     format!("the disk hangs: a write has taken more than {limit:?}")
 }
 

@@ -43,7 +43,7 @@ fn read_options(command: Command, prefix: &str) -> ArgMatches {
             .help("Read options from this TOML file; the command line and the environment override it"),
     );
 
-    let line = tidy_line(&command, env::args_os());
+    let line = normalize_command_line(&command, env::args_os());
     let nodes = env::var(format!("{prefix}_NODES")).ok();
     let command = with_nodes(command, nodes.as_deref());
 
@@ -83,29 +83,29 @@ fn is_node_list(arg: &Arg) -> bool {
 }
 
 /// Separates the nodes in a list with exactly one comma, which is the delimiter that clap expects.
-fn tidy_nodes(list: &str) -> String {
+fn normalize_nodes(list: &str) -> String {
     let list = list.split('=').map(str::trim).collect::<Vec<_>>().join("=");
     let nodes = list.split(|c: char| c == ',' || c == BYTE_ORDER_MARK || c.is_whitespace());
     nodes.filter(|node| !node.is_empty()).collect::<Vec<_>>().join(",")
 }
 
 /// Normalizes every node list on a command line.
-fn tidy_line(command: &Command, line: impl Iterator<Item = OsString>) -> Vec<OsString> {
+fn normalize_command_line(command: &Command, line: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut flags = Vec::new();
     for arg in command.get_arguments().filter(|arg| is_node_list(arg)) {
         let names = arg.get_all_aliases().into_iter().flatten().chain(arg.get_long());
-        flags.extend(
-            names.map(|name| format!("--{name}")).chain(arg.get_short().map(|name| format!("-{name}"))),
-        );
+        flags.extend(names.map(|name| format!("--{name}")));
+        flags.extend(arg.get_short().map(|name| format!("-{name}")));
     }
 
-    let (mut line, mut is_list) = (line.collect::<Vec<_>>(), false);
+    let mut line: Vec<_> = line.collect();
+    let mut next_is_list = false;
     for word in line.iter_mut().take_while(|word| *word != "--") {
         let text = word.to_str().unwrap_or_default();
         let has_flag = flags.iter().any(|flag| text.split('=').next() == Some(flag));
-        let follows_flag = std::mem::replace(&mut is_list, has_flag && !text.contains('='));
+        let follows_flag = std::mem::replace(&mut next_is_list, has_flag && !text.contains('='));
         if has_flag || follows_flag {
-            *word = tidy_nodes(text).into();
+            *word = normalize_nodes(text).into();
         }
     }
     line
@@ -115,7 +115,7 @@ fn tidy_line(command: &Command, line: impl Iterator<Item = OsString>) -> Vec<OsS
 fn with_nodes(command: Command, nodes: Option<&str>) -> Command {
     command.mut_args(|arg| match nodes {
         Some(nodes) if is_node_list(&arg) => {
-            arg.env(None).default_value(tidy_nodes(nodes)).hide_default_value(true)
+            arg.env(None).default_value(normalize_nodes(nodes)).hide_default_value(true)
         }
         _ => arg,
     })
@@ -164,20 +164,23 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
             let subcommand = with_table(subcommand.clone(), table)?;
             command = command.mut_subcommand(name, |_| subcommand);
         } else {
-            let is_it = |arg: &Arg| arg.get_long() == Some(name);
+            let has_name = |arg: &Arg| arg.get_long() == Some(name);
             // Hidden top-level flags are deprecated, and were never supported in files.
             let is_allowed = |arg: &Arg| !(arg.is_hide_set() && command.has_subcommands());
-            let Some(arg) = command.get_arguments().find(|arg| is_it(arg) && is_allowed(arg)) else {
-                let owner = command.get_subcommands().find(|command| command.get_arguments().any(is_it));
+            let Some(arg) = command.get_arguments().find(|arg| has_name(arg) && is_allowed(arg)) else {
+                let owner = command.get_subcommands().find(|command| command.get_arguments().any(has_name));
                 let advice = owner.map(|owner| format!(" here: move it under `[{}]`", owner.get_name()));
                 return Err(format!("there is no option `{name}`{}", advice.unwrap_or_default()));
             };
 
-            let (id, text) = (arg.get_id().clone(), text_of(value.get_ref()));
+            let id = arg.get_id().clone();
+            let text = text_of(value.get_ref());
             let default = if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
                 expand_home(&text)?
+            } else if is_node_list(arg) {
+                normalize_nodes(&text).into()
             } else {
-                if is_node_list(arg) { tidy_nodes(&text) } else { text }.into()
+                text.into()
             };
 
             if matches!(value.get_ref(), DeValue::Array(values) if values.is_empty()) {
@@ -300,30 +303,32 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_goes_before_the_file() {
+    fn command_line_overrides_file() {
         let file = "nodes = ['1=a:1', '2=b:1']\ntimeout = '2s'\n[serve]\nid = 2\nhttp = 'a:80'";
 
         let options = parse(file, &["serve", "--id", "3"]).unwrap();
         assert_eq!(options.nodes, [(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         assert_eq!(options.timeout, Duration::from_secs(2));
         let Serve::Serve { id, http } = options.command;
-        assert_eq!((id, http.as_deref()), (3, Some("a:80")));
+        assert_eq!(id, 3);
+        assert_eq!(http.as_deref(), Some("a:80"));
 
         let Serve::Serve { id, .. } = parse(file, &["serve"]).unwrap().command;
-        assert_eq!(id, 2, "what is required may be in the file");
+        assert_eq!(id, 2, "a required option can come from the file");
     }
 
     #[test]
-    fn a_file_may_have_empty_lists_and_numbers_in_any_notation() {
+    fn file_accepts_empty_lists_and_any_integer_notation() {
         for id in ["0x10", "1_6", "+16"] {
             let options = parse(&format!("nodes = []\n[serve]\nid = {id}"), &["serve"]).unwrap();
-            assert!(options.nodes.is_empty() && matches!(options.command, Serve::Serve { id: 16, .. }));
+            assert!(options.nodes.is_empty());
+            assert!(matches!(options.command, Serve::Serve { id: 16, .. }));
         }
     }
 
     #[test]
-    fn a_misspelt_option_is_told() {
-        for (text, what) in [
+    fn reports_mistakes_in_file() {
+        for (text, expected) in [
             ("node = ['1=a:1']", "there is no option `node`"),
             ("[serve]\nidd = 1", "there is no option `idd`"),
             ("[server]\nid = 1", "there is no command `server`"),
@@ -334,12 +339,12 @@ mod tests {
             ("id = 1", "move it under `[serve]`"),
         ] {
             let error = parse(text, &["serve"]).unwrap_err();
-            assert!(error.contains(what), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn durations() {
+    fn parses_durations() {
         for (text, millis) in [("2s", 2_000), ("500ms", 500), ("0.5", 500), ("1", 1_000), (" 1 m ", 60_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
@@ -350,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes() {
+    fn parses_and_formats_nodes() {
         assert_eq!(node("3=a:1"), Ok((3, "a:1".to_owned())));
         assert_eq!(node_list([(3, "a:1"), (4, "b:1")]), "3=a:1,4=b:1");
 

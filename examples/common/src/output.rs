@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_fits_the_terminal() {
+    fn table_shrinks_to_fit_terminal() {
         let rows = [["1", "no connection", "7"].map(str::to_owned)];
         assert_eq!(table_within(&rows, Some(19)), "1  no connection  7");
         assert_eq!(table_within(&rows, Some(17)), "1 no connection 7");

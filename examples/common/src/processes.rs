@@ -14,7 +14,7 @@ use crate::Directory;
 use crate::options::node_list;
 
 /// How long a node may take to stop.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The only environment variable that a node inherits. On Windows, a process cannot open a socket without it.
 const SYSTEM_ROOT: &str = "SystemRoot";
 /// The Windows `CreateProcess` flag that starts a new process group.
@@ -75,11 +75,11 @@ impl Process {
 
         let mut child = command.spawn().map_err(|error| error.to_string())?;
         let lifeline = child.stdin.take();
-        let said = child.stdout.take().map(|stdout| BufReader::new(stdout).lines());
+        let output = child.stdout.take().map(|stdout| BufReader::new(stdout).lines());
         let mut this = Self { child, lifeline };
 
         // The node's first line of output says that it is listening.
-        if let Some(mut lines) = said
+        if let Some(mut lines) = output
             && matches!(lines.next_line().await, Ok(Some(_)))
         {
             return Ok(this);
@@ -119,7 +119,7 @@ impl Process {
     pub async fn stop(mut self) {
         drop(self.lifeline.take());
         // If the node is still running after the timeout, dropping its handle kills it.
-        let _ = timeout(PATIENCE, self.child.wait()).await;
+        let _ = timeout(STOP_TIMEOUT, self.child.wait()).await;
     }
 }
 
@@ -138,7 +138,8 @@ pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsSt
 ///
 /// There are no free ports.
 pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
+    let mut sockets = Vec::new();
+    let mut addresses = Vec::new();
     for _ in 0..count {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;

@@ -118,7 +118,8 @@ impl Tls {
     pub fn accept(&self, builder: ServerBuilder) -> Result<ServerBuilder, TlsError> {
         match &self.identity {
             Some((certificate, key)) => {
-                Ok(builder.tls(ServerTls::from_files(certificate, key)?.client_ca_file(&self.ca)?))
+                let tls = ServerTls::from_files(certificate, key)?.client_ca_file(&self.ca)?;
+                Ok(builder.tls(tls))
             }
             None => Ok(builder),
         }

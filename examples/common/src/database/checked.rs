@@ -34,16 +34,17 @@ impl<B> Checked<B> {
 /// Returns the number and checksum of each block that `data` overlaps. The checksum is 0 if `data` covers
 /// only part of the block.
 fn blocks(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, u64)> {
-    let (start, end) = (offset as usize, offset as usize + data.len());
+    let start = offset as usize;
+    let end = start + data.len();
     (start / BLOCK..end.div_ceil(BLOCK)).map(move |number| {
         let whole = (number * BLOCK).checked_sub(start).and_then(|from| data.get(from..from + BLOCK));
-        (number, whole.map_or(0, sum))
+        (number, whole.map_or(0, checksum))
     })
 }
 
 /// Computes a block's checksum in about a microsecond. Each step is invertible, so changing a single word
 /// always changes the result.
-fn sum(block: &[u8]) -> u64 {
+fn checksum(block: &[u8]) -> u64 {
     let (words, _) = block.as_chunks::<8>();
     let sum = words.iter().fold(0_u64, |sum, word| {
         (sum.rotate_left(5) ^ u64::from_le_bytes(*word)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -136,9 +137,10 @@ mod tests {
     use crate::testing::Disk;
 
     #[test]
-    fn what_was_altered_is_an_error_and_what_was_written_is_not() {
+    fn detects_corruption_but_accepts_own_writes() {
         let disk = Disk::new();
-        let (checked, other) = (Checked::new(disk.backend()), disk.backend());
+        let checked = Checked::new(disk.backend());
+        let other = disk.backend();
         checked.set_len(4 * BLOCK as u64).unwrap();
         checked.write(BLOCK as u64, &[1; 2 * BLOCK]).unwrap();
         let read = |from: usize, len: usize| checked.read(from as u64, &mut vec![0; len]);
@@ -151,12 +153,12 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
 
         checked.write(2 * BLOCK as u64, &[3; 10]).unwrap();
-        read(BLOCK, 2 * BLOCK).expect("a part of it was written: it is new");
+        read(BLOCK, 2 * BLOCK).expect("a partial write should reset the block's checksum");
         other.write(2 * BLOCK as u64, &[4]).unwrap();
         read(BLOCK, 2 * BLOCK).unwrap_err();
 
         checked.set_len(2 * BLOCK as u64).unwrap();
         checked.set_len(4 * BLOCK as u64).unwrap();
-        read(0, 4 * BLOCK).expect("what was cut off is forgotten");
+        read(0, 4 * BLOCK).expect("truncation should discard the checksums");
     }
 }

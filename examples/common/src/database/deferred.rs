@@ -77,12 +77,16 @@ impl Deferred {
 
     /// Buffers a change, or returns false if the changes have already been released.
     fn defer(&self, change: impl FnOnce() -> Change) -> bool {
-        self.changes().as_mut().map(|changes| changes.push(change())).is_some()
+        let mut changes = self.changes();
+        let Some(changes) = changes.as_mut() else { return false };
+        changes.push(change());
+        true
     }
 
     /// Reads from the disk as if the buffered `changes` had been applied.
     fn read_through(&self, changes: &[Change], offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let (stored, end) = (self.disk.len()?, offset.saturating_add(out.len() as u64));
+        let stored = self.disk.len()?;
+        let end = offset.saturating_add(out.len() as u64);
         if end > len_after(changes, stored) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -99,7 +103,8 @@ impl Deferred {
                 Change::Write(start, data) => {
                     let part = &mut out[index(*start)..index(start + data.len() as u64)];
                     if !part.is_empty() {
-                        part.copy_from_slice(&data[offset.saturating_sub(*start) as usize..][..part.len()]);
+                        let skipped = offset.saturating_sub(*start) as usize;
+                        part.copy_from_slice(&data[skipped..][..part.len()]);
                     }
                 }
                 Change::SetLen(len) => out[index(*len)..].fill(0),
@@ -189,7 +194,7 @@ mod tests {
     use crate::testing::Disk;
 
     #[test]
-    fn it_reads_like_a_disk_that_was_written() {
+    fn reads_reflect_deferred_writes() {
         for seed in 0..200 {
             let mut rng = StdRng::seed_from_u64(seed);
             let [model, disk] = [(); 2].map(|()| Disk::with_bytes(vec![255; 32]));
@@ -205,9 +210,8 @@ mod tests {
                 let backends: [&dyn StorageBackend; 2] = [&model.backend(), &deferred];
                 for backend in backends {
                     backend.set_len(len as u64).unwrap();
-                    backend
-                        .write(written.start as u64, &(step..).take(written.len()).collect::<Vec<u8>>())
-                        .unwrap();
+                    let data: Vec<u8> = (step..).take(written.len()).collect();
+                    backend.write(written.start as u64, &data).unwrap();
                 }
 
                 let mut out = vec![254; read.len()];

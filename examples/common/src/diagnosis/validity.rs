@@ -10,7 +10,7 @@ use rustls_pki_types::pem::PemObject;
 /// How long before its expiry a certificate is reported, unless it is short-lived.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// A short-lived certificate is reported only in the last `1 / LIFETIME_DIVISOR` of its lifetime.
-const PARTS_OF_LIFE: u32 = 10;
+const LIFETIME_DIVISOR: u32 = 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Validity {
@@ -44,12 +44,13 @@ impl Validity {
     /// Describes the certificate's problem, if any, at `now`, which is measured from 1970.
     pub(super) fn problem(self, now: Duration) -> Option<String> {
         let Self { not_before, not_after } = self;
-        let (begin, end) = (not_before.unix_duration(), not_after.unix_duration());
+        let begin = not_before.unix_duration();
+        let end = not_after.unix_duration();
         if now < begin {
             return Some(format!("the certificate is not valid before {not_before}: check the clock"));
         }
 
-        let notice = NOTICE.min(end.saturating_sub(begin) / PARTS_OF_LIFE);
+        let notice = NOTICE.min(end.saturating_sub(begin) / LIFETIME_DIVISOR);
         let verb = if now > end { "expired" } else { "expires" };
         (now + notice > end)
             .then(|| format!("the certificate {verb} at {not_after}: restart the node with a new --tls-cert"))
@@ -69,11 +70,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_is_reported_outside_of_its_period_and_near_its_end() {
+    fn reports_chain_that_is_not_yet_valid_expiring_or_expired() {
         // Years from 2050 onwards use a different encoding.
         let chain = [(2030, 2070), (2020, 2060)].map(|(begin, end)| {
             let mut params = CertificateParams::default();
-            (params.not_before, params.not_after) = (date_time_ymd(begin, 1, 1), date_time_ymd(end, 1, 20));
+            params.not_before = date_time_ymd(begin, 1, 1);
+            params.not_after = date_time_ymd(end, 1, 20);
             params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
         });
         let validity = Validity::of_file(chain.concat().as_bytes()).unwrap();

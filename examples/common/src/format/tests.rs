@@ -3,7 +3,7 @@ use crate::Directory;
 use crate::testing::Disk;
 
 const ENTRIES: TableDefinition<u8, u32> = TableDefinition::new("entries");
-const SECOND: Format<'_> = Format { name: "storage", version: 2, tables: &["entries"] };
+const VERSION_2: Format<'_> = Format { name: "storage", version: 2, tables: &["entries"] };
 
 /// Increments a counter, so that tests can see how many migrations took effect.
 fn migrate(transaction: &WriteTransaction, _: Found) -> Result<(), redb::Error> {
@@ -30,14 +30,15 @@ fn unmarked() -> Disk {
 }
 
 #[test]
-fn refused_data_keeps_every_byte() {
-    let (unmarked, marked) = (unmarked(), Disk::new());
-    drop(open(&marked, &SECOND).unwrap());
-    let renamed = Format { tables: &["entries", "numbers"], ..SECOND };
+fn rejected_data_is_not_modified() {
+    let unmarked = unmarked();
+    let marked = Disk::new();
+    drop(open(&marked, &VERSION_2).unwrap());
+    let renamed = Format { tables: &["entries", "numbers"], ..VERSION_2 };
 
     for (disk, format, message) in [
-        (&marked, Format { name: "raft", ..SECOND }, "another program, storage"),
-        (&marked, Format { version: 1, ..SECOND }, "format 2 of storage, which is newer than format 1"),
+        (&marked, Format { name: "raft", ..VERSION_2 }, "another program, storage"),
+        (&marked, Format { version: 1, ..VERSION_2 }, "format 2 of storage, which is newer than format 1"),
         (&marked, renamed, "\"numbers\" is missing"),
         (&unmarked, renamed, "\"numbers\" is missing"),
         (&unmarked, Format { name: "raft", version: 3, tables: &["log"] }, "another program, storage"),
@@ -51,14 +52,14 @@ fn refused_data_keeps_every_byte() {
 }
 
 #[test]
-fn a_migration_takes_effect_once_wherever_the_power_fails() {
+fn migration_applies_once_despite_power_failure() {
     for syncs in 0.. {
         let disk = unmarked();
         disk.fail_after_syncs(syncs);
-        let finished = open(&disk, &SECOND).is_ok();
+        let finished = open(&disk, &VERSION_2).is_ok();
         disk.lose_power();
 
-        let database = open(&disk, &SECOND).unwrap();
+        let database = open(&disk, &VERSION_2).unwrap();
         let table = database.begin_read().unwrap().open_table(ENTRIES).unwrap();
         assert_eq!(table.get(0).unwrap().unwrap().value(), 2, "after {syncs} syncs");
 
@@ -70,12 +71,12 @@ fn a_migration_takes_effect_once_wherever_the_power_fails() {
 }
 
 #[test]
-fn the_directory_of_another_program_is_refused() {
+fn rejects_directory_of_another_program() {
     let root = Directory::new(None, "format");
     let directory = root.path().join("a/b");
     prepare_directory(&directory, &["storage.redb"]).unwrap();
     let file = directory.join("storage.redb");
-    let _database = Unchecked::open(&file).unwrap().accept(&SECOND, migrate).unwrap();
+    let _database = Unchecked::open(&file).unwrap().accept(&VERSION_2, migrate).unwrap();
     assert!(matches!(Unchecked::open(&file), Err(DatabaseError::DatabaseAlreadyOpen)));
 
     prepare_directory(&directory, &["storage.redb"]).unwrap();
@@ -84,9 +85,10 @@ fn the_directory_of_another_program_is_refused() {
 }
 
 #[test]
-fn each_new_directory_is_synced_into_its_parent() {
+fn parents_of_new_directories_are_synced() {
     let root = Directory::new(None, "format");
-    let (root, mut synced) = (root.path(), Vec::new());
+    let root = root.path();
+    let mut synced = Vec::new();
 
     // On the second pass, the directory already exists but is empty.
 
@@ -102,5 +104,6 @@ fn each_new_directory_is_synced_into_its_parent() {
 
     let fails = |_: &Path| Err(io::Error::other("no sync"));
     prepare(&root.join("c"), &["storage.redb"], fails).unwrap_err();
-    prepare(&root.join("a/b"), &["storage.redb"], fails).expect("it may be a mounted volume");
+    prepare(&root.join("a/b"), &["storage.redb"], fails)
+        .expect("an existing directory may be a mounted volume");
 }

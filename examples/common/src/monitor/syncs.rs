@@ -81,8 +81,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_sync_is_reported_while_it_runs_and_for_a_minute_after() {
-        let (syncs, start) = (Syncs::default(), Instant::now());
+    fn slow_sync_is_reported_while_running_and_for_a_minute_after() {
+        let syncs = Syncs::default();
+        let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
 
         syncs.record(at(0), at(499));

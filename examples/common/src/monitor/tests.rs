@@ -3,8 +3,10 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
-async fn one_file_that_hangs_is_noticed_beside_a_busy_one() {
-    let (monitor, [stuck, busy]) = (Monitor::default(), <[Arc<Activity>; 2]>::default());
+async fn detects_hung_file_while_another_is_busy() {
+    let monitor = Monitor::default();
+    let stuck = Arc::<Activity>::default();
+    let busy = Arc::<Activity>::default();
     monitor.add_file(stuck.clone());
     monitor.add_file(busy.clone());
     tokio::spawn(monitor.clone().run(10 * SECOND));
@@ -23,7 +25,7 @@ async fn one_file_that_hangs_is_noticed_beside_a_busy_one() {
 }
 
 #[test]
-fn values_in_flight_count_and_leave_the_reserve() {
+fn admission_counts_pending_values_and_keeps_reserve() {
     let monitor = Monitor::default();
     *monitor.0.pretended.lock().unwrap() = Some(Usage { size: 0, free: RESERVE + 300 });
 
@@ -38,21 +40,23 @@ fn values_in_flight_count_and_leave_the_reserve() {
 
 #[test]
 #[cfg(unix)]
-fn a_directory_tells_its_size_and_free_space() {
+fn reports_directory_size_and_free_space() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::File::create(directory.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
     let monitor = Monitor::of(directory.path());
 
-    assert!(monitor.usage().is_some_and(|usage| usage.size < 1 << 20 && usage.free > 0));
-    assert!(
-        monitor.metrics("x").contains("\nx_disk_hung 0\n")
-            && monitor.metrics("x").contains("\nx_disk_free_bytes ")
-    );
+    let usage = monitor.usage().unwrap();
+    assert!(usage.size < 1 << 20, "{usage:?}");
+    assert!(usage.free > 0, "{usage:?}");
+
+    let metrics = monitor.metrics("x");
+    assert!(metrics.contains("\nx_disk_hung 0\n"), "{metrics}");
+    assert!(metrics.contains("\nx_disk_free_bytes "), "{metrics}");
 }
 
 #[tokio::test(start_paused = true)]
 #[cfg(unix)]
-async fn a_file_is_missing_until_the_same_one_is_back() {
+async fn moved_file_is_missing_until_original_is_restored() {
     let directory = tempfile::tempdir().unwrap();
     let [path, aside] = ["data", "aside"].map(|name| directory.path().join(name));
     let monitor = Monitor::of(directory.path());
@@ -78,11 +82,12 @@ async fn a_file_is_missing_until_the_same_one_is_back() {
 
 #[tokio::test(start_paused = true)]
 #[cfg(unix)]
-async fn a_file_is_not_missing_if_only_the_way_to_it_is_gone() {
-    for way in ["release/../data", "release/link"] {
+async fn removing_intermediate_directory_does_not_make_file_missing() {
+    for route in ["release/../data", "release/link"] {
         let root = tempfile::tempdir().unwrap();
-        let [release, data, given] = ["release", "data", way].map(|name| root.path().join(name));
-        std::fs::create_dir(&release).and_then(|()| std::fs::create_dir(&data)).unwrap();
+        let [release, data, given] = ["release", "data", route].map(|name| root.path().join(name));
+        std::fs::create_dir(&release).unwrap();
+        std::fs::create_dir(&data).unwrap();
         std::os::unix::fs::symlink(&data, release.join("link")).unwrap();
         let monitor = Monitor::of(&given);
         let _open = crate::format::Unchecked::open(&given.join("file")).unwrap().monitored(&monitor);
@@ -91,17 +96,17 @@ async fn a_file_is_not_missing_if_only_the_way_to_it_is_gone() {
         std::fs::remove_dir_all(release).unwrap();
         sleep(SECOND).await;
         assert_eq!(monitor.check(), Ok(()));
-        assert!(monitor.usage().is_some(), "{way}");
+        assert!(monitor.usage().is_some(), "{route}");
 
         std::fs::remove_dir_all(data).unwrap();
         sleep(SECOND).await;
-        assert!(monitor.check().is_err(), "{way}");
+        assert!(monitor.check().is_err(), "{route}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[cfg(unix)]
-async fn a_link_may_follow_its_file_but_not_lead_to_a_copy() {
+async fn symlink_may_follow_moved_file_but_not_point_to_copy() {
     let root = tempfile::tempdir().unwrap();
     let [link, first, moved, copy] = ["link", "first", "moved", "copy"].map(|name| root.path().join(name));
     let point_at = |target| {
@@ -125,7 +130,7 @@ async fn a_link_may_follow_its_file_but_not_lead_to_a_copy() {
 }
 
 #[test]
-fn a_lack_of_space_is_a_problem() {
+fn low_free_space_is_reported() {
     let monitor = Monitor::default();
     for (free, expected) in
         [(2 * RESERVE, ""), (RESERVE + 1, "the disk is nearly full"), (0, "the disk is full")]
