@@ -1,4 +1,5 @@
-//! Committees with pinned keys: the rate that three members keep while the fourth floods them, and the time of a change.
+//! Benchmarks committees with pinned keys: the throughput that three members sustain while the fourth floods
+//! them, and the time that a committee change takes.
 #![allow(missing_docs, clippy::print_stdout, clippy::cast_precision_loss)]
 
 use std::sync::Arc;
@@ -18,10 +19,11 @@ type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 
 const MIB: usize = 1 << 20;
 const MEMORY_LIMIT: usize = 32 * MIB;
-/// The calls that an honest member has in flight, and those of one that floods.
+/// The number of calls that an honest member keeps in flight.
 const HONEST_CALLS: usize = 8;
+/// The number of calls that a flooding member keeps in flight.
 const FLOOD_CALLS: usize = 2_000;
-/// The length of the messages with which the flooding member tries to fill the memory.
+/// The size of the messages that the flooding member sends to exhaust the other members' memory.
 const BULK: usize = 64 << 10;
 /// Long enough for a flood to use up the burst that the limits allow.
 const WARM_UP: Duration = Duration::from_millis(1_500);
@@ -33,7 +35,7 @@ const CHANGES: usize = 51;
 trait Validator {
     #[quorumcall]
     async fn vote(&self, ctx: &ServerContext, round: u64) -> Result<u64, Status>;
-    /// Keeps its request for as long as the caller is connected.
+    /// Holds on to the request for as long as the caller is connected.
     #[multicast]
     async fn store(&self, ctx: &ServerContext, data: Bytes);
 }
@@ -72,7 +74,7 @@ fn median<T: Ord>(mut values: Vec<T>) -> T {
     values.swap_remove(values.len() / 2)
 }
 
-/// Four members in this process, over loopback TCP.
+/// Starts four members in this process, connected over loopback TCP.
 async fn start(limits: Option<PeerLimits>) -> Result<Vec<System>> {
     let (mut listeners, mut members, mut systems) = (Vec::new(), Vec::new(), Vec::new());
     for id in 1..=4 {
@@ -81,6 +83,7 @@ async fn start(limits: Option<PeerLimits>) -> Result<Vec<System>> {
         listeners.push((id, listener));
     }
     let committee = Committee::new(members)?;
+
     for (id, listener) in listeners {
         let mut builder = System::builder().committee(&committee).key(key(id));
         if id == 4 {
@@ -93,7 +96,8 @@ async fn start(limits: Option<PeerLimits>) -> Result<Vec<System>> {
     Ok(systems)
 }
 
-/// Returns the successful calls a second of one honest member, and the most memory that a server has counted.
+/// Returns the successful calls per second of one honest member, and the peak peer memory that any server
+/// reported.
 async fn measure(fourth: Fourth, limits: Option<PeerLimits>) -> Result<(u64, usize)> {
     let (systems, calls, mut callers) = (start(limits).await?, Arc::new(AtomicU64::new(0)), JoinSet::new());
     for system in &systems {
@@ -106,12 +110,14 @@ async fn measure(fourth: Fourth, limits: Option<PeerLimits>) -> Result<(u64, usi
         }
     }
     sleep(WARM_UP).await;
+
     let (start, before, mut memory) = (Instant::now(), calls.load(Relaxed), 0);
     while start.elapsed() < MEASURED {
         sleep(Duration::from_millis(5)).await;
         memory = systems.iter().map(|system| system.server().stats().peer_memory).fold(memory, usize::max);
     }
     let rate = (calls.load(Relaxed) - before) / 3 * 1_000 / start.elapsed().as_millis() as u64;
+
     callers.shutdown().await;
     Ok((rate, memory))
 }
@@ -131,10 +137,12 @@ async fn call(nodes: Configuration, behaviour: Fourth, calls: Arc<AtomicU64>) {
 }
 
 async fn floods() -> Result<()> {
+    // Allow 50% more requests than an honest member needs.
     let (usual, _) = measure(Fourth::Honest, None).await?;
     // Half as much again as an honest member needs.
     let limits = PeerLimits::new().requests_per_second(usual * 3 / 2).bytes_per_second(8 * MIB as u64);
     println!("{limits:?}, {} MiB of memory", MEMORY_LIMIT / MIB);
+
     let mut cases = [
         (Fourth::Honest, None),
         (Fourth::FloodsRequests, None),
@@ -148,6 +156,7 @@ async fn floods() -> Result<()> {
             samples.push(measure(*fourth, *limits).await?);
         }
     }
+
     let mut undisturbed = usual;
     for ((fourth, limits), samples) in cases {
         let memory = samples.iter().map(|(_, memory)| *memory).fold(0, usize::max) as f64 / MIB as f64;
@@ -155,6 +164,7 @@ async fn floods() -> Result<()> {
         if let Fourth::Honest = fourth {
             undisturbed = rate;
         }
+
         let (kept, limits) =
             (rate as f64 / undisturbed as f64, if limits.is_some() { "limits" } else { "no limits" });
         println!(
@@ -164,7 +174,8 @@ async fn floods() -> Result<()> {
     Ok(())
 }
 
-/// The time of `set_committee` on one member, which replaces `replaced` of the others. They do not run.
+/// Returns the median time that `set_committee` takes on one member when it replaces `replaced` of the other
+/// members, none of which are running.
 async fn change(size: u32, replaced: u32) -> Result<Duration> {
     let public = |id| if id == 1 { key(id).public_key() } else { PublicKey::ed25519(key_bytes(id)) };
     let committee = |shift| {
@@ -172,6 +183,7 @@ async fn change(size: u32, replaced: u32) -> Result<Duration> {
         Committee::new(ids.map(|id| (id, format!("node{id}:1"), public(id))))
     };
     let committees = [committee(replaced)?, committee(0)?];
+
     let silent = |_| std::future::pending::<std::io::Result<tokio::io::Empty>>();
     let dialler = Configuration::builder().connector(silent).connect_timeout(Duration::MAX);
     let builder = System::builder().committee(&committees[1]).key(key(1)).configuration(dialler);
@@ -198,7 +210,7 @@ async fn changes() -> Result<()> {
 }
 
 fn main() -> Result<()> {
-    // `cargo test --benches` passes no such flag, and should not wait for a minute.
+    // `cargo test --benches` does not pass this flag, so it skips the minute-long run.
     if std::env::args().any(|argument| argument == "--bench") {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(changes())?;
         tokio::runtime::Runtime::new()?.block_on(floods())?;

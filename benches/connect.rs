@@ -1,4 +1,4 @@
-//! What it costs to make connections and to close them.
+//! Benchmarks opening and closing connections.
 
 mod common;
 
@@ -10,8 +10,9 @@ use common::{EchoClient, Payload, runtime, serve};
 fn connect(criterion: &mut Criterion) {
     let runtime = runtime();
     let mut group = criterion.benchmark_group("connect, call and close");
-    // Each connection leaves a port behind that cannot be used for a while.
+    // Take few samples, because each closed connection ties up a port for a while.
     group.sample_size(10);
+
     for size in [1, 3, 9] {
         let addresses = runtime.block_on(serve(size));
         group.throughput(Throughput::Elements(size as u64));

@@ -1,5 +1,7 @@
-//! What it costs to be watched: 64 majority calls of 3 nodes in this process, over loopback TCP, with nobody who looks, with
-//! spans that a level turns off, with spans that a subscriber keeps, and with metrics.
+//! Benchmarks the overhead of tracing and metrics.
+//!
+//! Each iteration makes 64 majority calls to 3 in-process nodes over loopback TCP. The cases are: no
+//! instrumentation, spans disabled by level, spans recorded by a subscriber, and metrics.
 
 mod common;
 
@@ -18,7 +20,7 @@ use common::{EchoClient, Payload, remote_with, runtime};
 
 const CALLS: u64 = 64;
 
-/// Adds up what it gets: what a recorder costs at least.
+/// A recorder that only sums its inputs, which gives a lower bound on the cost of a real recorder.
 #[derive(Default)]
 struct Sums;
 
@@ -67,20 +69,24 @@ fn watched(criterion: &mut Criterion) {
     let runtime = runtime();
     let configuration = runtime.block_on(remote_with(3, |builder| builder));
     calls(criterion, "nobody looks", &runtime, &configuration);
+
     let measured = metrics::with_local_recorder(&Sums, || {
         runtime.block_on(async {
             let configuration =
                 remote_with(3, |builder| builder.metrics("bench", Duration::from_secs(1))).await;
-            // The handles of a method are made for its first call.
+            // A method's metric handles are registered on its first call, so make one call while the recorder
+            // is set.
             configuration.echo(Payload::of(16)).all().await.expect("three live nodes");
             configuration
         })
     });
     calls(criterion, "metrics", &runtime, &measured);
+
     let off = tracing_subscriber::registry().with(LevelFilter::INFO);
     tracing::subscriber::with_default(off, || {
         calls(criterion, "spans, off by level", &runtime, &configuration);
     });
+
     let on = tracing_subscriber::registry().with(LevelFilter::DEBUG);
     tracing::subscriber::with_default(on, || calls(criterion, "spans, kept", &runtime, &configuration));
 }

@@ -1,4 +1,4 @@
-//! What the other call types cost, and calls to the own node.
+//! Benchmarks calls other than plain quorum calls, including calls to the local node.
 
 mod common;
 
@@ -13,6 +13,7 @@ fn one_node(criterion: &mut Criterion) {
     criterion.bench_function("rpc", |bencher| {
         bencher.to_async(&runtime).iter(|| async { node.repeat(Payload::of(16)).await });
     });
+
     let local = runtime.block_on(async { local() });
     let mut group = criterion.benchmark_group("local call");
     for len in [16, 16 << 10] {
@@ -28,6 +29,7 @@ fn one_node(criterion: &mut Criterion) {
 fn one_way(criterion: &mut Criterion) {
     let runtime = runtime();
     let configuration = runtime.block_on(remote(3));
+
     let mut group = criterion.benchmark_group("multicast");
     group.bench_function("handed over", |bencher| {
         bencher.to_async(&runtime).iter(|| async { configuration.note(Payload::of(16)).all().await });
@@ -42,12 +44,14 @@ fn one_way(criterion: &mut Criterion) {
 fn many_replies(criterion: &mut Criterion) {
     let runtime = runtime();
     let configuration = runtime.block_on(remote(3));
+
     criterion.bench_function("correctable, level 3", |bencher| {
         bencher.to_async(&runtime).iter(|| async {
             let mut correctable = configuration.echo(Payload::of(16)).correctable(3);
             correctable.done().await.expect("three live nodes").clone()
         });
     });
+
     criterion.bench_function("streaming, ten replies of each of three nodes", |bencher| {
         bencher.to_async(&runtime).iter(|| async {
             let mut replies = configuration.echoes(Payload::of(16)).send();

@@ -1,4 +1,5 @@
-//! What the parts cost that every call goes through: the queue to a node, the table of calls, and the tally.
+//! Benchmarks the components that every call passes through: a node's request queue, the call table and the
+//! tally.
 
 use std::hint::black_box;
 

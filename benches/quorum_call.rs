@@ -1,5 +1,5 @@
-//! What a quorum call costs: nodes in this process, over loopback TCP, by terminal, payload, number of nodes and calls in
-//! flight.
+//! Benchmarks quorum calls to in-process nodes over loopback TCP, varying the terminal, the payload size, the
+//! number of nodes and the number of calls in flight.
 
 mod common;
 
@@ -10,6 +10,7 @@ use common::{EchoClient, Payload, remote, runtime};
 fn terminals(criterion: &mut Criterion) {
     let runtime = runtime();
     let configuration = runtime.block_on(remote(3));
+
     let mut group = criterion.benchmark_group("quorum call");
     group.bench_function("first", |bencher| {
         bencher.to_async(&runtime).iter(|| configuration.echo(Payload::of(16)).first());
@@ -29,6 +30,7 @@ fn terminals(criterion: &mut Criterion) {
 fn payloads(criterion: &mut Criterion) {
     let runtime = runtime();
     let configuration = runtime.block_on(remote(3));
+
     let mut group = criterion.benchmark_group("quorum call by payload");
     for len in [16, 1 << 10, 16 << 10, 256 << 10] {
         group.throughput(Throughput::Bytes(len as u64));
@@ -56,6 +58,7 @@ fn nodes(criterion: &mut Criterion) {
 fn in_flight(criterion: &mut Criterion) {
     let runtime = runtime();
     let configuration = runtime.block_on(remote(3));
+
     let mut group = criterion.benchmark_group("quorum call by calls in flight");
     for calls in [1, 8, 64, 256] {
         group.throughput(Throughput::Elements(calls));

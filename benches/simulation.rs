@@ -1,4 +1,5 @@
-//! How fast virtual time passes in a simulation. The throughput is in simulated seconds for each real one, on one core.
+//! Benchmarks how fast virtual time passes in a simulation. Throughput is in simulated seconds per real
+//! second, on one core.
 #![allow(missing_docs)]
 
 use std::time::Duration;
@@ -7,9 +8,10 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use gorums::testing::sim::{self, Nemesis, Sim, Simulation};
 use gorums::{Server, ServerContext, Status};
 
-/// The virtual time of one run.
+/// The virtual duration of one run.
 const LENGTH: Duration = Duration::from_secs(10);
-/// Each iteration runs these one after the other, as the faults of a single seed would not be typical.
+/// Each iteration runs this many seeds in sequence, because the faults of a single seed would not be
+/// representative.
 const SEEDS: u64 = 10;
 
 #[gorums::service(package = "bench")]
@@ -26,11 +28,12 @@ impl Echo for Mirror {
     }
 }
 
-/// Three clients call a majority under all faults, with this pause between their calls.
+/// Runs three clients that make majority calls under every kind of fault, sleeping for `pause` between calls.
 async fn script(sim: Sim, nodes: u32, pause: Duration) {
     for id in 1..=nodes {
         sim.node(id, async |host| host.serve(Server::builder().add_service(EchoServer::new(Mirror))).await);
     }
+
     for name in ["alice", "bob", "carol"] {
         sim.client(name, async move |host| {
             let nodes = host.configuration().connect_lazy()?;
@@ -41,12 +44,14 @@ async fn script(sim: Sim, nodes: u32, pause: Duration) {
             Ok(())
         });
     }
+
     sim.nemesis(Nemesis::during(LENGTH)).await;
 }
 
 fn simulation(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("simulated seconds");
     group.sample_size(10).throughput(Throughput::Elements(SEEDS * LENGTH.as_secs()));
+
     for (nodes, pause) in [(3, 10), (9, 10), (3, 1_000)] {
         let pause = Duration::from_millis(pause);
         let run = |seed| {

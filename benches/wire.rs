@@ -1,4 +1,4 @@
-//! What it costs to encode messages, to cut them out of a stream, and to read them.
+//! Benchmarks encoding messages, splitting a stream into messages, and parsing them.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use gorums::wire::Messages;
 
 const METHOD: &str = "bench.Echo.Echo";
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(5));
+/// The length of the gRPC prefix that precedes each message.
 const PREFIX: usize = 5;
 const LENGTHS: [usize; 3] = [16, 1 << 10, 16 << 10];
 
@@ -54,6 +55,7 @@ fn cutting(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("cut 64 messages out of a stream");
     let data: Bytes = (0..64).flat_map(|_| message(16)).collect();
     group.throughput(Throughput::Elements(64));
+
     for pieces in [1, 5] {
         group.bench_function(BenchmarkId::new("pieces", pieces), |bencher| {
             bencher.iter(|| {

@@ -1,4 +1,4 @@
-//! What the benches share: a service, and nodes that offer it.
+//! Shared benchmark helpers: an echo service, and nodes that serve it.
 #![allow(dead_code)]
 
 use bytes::Bytes;
@@ -6,32 +6,32 @@ use gorums::testing::Network;
 use gorums::{Configuration, ConfigurationBuilder, Server, ServerBuilder, ServerContext, Status, Updates};
 use tokio::runtime::{Builder, Runtime};
 
-/// A payload.
+/// The request and reply message of every method.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Payload {
-    /// Any bytes.
+    /// Arbitrary bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) data: Bytes,
 }
 
 impl Payload {
-    /// So many bytes.
+    /// Creates a payload of `len` bytes.
     pub(crate) fn of(len: usize) -> Self {
         Self { data: vec![7; len].into() }
     }
 }
 
-/// Gives back what it gets.
+/// A service that echoes its requests.
 #[gorums::service(package = "bench")]
 pub(crate) trait Echo {
-    /// Gives the request of one node back.
+    /// Echoes the request of a single-node call.
     async fn repeat(&self, ctx: &ServerContext, request: Payload) -> Result<Payload, Status>;
 
-    /// Gives the request back.
+    /// Echoes the request of a quorum call.
     #[quorumcall]
     async fn echo(&self, ctx: &ServerContext, request: Payload) -> Result<Payload, Status>;
 
-    /// Gives the request back ten times.
+    /// Echoes the request ten times.
     #[quorumcall(stream)]
     async fn echoes(
         &self,
@@ -40,7 +40,7 @@ pub(crate) trait Echo {
         out: Updates<Payload>,
     ) -> Result<(), Status>;
 
-    /// Takes the request.
+    /// Discards the request.
     #[multicast]
     async fn note(&self, ctx: &ServerContext, request: Payload);
 }
@@ -72,22 +72,22 @@ impl Echo for Echoes {
     async fn note(&self, _: &ServerContext, _: Payload) {}
 }
 
-/// A server that offers the service.
+/// Returns a builder for a server that offers the echo service.
 pub(crate) fn server() -> ServerBuilder {
     Server::builder().add_service(EchoServer::new(Echoes))
 }
 
-/// A runtime with as many workers as there are cores.
+/// Creates a runtime with one worker thread per core.
 pub(crate) fn runtime() -> Runtime {
     Runtime::new().expect("a runtime")
 }
 
-/// A runtime that does everything in the thread that waits for it.
+/// Creates a single-threaded runtime.
 pub(crate) fn current_thread() -> Runtime {
     Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 
-/// The addresses of so many servers, in this process and over loopback TCP.
+/// Starts `size` servers in this process on loopback TCP, and returns their addresses.
 pub(crate) async fn serve(size: usize) -> Vec<String> {
     let mut addresses = Vec::new();
     for _ in 0..size {
@@ -98,12 +98,12 @@ pub(crate) async fn serve(size: usize) -> Vec<String> {
     addresses
 }
 
-/// A configuration of so many nodes, over loopback TCP.
+/// Starts `size` servers, and connects to them over loopback TCP.
 pub(crate) async fn remote(size: usize) -> Configuration {
     remote_with(size, |builder| builder).await
 }
 
-/// A configuration of so many nodes, over loopback TCP, with options.
+/// Like [`remote`], but applies `options` to the configuration's builder.
 pub(crate) async fn remote_with(
     size: usize,
     options: impl FnOnce(ConfigurationBuilder) -> ConfigurationBuilder,
@@ -112,17 +112,18 @@ pub(crate) async fn remote_with(
     options(builder).connect().await.expect("live servers")
 }
 
-/// A configuration of so many nodes on a network in memory.
+/// Starts `size` servers on an in-memory network, and connects to them.
 pub(crate) async fn in_memory(size: usize) -> Configuration {
     let network = Network::new();
     let addresses: Vec<_> = (1..=size).map(|number| format!("node{number}:1")).collect();
     for address in &addresses {
         tokio::spawn(server().serve_with_incoming(network.listen(address)));
     }
+
     Configuration::builder().connector(network).nodes(addresses).connect().await.expect("live servers")
 }
 
-/// A configuration of this process alone.
+/// Returns a configuration that contains only the local node.
 pub(crate) fn local() -> Configuration {
     Configuration::builder().local_node(1, EchoServer::new(Echoes)).connect_lazy().expect("one local node")
 }

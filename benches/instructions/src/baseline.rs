@@ -1,21 +1,21 @@
-//! Figures in a file, and how others compare with them.
+//! Reads and writes the baseline file, and compares new instruction counts with it.
 
 use std::fmt;
 use std::fs;
 use std::path::PathBuf;
 
-/// Figures, and what they were counted with.
+/// Instruction counts, and the tools that produced them.
 pub(crate) struct Baseline {
     pub(crate) tools: Vec<String>,
     pub(crate) counted: Vec<(String, u64)>,
 }
 
-/// How far an operation may be from the baseline, in percent. The compiler inlines other functions when the same sources are
-/// in another folder, which alone changes the small operations by 5 %.
+/// How far a count may deviate from the baseline, in percent. The compiler makes different inlining decisions
+/// when the same sources are in another directory, and that alone changes the small operations by 5%.
 const TOLERANCE: u64 = 10;
 
 impl Baseline {
-    /// The file that is checked in, unless `BASELINE` names another.
+    /// Returns the path in `BASELINE` if that variable is set, or else the path of the checked-in file.
     fn file() -> PathBuf {
         let checked_in = concat!(env!("CARGO_MANIFEST_DIR"), "/baseline.txt");
         std::env::var_os("BASELINE").unwrap_or_else(|| checked_in.into()).into()
@@ -52,7 +52,7 @@ impl Baseline {
         self.counted.iter().find(|(name, _)| name == operation).map(|&(_, count)| count)
     }
 
-    /// How these figures compare with those of a baseline.
+    /// Compares each count with the corresponding count in `baseline`.
     pub(crate) fn against(&self, baseline: &Self) -> Vec<Verdict> {
         let verdict = |(operation, now): &(String, u64)| Verdict {
             operation: operation.clone(),
@@ -70,7 +70,7 @@ impl fmt::Display for Baseline {
     }
 }
 
-/// What is to be said of one operation.
+/// The result of comparing one operation with the baseline.
 pub(crate) struct Verdict {
     operation: String,
     now: u64,
@@ -78,7 +78,7 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    /// How many percent more instructions it takes.
+    /// Returns the change in the instruction count, in percent.
     fn change(&self) -> Option<f64> {
         self.then.map(|then| (self.now as f64 / then.max(1) as f64 - 1.0) * 100.0)
     }
@@ -94,7 +94,8 @@ impl fmt::Display for Verdict {
         let Some((change, then)) = self.change().zip(self.then) else {
             return write!(f, "{operation:52} {now:>9}  IS NOT IN THE BASELINE");
         };
-        // Not -0.0.
+
+        // Adding 0.0 turns -0.0 into 0.0.
         let shown = (change * 10.0).round() / 10.0 + 0.0;
         write!(f, "{operation:52} {now:>9}  {shown:>+6.1} % of {then}")?;
         match self.now > then {
@@ -125,11 +126,14 @@ mod tests {
     fn ten_percent_are_let_pass_and_no_more() {
         let baseline = figures(&[("parse", 1_000), ("encode", 1_000), ("push", 1_000), ("take", 1_000)]);
         let now = figures(&[("parse", 1_100), ("encode", 1_101), ("push", 900), ("take", 899), ("new", 7)]);
+
         let verdicts = now.against(&baseline);
+
         assert_eq!(
             verdicts.iter().map(Verdict::is_good).collect::<Vec<_>>(),
             [true, false, true, false, false]
         );
+
         let said = [1, 3, 4].map(|index: usize| verdicts[index].to_string());
         assert!(
             said[0].starts_with("encode ")

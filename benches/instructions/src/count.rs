@@ -1,15 +1,16 @@
-//! Counts the instructions of this program, by running it again under Valgrind.
+//! Counts instructions by running this program again under Valgrind.
 
 use std::process::{Command, Output};
 
-/// What tells this program to do an operation.
+/// The subcommand that makes this program run a single operation.
 pub(crate) const COMMAND: &str = "operation";
 
-/// The C library chooses how to copy memory by the processor, and is to choose alike everywhere.
+/// glibc picks its `memcpy` implementation based on the CPU. These tunables make it pick the same one on
+/// every machine.
 const SAME_EVERYWHERE: &str =
     "glibc.cpu.hwcaps=-AVX512F,-AVX512VL,-AVX2,-AVX2_Usable,-AVX_Fast_Unaligned_Load,-ERMS,-FSRM";
 
-/// All that the figures depend on, besides the code.
+/// Returns everything besides the code that affects the counts: the tool versions and the architecture.
 pub(crate) fn tools() -> Result<Vec<String>, String> {
     let version = |program: &str| {
         let output = output(Command::new(program).arg("--version"))?;
@@ -19,7 +20,8 @@ pub(crate) fn tools() -> Result<Vec<String>, String> {
     Ok(vec![version("rustc")?, valgrind, std::env::consts::ARCH.to_owned()])
 }
 
-/// Runs a process that does an operation so often. Returns its instructions, and what it has printed.
+/// Runs `operation` the given number of times in a child process. Returns the instruction count and the
+/// process's standard output.
 pub(crate) fn run(operation: &str, times: u64) -> Result<(u64, String), String> {
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     let mut valgrind = Command::new("valgrind");
@@ -29,6 +31,8 @@ pub(crate) fn run(operation: &str, times: u64) -> Result<(u64, String), String> 
         .args([COMMAND, operation, &times.to_string()])
         .env("GLIBC_TUNABLES", SAME_EVERYWHERE);
     let output = output(&mut valgrind)?;
+
+    // Valgrind reports the total on a line such as `==1== I refs: 1,234`.
     let text = String::from_utf8_lossy(&output.stderr);
     let line = text.lines().find_map(|line| line.split_once('I')?.1.trim().strip_prefix("refs:"));
     let count = line.and_then(|count| count.trim().replace(',', "").parse().ok());

@@ -1,8 +1,9 @@
-//! How many instructions the hot paths take, as Valgrind counts them, against a baseline that is checked in.
+//! Counts the instructions of the hot paths with Valgrind, and compares them with a checked-in baseline.
 //!
-//! `cargo run --release -p instructions` fails when one of them takes 10 % more than it did, or 10 % less: then the baseline is
-//! to keep the gain. `BLESS=1 cargo run --release -p instructions` writes the baseline anew. Unlike time, instructions do not
-//! depend on what else the machine does.
+//! `cargo run --release -p instructions` fails if a count has risen by more than 10%. It also fails if a
+//! count has fallen by more than 10%, so that the gain gets recorded in the baseline.
+//! `BLESS=1 cargo run --release -p instructions` rewrites the baseline. Unlike timings, instruction counts do
+//! not depend on the machine's load.
 #![allow(clippy::print_stdout, clippy::cast_precision_loss)]
 
 mod baseline;
@@ -16,7 +17,7 @@ use std::process::ExitCode;
 use baseline::{Baseline, Verdict};
 use operations::{OPERATIONS, Operation};
 
-/// The exit code if the baseline was counted with other tools.
+/// The exit code when the baseline was recorded with different tools.
 const NOT_COMPARED: u8 = 77;
 
 fn main() -> ExitCode {
@@ -25,10 +26,12 @@ fn main() -> ExitCode {
         operations::run(operation, times.parse().expect("a number"));
         return ExitCode::SUCCESS;
     }
+
     if arguments == ["--version"] {
         println!("instructions {}", env!("CARGO_PKG_VERSION"));
         return ExitCode::SUCCESS;
     }
+
     match compare() {
         Ok(code) => code,
         Err(reason) => {
@@ -38,7 +41,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Counts, and compares with the baseline or writes it.
+/// Counts every operation and compares the results with the baseline, or rewrites the baseline if `BLESS` is
+/// set.
 fn compare() -> Result<ExitCode, String> {
     let tools = count::tools()?;
     let mut counted = Vec::new();
@@ -46,11 +50,13 @@ fn compare() -> Result<ExitCode, String> {
         counted.push((operation.name.to_owned(), instructions(operation)?));
     }
     let new = Baseline { tools, counted };
+
     if std::env::var_os("BLESS").is_some() {
         new.write()?;
         print!("{new}");
         return Ok(ExitCode::SUCCESS);
     }
+
     let old = Baseline::read()?;
     if old.tools != new.tools {
         print!("{new}");
@@ -63,6 +69,7 @@ fn compare() -> Result<ExitCode, String> {
         );
         return Ok(ExitCode::from(NOT_COMPARED));
     }
+
     let verdicts = new.against(&old);
     for verdict in &verdicts {
         println!("{verdict}");
@@ -70,12 +77,15 @@ fn compare() -> Result<ExitCode, String> {
     if verdicts.iter().all(Verdict::is_good) {
         return Ok(ExitCode::SUCCESS);
     }
+
     println!("\nIf this is meant to be: BLESS=1 cargo run --release -p instructions");
     Ok(ExitCode::FAILURE)
 }
 
-/// The instructions that an operation takes. One process does it some number of times, and another one three times as often.
-/// The difference leaves out all that a process does before and after.
+/// Returns the number of instructions per iteration of `operation`.
+///
+/// One process runs the operation `times` times, and another runs it three times as often. Taking the
+/// difference cancels out the cost of startup and shutdown.
 fn instructions(operation: &Operation) -> Result<u64, String> {
     let Operation { name, times, .. } = *operation;
     let ((some, _), (more, _)) = (count::run(name, times)?, count::run(name, 3 * times)?);

@@ -1,4 +1,4 @@
-//! The hot paths, each to be done so many times.
+//! The hot paths whose instructions are counted. Each function takes the number of iterations to run.
 
 mod awaiting;
 
@@ -16,13 +16,14 @@ use crate::common::{EchoClient, EchoNodeClient, Payload, in_memory, local};
 /// One hot path.
 pub(crate) struct Operation {
     pub(crate) name: &'static str,
-    /// How often it is done at least, so that what happens seldom counts.
+    /// The minimum number of iterations, chosen so that infrequent work is included in the count.
     pub(crate) times: u64,
     run: fn(u64),
 }
 
 const METHOD: &str = "bench.Echo.Echo";
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(5));
+/// The length of the gRPC prefix that precedes each message.
 const PREFIX: usize = 5;
 const PAYLOAD: [u8; 16] = [7; 16];
 const BATCH: u64 = 64;
@@ -60,14 +61,14 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     Operation { name: "64 calls of each whose handlers await", times: 10, run: awaiting::each },
 ];
 
-/// Does an operation so often.
+/// Runs the named operation `times` times.
 pub(crate) fn run(name: &str, times: u64) {
     let operation = OPERATIONS.iter().find(|operation| operation.name == name).expect("an operation");
     (operation.run)(times);
 }
 
-/// A runtime whose clock stands still. With the real one, the counts would depend on how fast Valgrind runs, because gorums writes
-/// a batch early when it has waited too long.
+/// Creates a runtime with a paused clock. With a real clock, the counts would depend on how fast Valgrind
+/// runs, because gorums flushes a batch early once it has waited too long.
 fn paused_runtime() -> Runtime {
     Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime")
 }
@@ -158,7 +159,7 @@ fn quorum_call(times: u64) {
     paused_runtime().block_on(async {
         let configuration = in_memory(3).await;
         for _ in 0..times {
-            // All, so that nothing of one call is left for the next.
+            // Wait for all replies, so that no work carries over into the next call.
             configuration.echo(Payload::of(16)).all().await.expect("three live nodes");
         }
     });
@@ -188,7 +189,7 @@ fn multicasts(times: u64) {
     });
 }
 
-/// All messages that were sent before have been handled.
+/// Waits until all previously sent messages have been handled.
 async fn arrived(configuration: &Configuration) {
     configuration.echo(Payload::of(0)).all().await.expect("three live nodes");
 }

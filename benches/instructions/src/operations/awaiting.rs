@@ -1,4 +1,4 @@
-//! Calls whose handlers ask the task that owns the state, as most real handlers do.
+//! Calls whose handlers await the task that owns the state, as most real handlers do.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -32,9 +32,9 @@ trait Store {
 
 /// The service of one node.
 struct Actor {
-    /// Leads to a task that gives each request back.
+    /// The channel to a task that echoes each request.
     requests: mpsc::UnboundedSender<(Payload, oneshot::Sender<Payload>)>,
-    /// Holds the number of requests that are committed, and is locked during a commit.
+    /// The number of committed requests. The lock is held during a commit.
     committed: Mutex<u64>,
     written: AtomicU64,
     peers: Configuration,
@@ -117,10 +117,11 @@ pub(super) fn intercepted(times: u64) {
         metadata.insert("traceparent", MetadataValue::from_static(TRACE_PARENT));
         nodes.concurrent(Payload::of(16)).metadata(metadata).retry(Retry::up_to(3))
     };
+
     batches(times, |server| server.interceptor(check), call);
 }
 
-/// Makes a batch of calls to three nodes in memory, so many times.
+/// Makes `times` batches of calls to three in-memory nodes.
 fn batches(
     times: u64,
     options: impl Fn(ServerBuilder) -> ServerBuilder,
@@ -139,11 +140,13 @@ fn batches(
 async fn three_nodes(options: impl Fn(ServerBuilder) -> ServerBuilder) -> Configuration {
     let (network, addresses) = (Network::new(), ["node1:1", "node2:1", "node3:1"]);
     let client = || Configuration::builder().connector(network.clone()).nodes(addresses);
+
     for address in addresses {
         let service = StoreServer::new(Actor::start(client().connect_lazy().expect("three addresses")));
         tokio::spawn(
             options(Server::builder().add_service(service)).serve_with_incoming(network.listen(address)),
         );
     }
+
     client().connect().await.expect("live servers")
 }

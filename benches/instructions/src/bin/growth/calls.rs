@@ -1,4 +1,4 @@
-//! Many calls of one client.
+//! Workloads in which one client makes many calls.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::Scene;
 use crate::world::{CHUNKS, PAUSE, WorkClient, client, cluster, serve, server};
 
-/// A message of which a few hundred fill a window.
+/// A payload large enough that a few hundred copies fill a flow-control window.
 static LONG: [u8; 100_000] = [7; 100_000];
 
 pub(crate) const SCENES: &[Scene] = &[
@@ -39,7 +39,8 @@ async fn cancelled(calls: u32) {
     let (_, nodes) = cluster(1).await;
     let mut calls: Vec<_> = (0..calls).map(|_| nodes.hold(7).send()).collect();
     sleep(PAUSE).await;
-    // The newest first, so that all of them still wait for their turn.
+
+    // Cancel the newest call first, so that each request is still waiting for its turn when it is cancelled.
     while calls.pop().is_some() {}
     nodes.echo(7).all().await.expect("a free turn");
 }
@@ -47,12 +48,14 @@ async fn cancelled(calls: u32) {
 async fn waiting_senders(senders: u32) {
     let (_, nodes) = cluster(1).await;
     let message = || nodes.hang(Bytes::from_static(&[7; 1_000]));
-    // Fills the server's window, and then the queue.
+
+    // Fill the server's window, and then the queue.
     for _ in 0..3 {
         while nodes.hang(Bytes::from_static(&LONG)).send().is_ok() {}
         while message().send().is_ok() {}
         sleep(PAUSE).await;
     }
+
     let mut senders: JoinSet<_> = (0..senders).map(|_| message().queued()).collect();
     sleep(20 * PAUSE).await;
     assert!(senders.try_join_next().is_none(), "all senders wait");
@@ -77,11 +80,12 @@ async fn streaming(calls: u32) {
 
 async fn order_keys(keys: u32) {
     let network = Network::new();
-    // The default allows no more than the usual number.
+    // The default stream limit is only enough for the small run.
     serve(&network, 1, server().max_streams(256));
     let nodes = client(&network, 1).connect().await.expect("a live server");
     let with_key = |key| nodes.with_options(CallOptions::new().order_key(key));
     let ordered: Vec<Configuration> = (1..=keys as u8).map(with_key).collect();
+
     for _ in 0..10 {
         let calls: JoinSet<_> = ordered.iter().map(|nodes| nodes.echo(7).all()).collect();
         assert!(calls.join_all().await.iter().all(Result::is_ok));

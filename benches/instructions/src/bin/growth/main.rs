@@ -1,8 +1,8 @@
-//! Checks that sixteen times as many of anything cost at most 24 times the instructions and the peak heap.
+//! Checks that scaling a workload by 16 multiplies its instruction count and peak heap usage by at most 24.
 //!
-//! `cargo run --release -p instructions --bin growth [TEXT..]` prints a table, and fails if a ratio is higher. With arguments, it
-//! runs only the rows whose names contain one of them. It is a program of its own, because its allocator would add to the
-//! instructions of the hot paths.
+//! `cargo run --release -p instructions --bin growth [TEXT..]` prints a table, and fails if any ratio is
+//! higher. With arguments, it runs only the rows whose names contain one of them. This is a separate binary
+//! because its counting allocator would inflate the instruction counts of the hot paths.
 #![allow(clippy::print_stdout, clippy::cast_precision_loss)]
 
 mod calls;
@@ -21,15 +21,16 @@ use peak_alloc::PeakAlloc;
 static HEAP: PeakAlloc = PeakAlloc;
 
 const FACTOR: u64 = 16;
-/// Half as much again as linear growth, which leaves room for the logarithm of ordered maps.
+/// Allows 50% more than linear growth, which leaves room for the logarithmic cost of ordered maps.
 const MAX_RATIO: f64 = 24.0;
-/// A smaller rise of the peak heap counts as this many bytes, because one buffer that doubles would dominate its ratio.
+/// Smaller increases in peak heap usage are rounded up to this many bytes. Otherwise, a single buffer that
+/// doubles would dominate the ratio.
 const HEAP_RESOLUTION: u64 = 64 << 10;
 
-/// One row of the table: work with some number of things. With none, it only sets up.
+/// One row of the table: a workload that takes its size as an argument. With size 0, it runs only its setup.
 struct Scene {
     name: &'static str,
-    /// The number that is multiplied by [`FACTOR`].
+    /// The size of the small run. The large run is [`FACTOR`] times this size.
     usual: u64,
     run: fn(u32) -> LocalBoxFuture<'static, ()>,
 }
@@ -41,12 +42,14 @@ fn scenes() -> impl Iterator<Item = &'static Scene> {
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+
     if let [count::COMMAND, name, number] = arguments[..] {
         let scene = scenes().find(|scene| scene.name == name).expect("a scene");
         world::run((scene.run)(number.parse().expect("a number")));
         println!("{}", HEAP.peak_usage());
         return ExitCode::SUCCESS;
     }
+
     print_table(&arguments).map_or_else(
         |reason| {
             eprintln!("error: {reason}");
@@ -62,8 +65,10 @@ fn print_table(filters: &[&str]) -> Result<(), String> {
         let names: Vec<_> = scenes().map(|scene| scene.name).collect();
         return Err(format!("no row has {unknown:?} in its name; the rows are:\n  {}", names.join("\n  ")));
     }
+
     eprintln!("{}", count::tools()?.join(", "));
     println!("| what | N | instructions, {FACTOR} N to N | peak heap, {FACTOR} N to N |\n|---|--:|--:|--:|");
+
     let is_chosen =
         |scene: &&Scene| filters.is_empty() || filters.iter().any(|text| scene.name.contains(text));
     let mut too_steep = Vec::new();
@@ -79,6 +84,7 @@ fn print_table(filters: &[&str]) -> Result<(), String> {
             too_steep.push(scene.name);
         }
     }
+
     if too_steep.is_empty() {
         return Ok(());
     }
@@ -99,6 +105,7 @@ impl Cost {
         Ok(Self { instructions, peak_heap })
     }
 
+    /// Subtracts the fixed cost of the setup.
     fn above(self, fixed: Self) -> Self {
         Self {
             instructions: self.instructions.saturating_sub(fixed.instructions).max(1),

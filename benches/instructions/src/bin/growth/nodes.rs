@@ -1,4 +1,4 @@
-//! Many nodes of one configuration, and many members of one system.
+//! Workloads with many nodes in one configuration, or many members in one system.
 
 use gorums::testing::Network;
 use gorums::{ClusterId, Committee, Configuration, NodeId, System};
@@ -13,12 +13,13 @@ pub(crate) const SCENES: &[Scene] = &[
     Scene { name: "successive committees", usual: 100, run: |number| Box::pin(committees(number)) },
 ];
 
-/// Connects to servers that know their ids and their cluster, and calls them.
+/// Connects to servers that are configured with their node ids and a cluster id, and calls them.
 async fn nodes(number: u32) {
     let (network, cluster) = (Network::new(), ClusterId::random());
     for id in (1..=number).filter_map(NodeId::new) {
         serve(&network, id.get(), server().node_id(id).cluster_id(cluster));
     }
+
     let nodes = client(&network, number).connect().await.expect("live servers");
     nodes.echo(7).majority().await.expect("live servers");
     assert!(nodes.stats().nodes.iter().all(|node| node.last_error.is_none()));
@@ -33,7 +34,8 @@ async fn set_operations(number: u32) {
     nodes.close().await;
 }
 
-/// The first member has all the others as its peers. They know only the first, because the law is about one node.
+/// Connects the first member to all the others. The others know only the first, because the bound applies to
+/// the cost at a single node.
 async fn members(number: u32) {
     let network = Network::new();
     let mut first = member(&network, 1, 1..=number);
@@ -43,12 +45,13 @@ async fn members(number: u32) {
         other.configuration().echo(7).all().await.expect("live members");
         others.push(other);
     }
+
     first.configuration().echo(7).wait_for_ready(true).all().await.expect("live members");
     assert!(first.peers().len() >= others.len());
     first.set_committee(&committee([1])).expect("a committee");
 }
 
-/// Each committee replaces one member of the one before.
+/// Moves through `number` committees, each of which replaces one member of the previous committee.
 async fn committees(number: u32) {
     let mut first = member(&Network::new(), 1, 1..=3);
     for newest in 4..4 + number {

@@ -1,4 +1,5 @@
-//! Many peers of one server. They come one after the other, stay until all have come, and go.
+//! Workloads with many peers of one server. The peers connect one at a time, stay until all are connected,
+//! and then leave.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -38,10 +39,11 @@ fn limited() -> ServerBuilder {
     server().peer_limits(limits).max_peer_memory(1 << 30)
 }
 
-/// Rust clients, which name their streams.
+/// Connects Rust clients, which name their streams.
 async fn named(number: u32, server: ServerBuilder) {
     let network = Network::new();
     let server = serve(&network, 1, server);
+
     let mut clients = Vec::new();
     for _ in 0..number {
         let nodes = client(&network, 1).connect_lazy().expect("an address");
@@ -51,10 +53,11 @@ async fn named(number: u32, server: ServerBuilder) {
     assert_eq!(server.stats().named_clients, clients.len());
 }
 
-/// Clients that offer services and have neither a name nor an id, as those of Go.
+/// Connects clients that offer services but have neither a name nor an id, like Go clients.
 async fn anonymous(number: u32) {
     let network = Network::new();
     let server = serve(&network, 1, server());
+
     let mut streams = Vec::new();
     for _ in 0..number {
         streams.push(open(&network, grpc_request(wire::NODE_STREAM).header(wire::NODE_ID, 0), None).await);
@@ -62,29 +65,34 @@ async fn anonymous(number: u32) {
     assert_eq!(server.clients().len(), streams.len());
 }
 
-/// Each client goes while the server waits for its reply.
+/// Disconnects each client while the server is waiting for its reply to a callback.
 async fn called_back(number: u32) {
     let network = Network::new();
     let server = serve(&network, 1, server());
+
     let mut clients = Vec::new();
     for _ in 0..number {
         let builder = client(&network, 1).serve_callbacks(WorkServer::new(Worker));
         clients.push(builder.connect().await.expect("a live server"));
     }
+
     let calls: JoinSet<_> = server.clients().iter().map(|client| client.hold(7).into_future()).collect();
     sleep(PAUSE).await;
     assert_eq!(server.stats().calls, clients.len());
+
     for client in &clients {
         client.abort().await;
     }
     assert!(calls.join_all().await.iter().all(Result::is_err));
 }
 
-/// Each client watches the server's health.
+/// Connects plain gRPC clients, each of which watches the server's health.
 async fn plain_grpc(number: u32) {
     const EMPTY_MESSAGE: Bytes = Bytes::from_static(&[0; 5]);
+
     let network = Network::new();
     let server = serve(&network, 1, server().health(&Health::new()));
+
     let mut calls = Vec::new();
     for _ in 0..number {
         let (_, replies) =
@@ -114,12 +122,13 @@ async fn refused_requests(calls: u32) {
     serve(&network, 1, server().peer_limits(PeerLimits::new().requests_per_second(1)));
     let nodes = client(&network, 1).connect().await.expect("a live server");
     nodes.echo(7).all().await.expect("a request within the limit");
+
     let calls: JoinSet<_> = (0..calls).map(|_| nodes.echo(7).all()).collect();
-    // The server reads more slowly after many refusals, so a few requests are within the limit again.
+    // The server reads more slowly after many rejections, so a few requests fall within the limit again.
     assert!(calls.join_all().await.iter().filter(|reply| reply.is_ok()).count() <= 2);
 }
 
-/// Bans the first clients that will connect.
+/// Bans the IP addresses of the first `clients` clients that will connect.
 fn ban(server: &ServerHandle, clients: u32) {
     (0..clients).for_each(|earlier| server.ban(IpAddr::from(client_ip(earlier)), HOUR));
 }
@@ -128,7 +137,8 @@ fn grpc_request(path: &str) -> http::request::Builder {
     http::Request::post(format!("http://{}{path}", address(1))).header("content-type", "application/grpc")
 }
 
-/// Sends a request over a new HTTP/2 connection, and waits for the response. With a `body`, the request ends after it.
+/// Sends a request over a new HTTP/2 connection, and waits for the response. If a `body` is given, it ends
+/// the request.
 async fn open(
     network: &Network,
     request: http::request::Builder,
@@ -137,6 +147,7 @@ async fn open(
     let io = network.connect(address(1).into()).await.expect("a listener");
     let (mut requests, connection) = h2::client::handshake(io).await.expect("HTTP/2");
     tokio::spawn(connection);
+
     let (response, mut sent) =
         requests.send_request(request.body(()).expect("a request"), false).expect("a stream");
     if let Some(body) = body {

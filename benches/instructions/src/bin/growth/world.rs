@@ -1,4 +1,4 @@
-//! What the scenes share: a service, and its servers and clients on a network in memory.
+//! Shared helpers for the workloads: a service, and its servers and clients on an in-memory network.
 
 use std::future::pending;
 use std::io;
@@ -15,15 +15,15 @@ use gorums::{
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
-/// How long a handler takes that waits for something.
+/// How long a handler sleeps to simulate waiting for something.
 pub(crate) const PAUSE: Duration = Duration::from_millis(10);
-/// The messages of each streaming call and upload.
+/// The number of messages in each streaming call and upload.
 pub(crate) const CHUNKS: usize = 4;
 
-/// Handlers of each kind.
+/// A service with one handler of each kind.
 #[gorums::service(package = "growth")]
 pub(crate) trait Work {
-    /// Replies at once.
+    /// Replies immediately.
     #[quorumcall]
     async fn echo(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
 
@@ -31,11 +31,11 @@ pub(crate) trait Work {
     #[quorumcall(concurrent)]
     async fn pause(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
 
-    /// Holds its turn until its caller has gone.
+    /// Holds its turn until the call is cancelled.
     #[quorumcall]
     async fn hold(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
 
-    /// Sends some replies, with pauses.
+    /// Sends `CHUNKS` replies, pausing before each one.
     #[quorumcall(stream, concurrent)]
     async fn watch(&self, ctx: &ServerContext, value: u64, updates: Updates<u64>) -> Result<(), Status>;
 
@@ -83,7 +83,7 @@ impl Work for Worker {
     }
 }
 
-/// Runs a scene with a paused clock, and lets what it has dropped wind down.
+/// Runs a workload with a paused clock, and then gives its background tasks time to shut down.
 pub(crate) fn run(scene: impl Future<Output = ()>) {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
@@ -96,12 +96,12 @@ pub(crate) fn address(node: u32) -> String {
     format!("node{node}:1")
 }
 
-/// The IP address of the client that a server accepts after `earlier` others.
+/// Returns the IP address of the client that a server accepts after `earlier` other clients.
 pub(crate) fn client_ip(earlier: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 0).to_bits() + earlier)
 }
 
-/// The connections to a node. Each comes from an IP address of its own.
+/// Returns the incoming connections of a node, each with a distinct IP address.
 pub(crate) fn listen(network: &Network, node: u32) -> impl Stream<Item = io::Result<Incoming>> + use<> {
     network.listen(address(node)).zip(stream::iter(0..)).map(|(incoming, earlier)| {
         Ok(Incoming::new(incoming?.into_io(), Some(SocketAddr::from((client_ip(earlier), 1)))))
@@ -119,14 +119,14 @@ pub(crate) fn serve(network: &Network, node: u32, server: ServerBuilder) -> Serv
     handle
 }
 
-/// A client of the nodes from 1 to `nodes`.
+/// Returns a builder for a client of nodes `1..=nodes`.
 pub(crate) fn client(network: &Network, nodes: u32) -> ConfigurationBuilder {
     Configuration::builder()
         .connector(network.clone())
         .node_map((1..=nodes).map(|node| (node, address(node))))
 }
 
-/// Starts so many servers, and connects to them.
+/// Starts `nodes` servers, and connects to them.
 pub(crate) async fn cluster(nodes: u32) -> (Vec<ServerHandle>, Configuration) {
     let network = Network::new();
     let servers = (1..=nodes).map(|node| serve(&network, node, server())).collect();
