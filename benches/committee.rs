@@ -76,7 +76,8 @@ fn median<T: Ord>(mut values: Vec<T>) -> T {
 
 /// Starts four members in this process, connected over loopback TCP.
 async fn start(limits: Option<PeerLimits>) -> Result<Vec<System>> {
-    let (mut listeners, mut members, mut systems) = (Vec::new(), Vec::new(), Vec::new());
+    let mut listeners = Vec::new();
+    let mut members = Vec::new();
     for id in 1..=4 {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         members.push((id, listener.local_addr()?, key(id).public_key()));
@@ -84,6 +85,7 @@ async fn start(limits: Option<PeerLimits>) -> Result<Vec<System>> {
     }
     let committee = Committee::new(members)?;
 
+    let mut systems = Vec::new();
     for (id, listener) in listeners {
         let mut builder = System::builder().committee(&committee).key(key(id));
         if id == 4 {
@@ -99,24 +101,31 @@ async fn start(limits: Option<PeerLimits>) -> Result<Vec<System>> {
 /// Returns the successful calls per second of one honest member, and the peak peer memory that any server
 /// reported.
 async fn measure(fourth: Fourth, limits: Option<PeerLimits>) -> Result<(u64, usize)> {
-    let (systems, calls, mut callers) = (start(limits).await?, Arc::new(AtomicU64::new(0)), JoinSet::new());
+    let systems = start(limits).await?;
+
+    let calls = Arc::new(AtomicU64::new(0));
+    let mut callers = JoinSet::new();
     for system in &systems {
         // No call needs the fourth member, which might not answer.
         let nodes = system.configuration().without([4]);
         let (behaviour, calls) =
             if system.id() == 4 { (fourth, Arc::default()) } else { (Fourth::Honest, calls.clone()) };
-        for _ in 0..if let Fourth::FloodsRequests = behaviour { FLOOD_CALLS } else { HONEST_CALLS } {
+        let in_flight = if let Fourth::FloodsRequests = behaviour { FLOOD_CALLS } else { HONEST_CALLS };
+        for _ in 0..in_flight {
             callers.spawn(call(nodes.clone(), behaviour, calls.clone()));
         }
     }
     sleep(WARM_UP).await;
 
-    let (start, before, mut memory) = (Instant::now(), calls.load(Relaxed), 0);
+    let start = Instant::now();
+    let before = calls.load(Relaxed);
+    let mut memory = 0;
     while start.elapsed() < MEASURED {
         sleep(Duration::from_millis(5)).await;
         memory = systems.iter().map(|system| system.server().stats().peer_memory).fold(memory, usize::max);
     }
-    let rate = (calls.load(Relaxed) - before) / 3 * 1_000 / start.elapsed().as_millis() as u64;
+    let calls_per_member = (calls.load(Relaxed) - before) / 3;
+    let rate = calls_per_member * 1_000 / start.elapsed().as_millis() as u64;
 
     callers.shutdown().await;
     Ok((rate, memory))
@@ -138,9 +147,8 @@ async fn call(nodes: Configuration, behaviour: Fourth, calls: Arc<AtomicU64>) {
 
 async fn floods() -> Result<()> {
     // Allow 50% more requests than an honest member needs.
-    let (usual, _) = measure(Fourth::Honest, None).await?;
-    // Half as much again as an honest member needs.
-    let limits = PeerLimits::new().requests_per_second(usual * 3 / 2).bytes_per_second(8 * MIB as u64);
+    let (honest_rate, _) = measure(Fourth::Honest, None).await?;
+    let limits = PeerLimits::new().requests_per_second(honest_rate * 3 / 2).bytes_per_second(8 * MIB as u64);
     println!("{limits:?}, {} MiB of memory", MEMORY_LIMIT / MIB);
 
     let mut cases = [
@@ -157,7 +165,7 @@ async fn floods() -> Result<()> {
         }
     }
 
-    let mut undisturbed = usual;
+    let mut undisturbed = honest_rate;
     for ((fourth, limits), samples) in cases {
         let memory = samples.iter().map(|(_, memory)| *memory).fold(0, usize::max) as f64 / MIB as f64;
         let (rate, _) = median(samples);
@@ -165,8 +173,8 @@ async fn floods() -> Result<()> {
             undisturbed = rate;
         }
 
-        let (kept, limits) =
-            (rate as f64 / undisturbed as f64, if limits.is_some() { "limits" } else { "no limits" });
+        let kept = rate as f64 / undisturbed as f64;
+        let limits = if limits.is_some() { "limits" } else { "no limits" };
         println!(
             "{fourth:?}, {limits}: {rate} calls/s, {kept:.2} of the rate, at most {memory:.1} MiB counted"
         );
@@ -188,7 +196,9 @@ async fn change(size: u32, replaced: u32) -> Result<Duration> {
     let dialler = Configuration::builder().connector(silent).connect_timeout(Duration::MAX);
     let builder = System::builder().committee(&committees[1]).key(key(1)).configuration(dialler);
     let network = Network::new();
-    let (mut system, mut times) = (builder.with_incoming(network.listen("node1:1"))?.serve(), Vec::new());
+    let mut system = builder.with_incoming(network.listen("node1:1"))?.serve();
+
+    let mut times = Vec::new();
     for next in committees.iter().cycle().take(CHANGES) {
         sleep(Duration::from_millis(20)).await;
         let start = Instant::now();
@@ -200,7 +210,8 @@ async fn change(size: u32, replaced: u32) -> Result<Duration> {
 
 async fn changes() -> Result<()> {
     for (name, of_100, of_1000) in [("one member", 1, 1), ("a tenth", 10, 100), ("all others", 99, 999)] {
-        let (small, large) = (change(100, of_100).await?, change(1_000, of_1000).await?);
+        let small = change(100, of_100).await?;
+        let large = change(1_000, of_1000).await?;
         println!(
             "replacing {name}: {small:.1?} of 100, {large:.1?} of 1,000: {:.1} times",
             large.div_duration_f64(small)

@@ -55,11 +55,11 @@ fn many_replies(criterion: &mut Criterion) {
     criterion.bench_function("streaming, ten replies of each of three nodes", |bencher| {
         bencher.to_async(&runtime).iter(|| async {
             let mut replies = configuration.echoes(Payload::of(16)).send();
-            let mut got = 0;
+            let mut received = 0;
             while replies.next().await.is_some() {
-                got += 1;
+                received += 1;
             }
-            assert_eq!(got, 30);
+            assert_eq!(received, 30);
         });
     });
 }

@@ -9,7 +9,8 @@ use gorums::bench::{Calls, RequestQueue, tally};
 fn queue(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("queue, push and take");
     for (batch, len) in [(1, 50), (64, 50), (64, 1_100), (16, 16 << 10)] {
-        let (mut queue, message) = (RequestQueue::default(), vec![7; len]);
+        let mut queue = RequestQueue::default();
+        let message = vec![7; len];
         group.throughput(Throughput::Elements(batch));
         group.bench_function(BenchmarkId::new(format!("{batch} of bytes"), len), |bencher| {
             bencher.iter(|| {

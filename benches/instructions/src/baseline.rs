@@ -23,8 +23,9 @@ impl Baseline {
 
     pub(crate) fn read() -> Result<Self, String> {
         let file = Self::file();
-        let text = fs::read_to_string(&file);
-        Self::parse(&text.map_err(|error| format!("cannot read {}: {error}", file.display()))?)
+        let text =
+            fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+        Self::parse(&text)
     }
 
     pub(crate) fn write(&self) -> Result<(), String> {
@@ -34,13 +35,14 @@ impl Baseline {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let (mut tools, mut counted) = (Vec::new(), Vec::new());
+        let mut tools = Vec::new();
+        let mut counted = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
             match line.split_once(':') {
                 _ if line.starts_with('#') => tools.push(line.trim_start_matches(['#', ' ']).to_owned()),
                 Some((operation, count)) => {
-                    let count = count.trim().parse();
-                    counted.push((operation.to_owned(), count.map_err(|_| format!("not a number: {line}"))?));
+                    let count = count.trim().parse().map_err(|_| format!("not a number: {line}"))?;
+                    counted.push((operation.to_owned(), count));
                 }
                 None => return Err(format!("neither a tool nor a figure: {line}")),
             }
@@ -48,7 +50,7 @@ impl Baseline {
         Ok(Self { tools, counted })
     }
 
-    fn of(&self, operation: &str) -> Option<u64> {
+    fn count_of(&self, operation: &str) -> Option<u64> {
         self.counted.iter().find(|(name, _)| name == operation).map(|&(_, count)| count)
     }
 
@@ -56,8 +58,8 @@ impl Baseline {
     pub(crate) fn against(&self, baseline: &Self) -> Vec<Verdict> {
         let verdict = |(operation, now): &(String, u64)| Verdict {
             operation: operation.clone(),
-            now: *now,
-            then: baseline.of(operation),
+            current: *now,
+            baseline: baseline.count_of(operation),
         };
         self.counted.iter().map(verdict).collect()
     }
@@ -73,32 +75,33 @@ impl fmt::Display for Baseline {
 /// The result of comparing one operation with the baseline.
 pub(crate) struct Verdict {
     operation: String,
-    now: u64,
-    then: Option<u64>,
+    current: u64,
+    baseline: Option<u64>,
 }
 
 impl Verdict {
     /// Returns the change in the instruction count, in percent.
     fn change(&self) -> Option<f64> {
-        self.then.map(|then| (self.now as f64 / then.max(1) as f64 - 1.0) * 100.0)
+        self.baseline.map(|baseline| (self.current as f64 / baseline.max(1) as f64 - 1.0) * 100.0)
     }
 
     pub(crate) fn is_good(&self) -> bool {
-        self.then.is_some_and(|then| 100 * self.now.abs_diff(then) <= TOLERANCE * then)
+        self.baseline.is_some_and(|baseline| 100 * self.current.abs_diff(baseline) <= TOLERANCE * baseline)
     }
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { operation, now, .. } = self;
-        let Some((change, then)) = self.change().zip(self.then) else {
-            return write!(f, "{operation:52} {now:>9}  IS NOT IN THE BASELINE");
+        let Self { operation, current, .. } = self;
+        let Some((change, baseline)) = self.change().zip(self.baseline) else {
+            return write!(f, "{operation:52} {current:>9}  IS NOT IN THE BASELINE");
         };
 
         // Adding 0.0 turns -0.0 into 0.0.
-        let shown = (change * 10.0).round() / 10.0 + 0.0;
-        write!(f, "{operation:52} {now:>9}  {shown:>+6.1} % of {then}")?;
-        match self.now > then {
+        let rounded = (change * 10.0).round() / 10.0 + 0.0;
+        write!(f, "{operation:52} {current:>9}  {rounded:>+6.1} % of {baseline}")?;
+
+        match self.current > baseline {
             _ if self.is_good() => Ok(()),
             true => write!(f, "  TAKES MORE THAN IT DID"),
             false => write!(f, "  takes less than it did: the baseline is to keep that"),
@@ -116,14 +119,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_checked_in_can_be_read_and_is_written_alike() {
+    fn checked_in_baseline_round_trips() {
         let baseline = Baseline::read().unwrap();
         assert_eq!(baseline.to_string(), fs::read_to_string(Baseline::file()).unwrap());
-        assert!(!baseline.tools.is_empty() && !baseline.counted.is_empty());
+        assert!(!baseline.tools.is_empty());
+        assert!(!baseline.counted.is_empty());
     }
 
     #[test]
-    fn ten_percent_are_let_pass_and_no_more() {
+    fn tolerates_at_most_ten_percent_change() {
         let baseline = figures(&[("parse", 1_000), ("encode", 1_000), ("push", 1_000), ("take", 1_000)]);
         let now = figures(&[("parse", 1_100), ("encode", 1_101), ("push", 900), ("take", 899), ("new", 7)]);
 
@@ -134,16 +138,14 @@ mod tests {
             [true, false, true, false, false]
         );
 
-        let said = [1, 3, 4].map(|index: usize| verdicts[index].to_string());
+        let lines = [1, 3, 4].map(|index: usize| verdicts[index].to_string());
+        assert!(lines[0].starts_with("encode "), "{lines:?}");
+        assert!(lines[0].ends_with(" 1101   +10.1 % of 1000  TAKES MORE THAN IT DID"), "{lines:?}");
         assert!(
-            said[0].starts_with("encode ")
-                && said[0].ends_with(" 1101   +10.1 % of 1000  TAKES MORE THAN IT DID"),
-            "{said:?}"
+            lines[1]
+                .ends_with(" 899   -10.1 % of 1000  takes less than it did: the baseline is to keep that"),
+            "{lines:?}"
         );
-        assert!(
-            said[1].ends_with(" 899   -10.1 % of 1000  takes less than it did: the baseline is to keep that"),
-            "{said:?}"
-        );
-        assert!(said[2].ends_with(" 7  IS NOT IN THE BASELINE"), "{said:?}");
+        assert!(lines[2].ends_with(" 7  IS NOT IN THE BASELINE"), "{lines:?}");
     }
 }

@@ -7,7 +7,7 @@ pub(crate) const COMMAND: &str = "operation";
 
 /// glibc picks its `memcpy` implementation based on the CPU. These tunables make it pick the same one on
 /// every machine.
-const SAME_EVERYWHERE: &str =
+const GLIBC_TUNABLES: &str =
     "glibc.cpu.hwcaps=-AVX512F,-AVX512VL,-AVX2,-AVX2_Usable,-AVX_Fast_Unaligned_Load,-ERMS,-FSRM";
 
 /// Returns everything besides the code that affects the counts: the tool versions and the architecture.
@@ -29,7 +29,7 @@ pub(crate) fn run(operation: &str, times: u64) -> Result<(u64, String), String> 
         .args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"])
         .arg(program)
         .args([COMMAND, operation, &times.to_string()])
-        .env("GLIBC_TUNABLES", SAME_EVERYWHERE);
+        .env("GLIBC_TUNABLES", GLIBC_TUNABLES);
     let output = output(&mut valgrind)?;
 
     // Valgrind reports the total on a line such as `==1== I refs: 1,234`.

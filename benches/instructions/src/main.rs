@@ -88,6 +88,7 @@ fn compare() -> Result<ExitCode, String> {
 /// difference cancels out the cost of startup and shutdown.
 fn instructions(operation: &Operation) -> Result<u64, String> {
     let Operation { name, times, .. } = *operation;
-    let ((some, _), (more, _)) = (count::run(name, times)?, count::run(name, 3 * times)?);
-    Ok(more.saturating_sub(some).div_ceil(2 * times))
+    let (short_run, _) = count::run(name, times)?;
+    let (long_run, _) = count::run(name, 3 * times)?;
+    Ok(long_run.saturating_sub(short_run).div_ceil(2 * times))
 }

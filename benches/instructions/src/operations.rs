@@ -114,7 +114,8 @@ fn cut(times: u64) {
 }
 
 fn queue(times: u64) {
-    let (mut queue, message) = (RequestQueue::default(), message());
+    let mut queue = RequestQueue::default();
+    let message = message();
     for _ in 0..times {
         for sequence in 0..BATCH {
             assert!(queue.push(sequence, &message));
@@ -184,12 +185,12 @@ fn multicasts(times: u64) {
             for _ in 0..BATCH {
                 configuration.note(Payload::of(16)).send().expect("room in the queue");
             }
-            arrived(&configuration).await;
+            wait_until_handled(&configuration).await;
         }
     });
 }
 
 /// Waits until all previously sent messages have been handled.
-async fn arrived(configuration: &Configuration) {
+async fn wait_until_handled(configuration: &Configuration) {
     configuration.echo(Payload::of(0)).all().await.expect("three live nodes");
 }

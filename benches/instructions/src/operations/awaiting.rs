@@ -138,7 +138,8 @@ fn batches(
 }
 
 async fn three_nodes(options: impl Fn(ServerBuilder) -> ServerBuilder) -> Configuration {
-    let (network, addresses) = (Network::new(), ["node1:1", "node2:1", "node3:1"]);
+    let network = Network::new();
+    let addresses = ["node1:1", "node2:1", "node3:1"];
     let client = || Configuration::builder().connector(network.clone()).nodes(addresses);
 
     for address in addresses {

@@ -7,20 +7,20 @@ use gorums::{CallOptions, Configuration};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::Scene;
+use crate::Workload;
 use crate::world::{CHUNKS, PAUSE, WorkClient, client, cluster, serve, server};
 
 /// A payload large enough that a few hundred copies fill a flow-control window.
 static LONG: [u8; 100_000] = [7; 100_000];
 
-pub(crate) const SCENES: &[Scene] = &[
-    Scene { name: "calls in flight", usual: 1_000, run: |calls| Box::pin(in_flight(calls)) },
-    Scene { name: "calls that time out", usual: 1_000, run: |calls| Box::pin(time_out(calls)) },
-    Scene { name: "cancelled calls", usual: 1_000, run: |calls| Box::pin(cancelled(calls)) },
-    Scene { name: "waiting senders", usual: 500, run: |senders| Box::pin(waiting_senders(senders)) },
-    Scene { name: "uploads", usual: 250, run: |calls| Box::pin(uploads(calls)) },
-    Scene { name: "streaming calls", usual: 250, run: |calls| Box::pin(streaming(calls)) },
-    Scene { name: "order keys", usual: 15, run: |keys| Box::pin(order_keys(keys)) },
+pub(crate) const WORKLOADS: &[Workload] = &[
+    Workload { name: "calls in flight", size: 1_000, run: |calls| Box::pin(in_flight(calls)) },
+    Workload { name: "calls that time out", size: 1_000, run: |calls| Box::pin(time_out(calls)) },
+    Workload { name: "cancelled calls", size: 1_000, run: |calls| Box::pin(cancelled(calls)) },
+    Workload { name: "waiting senders", size: 500, run: |senders| Box::pin(waiting_senders(senders)) },
+    Workload { name: "uploads", size: 250, run: |calls| Box::pin(uploads(calls)) },
+    Workload { name: "streaming calls", size: 250, run: |calls| Box::pin(streaming(calls)) },
+    Workload { name: "order keys", size: 15, run: |keys| Box::pin(order_keys(keys)) },
 ];
 
 async fn in_flight(calls: u32) {

@@ -28,15 +28,15 @@ const MAX_RATIO: f64 = 24.0;
 const HEAP_RESOLUTION: u64 = 64 << 10;
 
 /// One row of the table: a workload that takes its size as an argument. With size 0, it runs only its setup.
-struct Scene {
+struct Workload {
     name: &'static str,
     /// The size of the small run. The large run is [`FACTOR`] times this size.
-    usual: u64,
+    size: u64,
     run: fn(u32) -> LocalBoxFuture<'static, ()>,
 }
 
-fn scenes() -> impl Iterator<Item = &'static Scene> {
-    [calls::SCENES, peers::SCENES, nodes::SCENES].into_iter().flatten()
+fn workloads() -> impl Iterator<Item = &'static Workload> {
+    [calls::WORKLOADS, peers::WORKLOADS, nodes::WORKLOADS].into_iter().flatten()
 }
 
 fn main() -> ExitCode {
@@ -44,8 +44,8 @@ fn main() -> ExitCode {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
 
     if let [count::COMMAND, name, number] = arguments[..] {
-        let scene = scenes().find(|scene| scene.name == name).expect("a scene");
-        world::run((scene.run)(number.parse().expect("a number")));
+        let workload = workloads().find(|workload| workload.name == name).expect("a scene");
+        world::run((workload.run)(number.parse().expect("a number")));
         println!("{}", HEAP.peak_usage());
         return ExitCode::SUCCESS;
     }
@@ -60,9 +60,9 @@ fn main() -> ExitCode {
 }
 
 fn print_table(filters: &[&str]) -> Result<(), String> {
-    let matches = |filter: &str| scenes().any(|scene| scene.name.contains(filter));
+    let matches = |filter: &str| workloads().any(|workload| workload.name.contains(filter));
     if let Some(unknown) = filters.iter().find(|filter| !matches(filter)) {
-        let names: Vec<_> = scenes().map(|scene| scene.name).collect();
+        let names: Vec<_> = workloads().map(|workload| workload.name).collect();
         return Err(format!("no row has {unknown:?} in its name; the rows are:\n  {}", names.join("\n  ")));
     }
 
@@ -70,18 +70,20 @@ fn print_table(filters: &[&str]) -> Result<(), String> {
     println!("| what | N | instructions, {FACTOR} N to N | peak heap, {FACTOR} N to N |\n|---|--:|--:|--:|");
 
     let is_chosen =
-        |scene: &&Scene| filters.is_empty() || filters.iter().any(|text| scene.name.contains(text));
+        |workload: &&Workload| filters.is_empty() || filters.iter().any(|text| workload.name.contains(text));
     let mut too_steep = Vec::new();
-    for scene in scenes().filter(is_chosen) {
-        let [fixed, usual, many] =
-            [0, scene.usual, FACTOR * scene.usual].map(|number| Cost::of(scene, number));
+    for workload in workloads().filter(is_chosen) {
+        let [fixed, small, large] =
+            [0, workload.size, FACTOR * workload.size].map(|number| Cost::of(workload, number));
         let fixed = fixed?;
-        let (usual, many) = (usual?.above(fixed), many?.above(fixed));
-        let instructions = many.instructions as f64 / usual.instructions as f64;
-        let heap = many.peak_heap as f64 / usual.peak_heap as f64;
-        println!("| {} | {} | {instructions:.1} | {heap:.1} |", scene.name, scene.usual);
+        let small = small?.above(fixed);
+        let large = large?.above(fixed);
+
+        let instructions = large.instructions as f64 / small.instructions as f64;
+        let heap = large.peak_heap as f64 / small.peak_heap as f64;
+        println!("| {} | {} | {instructions:.1} | {heap:.1} |", workload.name, workload.size);
         if instructions.max(heap) > MAX_RATIO {
-            too_steep.push(scene.name);
+            too_steep.push(workload.name);
         }
     }
 
@@ -98,10 +100,10 @@ struct Cost {
 }
 
 impl Cost {
-    fn of(scene: &Scene, number: u64) -> Result<Self, String> {
-        let (instructions, printed) = count::run(scene.name, number)?;
+    fn of(workload: &Workload, number: u64) -> Result<Self, String> {
+        let (instructions, printed) = count::run(workload.name, number)?;
         let peak_heap =
-            printed.trim().parse().map_err(|_| format!("{} has printed {printed:?}", scene.name))?;
+            printed.trim().parse().map_err(|_| format!("{} has printed {printed:?}", workload.name))?;
         Ok(Self { instructions, peak_heap })
     }
 

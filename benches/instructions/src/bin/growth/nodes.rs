@@ -3,19 +3,24 @@
 use gorums::testing::Network;
 use gorums::{ClusterId, Committee, Configuration, NodeId, System};
 
-use crate::Scene;
+use crate::Workload;
 use crate::world::{WorkClient, WorkServer, Worker, address, client, listen, serve, server};
 
-pub(crate) const SCENES: &[Scene] = &[
-    Scene { name: "nodes", usual: 100, run: |number| Box::pin(nodes(number + 1)) },
-    Scene { name: "nodes in set operations", usual: 250, run: |number| Box::pin(set_operations(number + 1)) },
-    Scene { name: "members", usual: 100, run: |number| Box::pin(members(number + 1)) },
-    Scene { name: "successive committees", usual: 100, run: |number| Box::pin(committees(number)) },
+pub(crate) const WORKLOADS: &[Workload] = &[
+    Workload { name: "nodes", size: 100, run: |number| Box::pin(nodes(number + 1)) },
+    Workload {
+        name: "nodes in set operations",
+        size: 250,
+        run: |number| Box::pin(set_operations(number + 1)),
+    },
+    Workload { name: "members", size: 100, run: |number| Box::pin(members(number + 1)) },
+    Workload { name: "successive committees", size: 100, run: |number| Box::pin(committees(number)) },
 ];
 
 /// Connects to servers that are configured with their node ids and a cluster id, and calls them.
 async fn nodes(number: u32) {
-    let (network, cluster) = (Network::new(), ClusterId::random());
+    let network = Network::new();
+    let cluster = ClusterId::random();
     for id in (1..=number).filter_map(NodeId::new) {
         serve(&network, id.get(), server().node_id(id).cluster_id(cluster));
     }
@@ -28,7 +33,8 @@ async fn nodes(number: u32) {
 async fn set_operations(number: u32) {
     let nodes = client(&Network::new(), number).connect_lazy().expect("addresses");
     let odd = || (1..=number).step_by(2);
-    let (some, others) = (nodes.select(odd()).expect("known ids"), nodes.without(odd()));
+    let some = nodes.select(odd()).expect("known ids");
+    let others = nodes.without(odd());
     assert_eq!(nodes.difference(&others), some);
     assert_eq!(some.union(&others).expect("one pool"), nodes);
     nodes.close().await;

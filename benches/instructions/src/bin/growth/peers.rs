@@ -11,7 +11,7 @@ use h2::{RecvStream, SendStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::Scene;
+use crate::Workload;
 use crate::world::{
     PAUSE, WorkClient, WorkNodeClient, WorkServer, Worker, address, client, client_ip, serve, server,
 };
@@ -19,19 +19,19 @@ use crate::world::{
 const CLIENTS: u64 = 250;
 const HOUR: Duration = Duration::from_secs(3_600);
 
-pub(crate) const SCENES: &[Scene] = &[
-    Scene { name: "named clients", usual: CLIENTS, run: |clients| Box::pin(named(clients, server())) },
-    Scene { name: "anonymous clients", usual: CLIENTS, run: |clients| Box::pin(anonymous(clients)) },
-    Scene { name: "clients with callbacks", usual: CLIENTS, run: |clients| Box::pin(called_back(clients)) },
-    Scene {
+pub(crate) const WORKLOADS: &[Workload] = &[
+    Workload { name: "named clients", size: CLIENTS, run: |clients| Box::pin(named(clients, server())) },
+    Workload { name: "anonymous clients", size: CLIENTS, run: |clients| Box::pin(anonymous(clients)) },
+    Workload { name: "clients with callbacks", size: CLIENTS, run: |clients| Box::pin(called_back(clients)) },
+    Workload {
         name: "clients with peer limits",
-        usual: CLIENTS,
+        size: CLIENTS,
         run: |clients| Box::pin(named(clients, limited())),
     },
-    Scene { name: "plain gRPC clients", usual: CLIENTS, run: |clients| Box::pin(plain_grpc(clients)) },
-    Scene { name: "bans", usual: 2_000, run: |bans| Box::pin(banned(bans)) },
-    Scene { name: "rejected clients", usual: 100, run: |clients| Box::pin(refused_clients(clients)) },
-    Scene { name: "rejected requests", usual: 250, run: |calls| Box::pin(refused_requests(calls)) },
+    Workload { name: "plain gRPC clients", size: CLIENTS, run: |clients| Box::pin(plain_grpc(clients)) },
+    Workload { name: "bans", size: 2_000, run: |bans| Box::pin(banned(bans)) },
+    Workload { name: "rejected clients", size: 100, run: |clients| Box::pin(refused_clients(clients)) },
+    Workload { name: "rejected requests", size: 250, run: |calls| Box::pin(refused_requests(calls)) },
 ];
 
 fn limited() -> ServerBuilder {

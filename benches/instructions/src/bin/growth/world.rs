@@ -84,10 +84,10 @@ impl Work for Worker {
 }
 
 /// Runs a workload with a paused clock, and then gives its background tasks time to shut down.
-pub(crate) fn run(scene: impl Future<Output = ()>) {
+pub(crate) fn run(workload: impl Future<Output = ()>) {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
-        scene.await;
+        workload.await;
         sleep(Duration::from_secs(2)).await;
     });
 }
