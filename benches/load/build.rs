@@ -1,4 +1,5 @@
-//! Generates the client and the server of the contenders with tonic, and tells the program which compiler it is built with.
+//! Generates the tonic clients and servers for the contenders, and passes the compiler version to the
+//! program.
 
 use std::env;
 use std::process::Command;
@@ -14,6 +15,7 @@ fn main() {
     let store = method("Store", "bytes::Bytes", "u64").client_streaming().build();
     let load = method("Load", "u64", "bytes::Bytes").server_streaming().build();
     let reflect = method("Reflect", "bytes::Bytes", "bytes::Bytes").build();
+
     let service = |name| Service::builder().name(name).package("bench");
     Builder::new().compile(&[
         service("Peer").method(echo).build(),
@@ -28,7 +30,7 @@ fn method(name: &str, input: &str, output: &str) -> MethodBuilder {
     method.input_type(input).output_type(output).codec_path("tonic_prost::ProstCodec")
 }
 
-/// The version of the compiler, as it says.
+/// Returns the output of `rustc --version`.
 fn compiler() -> String {
     let rustc = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let output = Command::new(rustc).arg("--version").output().map(|output| output.stdout);

@@ -1,6 +1,8 @@
-//! Streams data to three nodes and from one, with gorums and with tonic. Each node is a process, and all options are the
-//! defaults. Prints the rates, and how far the peak memory of a process grew with gorums (Linux only). Fails at 64 MiB
-//! of growth, or under 0.8 of tonic's rate.
+//! Measures streaming to three nodes and from one node, with gorums and with tonic. Each node is a separate
+//! process, and all options have their default values.
+//!
+//! Prints the throughput, and how much each process's peak memory grew with gorums (Linux only). Fails if a
+//! process grows by 64 MiB or more, or if gorums reaches less than 80% of tonic's throughput.
 //!
 //! `cargo run --release -p gorums-bench --example bulk -- --mib 10240`
 #![allow(clippy::print_stdout, clippy::cast_precision_loss)]
@@ -59,7 +61,7 @@ impl Blob {
         stream::repeat(self.chunk.clone()).take(self.count)
     }
 
-    /// The rate of a transfer that returns how many bytes have arrived, in MiB/s.
+    /// Runs `transfer`, which returns the number of bytes received, and returns its throughput in MiB/s.
     async fn rate(&self, transfer: impl Future<Output = Result<u64>>) -> Result<f64> {
         let start = Instant::now();
         let size = transfer.await?;
@@ -108,14 +110,17 @@ async fn main() -> Result<()> {
     if args.serve { serve(blob).await } else { tokio::spawn(measure(blob)).await? }
 }
 
-/// Serves until the parent process closes the input.
+/// Serves until the parent process closes stdin.
 async fn serve(blob: Blob) -> Result<()> {
     let ours = Server::builder().add_service(BlobsServer::new(blob.clone())).bind("127.0.0.1:0").await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{} {}", ours.local_addr(), listener.local_addr()?);
+
     tokio::spawn(ours.serve());
+
     let theirs = tonic::transport::Server::builder().add_service(BulkServer::new(blob));
     tokio::spawn(theirs.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
+
     tokio::task::spawn_blocking(|| stdin().read_line(&mut String::new())).await??;
     Ok(())
 }
@@ -128,10 +133,12 @@ async fn measure(blob: Blob) -> Result<()> {
         let (mut child, mut line) = (command.spawn()?, String::new());
         BufReader::new(child.stdout.take().context("no output")?).read_line(&mut line)?;
         let (ours, theirs) = line.trim().split_once(' ').context("a node has not started")?;
+
         addresses.push(ours.to_owned());
         clients.push(BulkClient::new(Endpoint::from_shared(format!("http://{theirs}"))?.connect().await?));
         children.push(child);
     }
+
     let nodes = Configuration::builder().nodes(addresses).connect().await?;
     let processes: Vec<_> = children.iter().map(Child::id).chain([process::id()]).collect();
     let before: Vec<_> = processes.iter().copied().map(peak_kib).collect();
@@ -139,6 +146,7 @@ async fn measure(blob: Blob) -> Result<()> {
     let up = blob.rate(async { Ok(nodes.store(blob.chunks()).no_timeout().all().await?) }).await?;
     let load = nodes.nodes()[0].load(()).no_timeout();
     let down = blob.rate(async { Ok(size(load.send().map(|reply| reply.result)).await?) }).await?;
+
     let grown = processes
         .into_iter()
         .zip(before)
@@ -152,12 +160,15 @@ async fn measure(blob: Blob) -> Result<()> {
     }
     let tonic_up = blob.rate(async { Ok(*try_join_all(stores).await?[0].get_ref()) }).await?;
     let tonic_down = blob.rate(async { Ok(size(clients[0].load(0).await?.into_inner()).await?) }).await?;
+
     for (name, ours, theirs) in [("to three nodes", up, tonic_up), ("from one node", down, tonic_down)] {
         println!("{name}: gorums {ours:.0} MiB/s, tonic {theirs:.0} MiB/s, ratio {:.2}", ours / theirs);
     }
+
     for mut child in children {
         child.wait()?;
     }
+
     ensure!(grown.iter().all(|mib| *mib < 64), "a process has grown by 64 MiB or more");
     ensure!(up >= 0.8 * tonic_up && down >= 0.8 * tonic_down, "gorums has under 0.8 of tonic's rate");
     Ok(())

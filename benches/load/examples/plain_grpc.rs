@@ -1,5 +1,6 @@
-//! Measures a tonic client against a tonic server, and against a gorums server that answers plain gRPC: on its own port, and
-//! mounted in tonic. All share one process and use loopback. Fails if a gorums server gets under 0.9 of tonic's calls per second.
+//! Measures a tonic client against a tonic server, and against a gorums server that serves plain gRPC, both
+//! on its own port and mounted in tonic. Everything runs in one process over loopback. Fails if a gorums
+//! server reaches less than 90% of tonic's calls per second.
 //!
 //! `cargo run --release -p gorums-bench --example plain_grpc`
 #![allow(clippy::print_stdout)]
@@ -25,12 +26,12 @@ use generated::mirror_client::MirrorClient;
 use generated::mirror_server;
 
 const MIN_RATIO: f64 = 0.9;
-/// Rounds are short, so that a change in the speed of the machine hits all servers alike.
+/// Rounds are short, so that a change in the machine's speed affects all servers equally.
 const ROUND: Duration = Duration::from_millis(20);
 
 #[derive(Parser)]
 struct Args {
-    /// How often each server is measured under each load. The table shows medians.
+    /// How many times each server is measured under each load. The table shows medians.
     #[arg(long, default_value_t = 401, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 }
@@ -67,12 +68,15 @@ async fn main() -> Result<()> {
     println!(
         "| in flight | bytes | handler awaits | tonic, calls/s | own port | mounted |\n|---|---|---|---|---|---|"
     );
+
     let mut runs = Vec::new();
     for load @ (_, _, awaits) in [(1, 16, false), (64, 16, false), (64, 16, true), (8, 64 << 10, false)] {
         let connect = async |address| Endpoint::from_shared(format!("http://{address}"))?.connect().await;
         runs.push((load, try_join_all(serve(Node { awaits }).await?.map(connect)).await?, Vec::new()));
     }
-    // The loads take turns too. Otherwise, a period in which the machine is slow could skew all rounds of one load.
+
+    // Interleave the loads as well as the servers. Otherwise, a period in which the machine is slow could
+    // skew all rounds of one load.
     for round in 0..usize::from(args.rounds) {
         for ((in_flight, bytes, _), channels, rounds) in &mut runs {
             let (payload, mut rates) = (Bytes::from(vec![7; *bytes]), [0.0; 3]);
@@ -82,6 +86,7 @@ async fn main() -> Result<()> {
             rounds.push([rates[0], rates[1] / rates[0], rates[2] / rates[0]]);
         }
     }
+
     for ((in_flight, bytes, awaits), _, mut rounds) in runs {
         let [tonic, own, mounted] = [0, 1, 2].map(|column| {
             rounds.sort_by(|a, b| a[column].total_cmp(&b[column]));
@@ -90,16 +95,20 @@ async fn main() -> Result<()> {
         println!("| {in_flight} | {bytes} | {awaits} | {tonic:.0} | {own:.2} | {mounted:.2} |");
         lowest = lowest.min(own).min(mounted);
     }
+
     ensure!(lowest >= MIN_RATIO, "a gorums server has only {lowest:.2} of tonic's rate");
     Ok(())
 }
 
-/// Starts tonic's server, a gorums server, and a mounted one.
+/// Starts a tonic server, a standalone gorums server and a mounted gorums server, and returns their addresses
+/// in that order.
 async fn serve(node: Node) -> Result<[SocketAddr; 3]> {
     let listen = || TcpIncoming::bind(([127, 0, 0, 1], 0).into()).map(|tcp| tcp.with_nodelay(Some(true)));
     let gorums = || Server::builder().add_service(MirrorServer::new(node)).plain_grpc(true);
+
     let (alone, own, host) = (listen()?, gorums().bind("127.0.0.1:0").await?, listen()?);
     let addresses = [alone.local_addr()?, own.local_addr(), host.local_addr()?];
+
     let mut tonic = tonic::transport::Server::builder();
     tokio::spawn(tonic.add_service(mirror_server::MirrorServer::new(node)).serve_with_incoming(alone));
     tokio::spawn(own.serve());
@@ -122,6 +131,7 @@ async fn calls_per_second(channel: &Channel, in_flight: usize, payload: &Bytes) 
             Ok(calls)
         })
     });
+
     let calls = try_join_all(callers).await?.into_iter().sum::<Result<u32>>()?;
     Ok(f64::from(calls) / start.elapsed().as_secs_f64())
 }

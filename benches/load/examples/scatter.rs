@@ -1,5 +1,6 @@
-//! Uploads a 256 MiB object as 4+2 shards to six nodes, beside a plain upload of as many bytes per node. All options are the
-//! defaults, and the nodes run in this process. The shards are ready, so the time of an erasure code is not included.
+//! Uploads a 256 MiB object as 4+2 shards to six nodes, and compares that with a plain upload of the same
+//! number of bytes per node. All options have their default values, and the nodes run in this process. The
+//! shards are precomputed, so the cost of erasure coding is not included.
 //!
 //! `cargo run --release -p gorums-bench --example scatter`
 #![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "it prints rounded rates")]
@@ -14,9 +15,9 @@ use gorums::call::{RequestStream, scatter};
 use gorums::{Configuration, Requests, Server, Status};
 
 const NODES: u8 = 6;
-/// A quarter of the object.
+/// Each of the four data shards is a quarter of the object.
 const BYTES_PER_NODE: usize = 64 << 20;
-/// The two kinds of upload take turns, because the speed of a machine drifts.
+/// The two kinds of upload alternate in each round, because a machine's speed drifts.
 const ROUNDS: usize = 21;
 
 #[gorums::service]
@@ -42,14 +43,17 @@ async fn measure() -> Result<()> {
         tokio::spawn(server.serve());
     }
     let nodes = Configuration::builder().nodes(addresses).connect().await?;
+
     for shard_kib in [64, 256, 1024] {
         let stripe: Vec<Bytes> = (0..NODES).map(|index| vec![index; shard_kib << 10].into()).collect();
         let count = BYTES_PER_NODE / (shard_kib << 10);
+
         let (mut plain, mut scattered) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
             plain.push(time(&nodes, stream::repeat(stripe[0].clone()).take(count)).await?);
             scattered.push(time(&nodes, scatter(stream::repeat(stripe.clone()).take(count))).await?);
         }
+
         let (plain, scattered) = (median_rate(plain), median_rate(scattered));
         println!(
             "chunks of {shard_kib} KiB: scatter {scattered:.0} MiB/s per node, plain {plain:.0} MiB/s, ratio {:.2}",
@@ -66,7 +70,7 @@ async fn time(nodes: &Configuration, chunks: impl RequestStream<Bytes>) -> Resul
     Ok(start.elapsed())
 }
 
-/// In MiB/s per node.
+/// Returns the median throughput, in MiB/s per node.
 fn median_rate(mut times: Vec<Duration>) -> f64 {
     times.sort();
     (BYTES_PER_NODE >> 20) as f64 / times[times.len() / 2].as_secs_f64()

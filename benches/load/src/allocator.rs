@@ -1,4 +1,5 @@
-//! The allocator of this program, which may be another one, or one that counts.
+//! The global allocator. Cargo features can replace the system allocator with mimalloc or a counting
+//! allocator.
 
 #[cfg(feature = "count-alloc")]
 #[global_allocator]
@@ -8,7 +9,7 @@ static COUNTING: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::IN
 #[global_allocator]
 static MIMALLOC: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What it is, for reports.
+/// The allocator's name, as shown in reports.
 pub(crate) const NAME: &str = if cfg!(feature = "count-alloc") {
     "system, counting"
 } else if cfg!(feature = "mimalloc") {
@@ -17,15 +18,14 @@ pub(crate) const NAME: &str = if cfg!(feature = "count-alloc") {
     "system"
 };
 
-/// Heap allocations so far, those that grow or move something among them, and their bytes; 0 without the feature
-/// `count-alloc`.
+/// Returns the number of heap allocations so far, including reallocations, and the number of bytes allocated.
 #[cfg(feature = "count-alloc")]
 pub(crate) fn counts() -> (u64, u64) {
     let stats = COUNTING.stats();
     ((stats.allocations + stats.reallocations) as u64, stats.bytes_allocated as u64)
 }
 
-/// Heap allocations so far, and their bytes; 0 without the feature `count-alloc`.
+/// Returns zeros, because allocations are counted only with the `count-alloc` feature.
 #[cfg(not(feature = "count-alloc"))]
 pub(crate) fn counts() -> (u64, u64) {
     (0, 0)

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 mod load;
 mod output;
@@ -17,11 +17,11 @@ pub(crate) use self::values::display_bytes;
 use crate::plan::Plan;
 use crate::setup::{Kind, Scenario, Setup};
 
-/// Loads servers with calls, and measures the cost of gorums and its alternatives
+/// Generates load on servers, and measures the cost of gorums and its alternatives
 ///
-/// The contenders take turns in several rounds, so that noise on the machine affects all of them equally. The
-/// results are medians. Absolute numbers depend on the machine; the ratios to the baseline (the columns "×")
-/// are easier to compare.
+/// The contenders are interleaved over several rounds, so that noise on the machine affects all of them
+/// equally. The results are medians. Absolute numbers depend on the machine; the ratios to the baseline (the
+/// "×" columns) are easier to compare.
 #[derive(Parser, Debug)]
 #[command(name = "gorums-bench", version, subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Args {
@@ -29,7 +29,7 @@ pub(crate) struct Args {
     pub(crate) command: Command,
 }
 
-/// What is done.
+/// The subcommands.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Measure calls
@@ -39,7 +39,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Measure calls while one option takes several values
+    /// Measure calls for several values of one option
     Sweep {
         #[command(flatten)]
         sweep: SweepArgs,
@@ -71,21 +71,22 @@ pub(crate) enum Command {
     },
     /// Measure everything in docs/performance.md, and update its plots and tables
     Report(ReportArgs),
-    /// Run servers for `--remotes` of other processes, until interrupted
+    /// Run servers that other processes can use with `--remotes`, until interrupted
     Serve {
-        /// The addresses to listen on, one for each node
+        /// The addresses to listen on, one per node
         #[arg(required = true, value_name = "ADDRESS")]
         addresses: Vec<String>,
         /// The contender whose servers to run
         #[arg(long, value_enum, default_value = "gorums")]
         contender: Kind,
-        /// Worker threads of the runtime; 0 is a current-thread runtime [default: one for each core]
+        /// The number of worker threads; 0 selects a current-thread runtime [default: one per core]
         #[arg(long)]
         workers: Option<usize>,
     },
-    /// Load a member of etcd as `raft bench` and `storage bench` load their stores; this overwrites the keys `bench/..`
+    /// Run the load of `raft bench` and `storage bench` against an etcd member; this overwrites the
+    /// `bench/..` keys
     Etcd {
-        /// The address for clients, without TLS
+        /// The member's client address, without TLS
         #[arg(value_name = "HOST:PORT")]
         address: String,
         #[command(flatten)]
@@ -93,27 +94,27 @@ pub(crate) enum Command {
     },
     /// List call types and contenders
     List,
-    /// Do one measurement for another process
+    /// Run one measurement on behalf of a parent process
     #[command(name = crate::measurement::COMMAND, hide = true)]
     Measure {
         /// The measurement, as JSON
         measurement: String,
     },
-    /// Be a node for another process
+    /// Run one node on behalf of a parent process
     #[command(name = crate::servers::process::COMMAND, hide = true)]
     Node,
 }
 
-/// What a command measures, and what becomes of the figures.
+/// The measurements that a command makes, and where their results go.
 pub(crate) struct Measuring {
     pub(crate) plan: Plan,
-    /// What varies, if it is a sweep.
+    /// The option that varies, if the command is a sweep.
     pub(crate) axis: Option<Axis>,
     pub(crate) output: OutputArgs,
 }
 
 impl Command {
-    /// What it measures; `None` if it does something else.
+    /// Returns the command's measurements, or `None` if the command does not measure anything.
     pub(crate) fn measuring(&self) -> Option<Result<Measuring>> {
         let (load, output, axis) = match self {
             Self::Run { load, output }
@@ -130,6 +131,7 @@ impl Command {
                 return None;
             }
         };
+
         let plan = match self {
             Self::Sweep { sweep, .. } => sweep.plan(load),
             Self::BlackHole { .. } => load.plan(Scenario::BlackHole).map(well_first),
@@ -141,7 +143,7 @@ impl Command {
     }
 }
 
-/// The same with all nodes well, before it.
+/// Prepends a copy of each cell in which all nodes are healthy, for comparison.
 fn well_first(mut plan: Plan) -> Plan {
     let well = plan.cells.iter().map(|cell| Setup { scenario: Scenario::Calls, ..cell.clone() });
     plan.cells = well.chain(plan.cells.clone()).collect();

@@ -1,4 +1,4 @@
-//! What can be measured: the call types, by name.
+//! The call types that can be measured.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-/// A way to call.
+/// A kind of call, including how many replies it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum CallType {
@@ -80,17 +80,17 @@ impl CallType {
         }
     }
 
-    /// Nobody replies: what is counted is what the slowest server has got.
+    /// Returns whether the call has no reply. One-way calls are counted by how many reach the slowest server.
     pub(crate) fn is_one_way(self) -> bool {
         matches!(self, Self::Unicast | Self::UnicastQueued | Self::Multicast | Self::MulticastQueued)
     }
 
-    /// Goes to one node only.
+    /// Returns whether the call goes to a single node.
     pub(crate) fn is_to_one(self) -> bool {
         matches!(self, Self::Rpc | Self::Unicast | Self::UnicastQueued | Self::Local)
     }
 
-    /// How many replies it waits for.
+    /// Returns how many replies the call waits for.
     pub(crate) fn needed(self, nodes: usize, quorum_size: usize) -> usize {
         match self {
             Self::Rpc | Self::QuorumFirst | Self::Local => 1,
@@ -101,7 +101,7 @@ impl CallType {
         }
     }
 
-    /// The call types whose names a regular expression finds.
+    /// Returns the call types whose names match `pattern`.
     pub(crate) fn matching(pattern: &Regex) -> Result<Vec<Self>> {
         let found: Vec<_> = Self::ALL.into_iter().filter(|call| pattern.is_match(call.name())).collect();
         if found.is_empty() {
@@ -127,6 +127,7 @@ mod tests {
         let matching = |pattern| CallType::matching(&Regex::new(pattern).unwrap());
         assert_eq!(matching("").unwrap(), CallType::ALL);
         assert_eq!(matching("^quorum-(first|all)$").unwrap(), [CallType::QuorumFirst, CallType::QuorumAll]);
+
         let error = matching("nothing").unwrap_err().to_string();
         assert!(error.starts_with("no call type matches `nothing`: they are rpc, quorum-first, "), "{error}");
     }

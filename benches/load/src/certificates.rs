@@ -4,7 +4,7 @@ use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde::{Deserialize, Serialize};
 
-/// All in PEM.
+/// The certificates and private key, in PEM format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Certificates {
     pub(crate) ca: String,
@@ -13,13 +13,15 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// For the loopback address.
+    /// Generates a CA and a certificate for the loopback address.
     pub(crate) fn new() -> Result<Self> {
         let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "gorums-bench");
         let ca = params.self_signed(&ca_key)?.pem();
+
         let own = CertificateParams::new(["127.0.0.1".to_owned()])?;
         let certificate = own.signed_by(&key, &Issuer::new(params, ca_key))?.pem();
         Ok(Self { ca, certificate, key: key.serialize_pem() })

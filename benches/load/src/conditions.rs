@@ -1,4 +1,5 @@
-//! Options that make a benchmark more like a deployment: handlers, processes, TLS, metrics, work, distance and spikes.
+//! Options that make a benchmark more like a real deployment: handlers, separate processes, TLS, metrics,
+//! simulated work, network latency and load spikes.
 
 use std::time::Duration;
 
@@ -12,45 +13,46 @@ use crate::handler::Handler;
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct Conditions {
-    /// What a node does for each request that has one reply
+    /// What a node does for each unary request
     #[arg(long, value_enum, value_name = "NAME", default_value = "echo", conflicts_with = "remotes")]
     pub(crate) handler: Handler,
-    /// Let gorums call a method that is `parallel`; for the type quorum-majority
+    /// Make gorums call a `parallel` method; for quorum-majority
     #[arg(long, conflicts_with_all = ["remotes", "style"])]
     pub(crate) parallel: bool,
-    /// How gorums makes a call of the type quorum-majority
+    /// How gorums makes a quorum-majority call
     #[arg(long, value_enum, value_name = "NAME", default_value = "plain", conflicts_with = "remotes")]
     pub(crate) style: CallStyle,
-    /// Run each node in a process of its own
+    /// Run each node in a separate process
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) processes: bool,
     /// Use mutual TLS; for gorums and tonic
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) tls: bool,
-    /// Record the metrics of gorums for Prometheus, and render them each second
+    /// Record gorums metrics for Prometheus, and render them once per second
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) metrics: bool,
-    /// With `--metrics`, let histograms record only one in so many durations
+    /// With `--metrics`, record only one in N durations in histograms
     #[arg(long, value_name = "N", requires = "metrics")]
     pub(crate) sample_histograms: Option<u32>,
-    /// Each request with one reply occupies one of a node's four workers for so long, and calls have 5 s; for gorums and tonic
+    /// Make each unary request occupy one of a node's four workers for this long, with a 5 s call timeout;
+    /// for gorums and tonic
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "remotes")]
     pub(crate) work: Option<Duration>,
-    /// Put the nodes behind links of 1 Gbit/s with these round trips, such as `2ms,80ms,150ms`
+    /// Put the nodes behind 1 Gbit/s links with these round-trip times, such as `2ms,80ms,150ms`
     #[arg(long, value_name = "TIMES", value_parser = humantime::parse_duration, value_delimiter = ',')]
     #[arg(conflicts_with = "remotes")]
     pub(crate) round_trips: Vec<Duration>,
-    /// Turn the lean frames of gorums off, as a proxy or a Go node does
+    /// Disable lean frames in gorums, as a proxy or a Go node would
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) no_lean_frames: bool,
-    /// Start this number of extra calls each second during the warm-up, and measure the recovery: the time after it until no
-    /// more calls fail or take over 100 ms
+    /// Start this many extra calls per second during the warm-up, and measure the recovery time: how long
+    /// after the spike calls still fail or take over 100 ms
     #[arg(long, value_name = "CALLS", value_parser = clap::value_parser!(u64).range(1..), requires = "rate")]
     pub(crate) spike: Option<u64>,
 }
 
 impl Conditions {
-    /// Those that are set, in words.
+    /// Describes the conditions that differ from the defaults.
     pub(crate) fn describe(&self) -> String {
         let flags = [
             (self.processes, "processes"),
@@ -72,11 +74,12 @@ impl Conditions {
         if !self.round_trips.is_empty() {
             parts.push(format!("round trips {:?}", self.round_trips));
         }
+
         parts.join(" + ")
     }
 }
 
-/// The ways in which gorums can ask a majority.
+/// The ways in which gorums can make a majority call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum CallStyle {
@@ -85,6 +88,6 @@ pub(crate) enum CallStyle {
     Plain,
     /// `each`, with a function that makes one call to its node
     Each,
-    /// `newest()` with retries and metadata, which an interceptor of each server checks
+    /// `newest()` with retries, and with metadata that an interceptor on each server checks
     Middleware,
 }

@@ -1,4 +1,4 @@
-//! What is compared: ways to make a quorum call.
+//! The contenders: the quorum call implementations that the benchmark compares.
 
 mod gorums_call;
 mod pending;
@@ -30,50 +30,51 @@ use crate::host::{Host, HostOptions};
 use crate::message::Request;
 use crate::setup::FullQueue;
 
-/// What one call is.
+/// Describes the call that a contender should make.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
     pub(crate) call: CallType,
-    /// Replies to wait for.
+    /// The number of replies to wait for.
     pub(crate) needed: usize,
     pub(crate) request: Request,
 }
 
-/// What a contender needs to connect.
+/// The settings that a contender needs in order to connect.
 #[derive(Clone, Debug)]
 pub(crate) struct Connect {
     pub(crate) addresses: Vec<String>,
     pub(crate) raw_tcp_queue: FullQueue,
     pub(crate) queue_messages: Option<usize>,
     pub(crate) queue_bytes: Option<usize>,
-    /// The first node is this process: the contender serves it itself, and the addresses are those of the others.
+    /// The local node, if there is one. The contender serves it as the first node, and `addresses` lists the
+    /// other nodes.
     pub(crate) local: Option<Arc<Host>>,
-    /// Those of the servers.
+    /// The options that the servers run with.
     pub(crate) options: HostOptions,
-    /// Nodes may be unreachable.
+    /// Whether to connect lazily, because some nodes may be unreachable.
     pub(crate) lazy: bool,
-    /// How gorums stages its `quorum-first` calls; `None` asks all nodes.
+    /// How gorums stages its `quorum-first` calls; `None` sends them to all nodes.
     pub(crate) stage: Option<Stage>,
 }
 
-/// One way to call. The server echoes, and counts what it gets.
+/// A client and server implementation to benchmark. The server echoes requests and counts them.
 pub(crate) trait Contender: Send + Sync + Sized + 'static {
     /// Serves one node for as long as the runtime lives.
     fn serve(listener: TcpListener, host: Arc<Host>) -> impl Future<Output = Result<()>> + Send;
 
-    /// Connects to all nodes, and waits until that is done unless it is to be lazy.
+    /// Connects to all nodes, and waits for the connections unless `connect.lazy` is set.
     fn connect(connect: &Connect) -> impl Future<Output = Result<Self>> + Send;
 
-    /// Makes a call, and checks the replies that it gives.
+    /// Makes a call, and checks its replies.
     fn call<'a>(&'a self, job: &'a Job) -> impl Future<Output = Result<()>> + Send + 'a;
 
-    /// Closes the connections, if dropping it is not enough.
+    /// Closes the connections, for contenders that do not close them on drop.
     fn close(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
 
-/// The first `needed` replies that succeed, for contenders that call each node by itself.
+/// Waits for the first `needed` successful replies. Used by contenders that call each node separately.
 async fn enough<E: fmt::Display>(
     needed: usize,
     calls: impl Iterator<Item = impl Future<Output = Result<Bytes, E>>>,
@@ -97,7 +98,7 @@ async fn enough<E: fmt::Display>(
     Ok(())
 }
 
-/// A reply has to be as long as was asked for.
+/// Checks that a reply has the requested length.
 fn check(reply: &Bytes, job: &Job) -> Result<()> {
     let (len, expected) = (reply.len(), job.request.reply_bytes as usize);
     if len != expected {

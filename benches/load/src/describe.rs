@@ -1,13 +1,13 @@
-//! A setup in words, for tables and plots.
+//! Text descriptions of setups, for tables and plots.
 
 use crate::args::display_bytes;
 use crate::plan::Row;
 use crate::setup::{Scenario, Setup};
 
-/// The name of a property, and its value in a setup: empty if there is nothing to say.
+/// A property's name, and a function that formats its value for a setup. An empty value is not shown.
 pub(crate) type Property = (&'static str, fn(&Setup) -> String);
 
-/// What tells the cells and the contenders apart.
+/// The properties that distinguish cells and contenders.
 pub(crate) const PROPERTIES: &[Property] = &[
     ("scenario", |setup| {
         match setup.scenario {
@@ -34,7 +34,7 @@ pub(crate) const PROPERTIES: &[Property] = &[
     ("with", |setup| setup.conditions.describe()),
 ];
 
-/// What tells the cell of a row from those of the others.
+/// Describes the properties in which the cell of `row` differs from the cells of the other rows.
 pub(crate) fn differences(row: &Row, rows: &[Row]) -> Vec<String> {
     let describe = |&(name, value): &Property| {
         let own = value(&row.setup);

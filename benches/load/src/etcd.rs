@@ -1,7 +1,7 @@
-//! Load for etcd, from the same loop that loads the example stores.
+//! A load generator for etcd, driven by the same loop as the example stores' benchmarks.
 //!
-//! The client shares the cores with the servers, so it is as lean as it can be: it speaks gRPC directly over `h2`, on one
-//! thread, and checks the status of a reply without decoding its message.
+//! The client shares the cores with the servers, so it does as little as possible: it speaks gRPC directly
+//! over `h2`, on one thread, and checks a reply's status without decoding its message.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use tokio::time::timeout;
 
 use crate::serve;
 
-/// The default of `raft`.
+/// Matches the default timeout of the `raft` example.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Large enough that replies never wait for flow control.
 const WINDOW: u32 = 16 << 20;
-/// Before each message, gRPC has a flag for compression and the length.
+/// gRPC prefixes each message with a compression flag and a four-byte length.
 const PREFIX_LEN: usize = 5;
 
-/// Runs the load, and prints its figures.
+/// Runs the load, and prints the results.
 pub(crate) fn run(address: &str, load: &Load) -> Result<()> {
     serve::runtime(Some(0))?.block_on(async {
         let connection =
@@ -34,6 +34,7 @@ pub(crate) fn run(address: &str, load: &Load) -> Result<()> {
             anyhow::Ok(Method { connection: connection.clone(), uri })
         };
         let (range, put) = (method("Range")?, method("Put")?);
+
         let get = move |key| range.clone().call(KeyValue { key, value: Bytes::new() });
         let put = move |key, value| put.clone().call(KeyValue { key, value });
         ensure!(load.run(get, put).await == ExitCode::SUCCESS, "the load on `{address}` has failed");
@@ -44,6 +45,7 @@ pub(crate) fn run(address: &str, load: &Load) -> Result<()> {
 async fn connect(address: &str) -> Result<SendRequest<Bytes>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
     let (requests, connection) = builder.handshake(stream).await?;
@@ -60,7 +62,7 @@ struct KeyValue {
     value: Bytes,
 }
 
-/// A unary method of one server.
+/// A unary gRPC method on one server.
 #[derive(Clone)]
 struct Method {
     connection: SendRequest<Bytes>,
@@ -73,6 +75,7 @@ impl Method {
         body.put_u8(0);
         body.put_u32(message.encoded_len().try_into()?);
         message.encode(&mut body)?;
+
         timeout(TIMEOUT, self.exchange(body.into())).await.context("etcd does not answer")?
     }
 
@@ -83,11 +86,13 @@ impl Method {
             .body(())?;
         let (response, mut stream) = self.connection.ready().await?.send_request(request, false)?;
         stream.send_data(body, true)?;
+
         let (head, mut reply) = response.await?.into_parts();
         while let Some(chunk) = reply.data().await {
             reply.flow_control().release_capacity(chunk?.len())?;
         }
-        // A call that fails at once has its status in the headers.
+
+        // A call that fails immediately carries its status in the headers instead of the trailers.
         let trailers = reply.trailers().await?.unwrap_or(head.headers);
         ensure!(trailers.get("grpc-status").is_some_and(|code| code == "0"), "etcd answered {trailers:?}");
         Ok(())

@@ -1,4 +1,4 @@
-//! What a node does before it answers. All contenders run the same handler.
+//! The work that a node does before it replies. All contenders run the same handler.
 
 use std::fmt;
 use std::hint::spin_loop;
@@ -12,29 +12,30 @@ use tokio::task::block_in_place;
 
 /// How many requests may wait for the task that owns the state.
 const MAILBOX: usize = 4096;
-/// The time of one commit, as of a sync on a fast disk.
+/// The duration of one commit, comparable to an fsync on a fast disk.
 const COMMIT: Duration = Duration::from_millis(1);
-/// The time of a computation, as of checking a few signatures.
+/// The duration of one computation, comparable to verifying a few signatures.
 const COMPUTATION: Duration = Duration::from_micros(200);
-/// The time of a read from a synchronous store.
+/// The duration of one read from a synchronous store.
 const BLOCKING_READ: Duration = Duration::from_millis(1);
 
-/// The handlers, by name.
+/// The handlers that `--handler` can select.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Handler {
-    /// Answers at once, and never awaits
+    /// Replies immediately, and never awaits
     #[default]
     Echo,
-    /// Asks the task that owns the state. In gorums and the routers, a client's next request waits for that
+    /// Awaits the task that owns the state. With gorums and the hand-written routers, this delays the
+    /// client's next request
     Ordered,
-    /// Asks the task that owns the state, beside other requests
+    /// Awaits the task that owns the state, concurrently with other requests
     Concurrent,
-    /// Waits for a commit of 1 ms, which all waiting requests share
+    /// Waits for a 1 ms commit, which all waiting requests share
     GroupCommit,
-    /// Asks the task that owns the state, and then computes for 200 µs
+    /// Awaits the task that owns the state, and then computes for 200 µs
     Compute,
-    /// Computes for 200 µs at once, and never awaits
+    /// Computes for 200 µs immediately, and never awaits
     ComputeAtOnce,
     /// Blocks its thread for 1 ms in `block_in_place`, and never awaits
     Block,
@@ -43,7 +44,7 @@ pub(crate) enum Handler {
 }
 
 impl Handler {
-    /// Whether a client's next request may start while this handler waits.
+    /// Returns whether a client's next request may start while this handler is waiting.
     pub(crate) fn is_concurrent(self) -> bool {
         !matches!(self, Self::Echo | Self::Ordered)
     }
@@ -55,7 +56,7 @@ impl fmt::Display for Handler {
     }
 }
 
-/// The way to the task that owns the state of a node.
+/// A handle to the task that owns a node's state.
 #[derive(Debug)]
 pub(crate) struct StateOwner {
     handler: Handler,
@@ -63,7 +64,7 @@ pub(crate) struct StateOwner {
 }
 
 impl StateOwner {
-    /// Starts the task, which ends when this is dropped.
+    /// Starts the task, which runs until the handle is dropped.
     pub(crate) fn start(handler: Handler) -> Self {
         let (requests, mut mailbox) = mpsc::channel::<oneshot::Sender<()>>(MAILBOX);
         tokio::spawn(async move {
@@ -73,7 +74,7 @@ impl StateOwner {
                     tokio::time::sleep(COMMIT).await;
                 }
                 for done in batch.drain(..) {
-                    // Its handler may have been dropped.
+                    // The waiting handler may have been dropped.
                     let _ = done.send(());
                 }
             }
@@ -84,16 +85,17 @@ impl StateOwner {
     /// Does the handler's work for one request.
     pub(crate) async fn ask(&self) {
         let (done, answer) = oneshot::channel();
-        // Both fail only when the runtime shuts down.
+        // Sending and receiving fail only when the runtime is shutting down.
         let _ = self.requests.send(done).await;
         let _ = answer.await;
+
         if self.handler == Handler::Compute {
             compute();
         }
     }
 }
 
-/// Keeps a core busy.
+/// Spins the CPU for [`COMPUTATION`].
 pub(crate) fn compute() {
     let end = Instant::now() + COMPUTATION;
     while Instant::now() < end {
@@ -101,7 +103,7 @@ pub(crate) fn compute() {
     }
 }
 
-/// Blocks this thread, and lets another one take over its tasks if the runtime can do that.
+/// Blocks the current thread. On a multi-threaded runtime, another thread takes over its tasks.
 pub(crate) fn block() {
     let read = || std::thread::sleep(BLOCKING_READ);
     if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {

@@ -1,4 +1,4 @@
-//! What the server of one node is given.
+//! The options and state that every contender's server uses for one node.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,9 +11,10 @@ use crate::conditions::CallStyle;
 use crate::handler::{Handler, StateOwner, block, compute};
 use crate::usage::Counts;
 
+/// How many requests a node can process concurrently with `--work`.
 const WORKERS: usize = 4;
 
-/// The options of a server.
+/// Server options.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HostOptions {
     pub(crate) tls: Option<Certificates>,
@@ -34,13 +35,13 @@ pub(crate) struct HostOptions {
     pub(crate) members: Vec<String>,
 }
 
-/// One node.
+/// The state of one node.
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) options: HostOptions,
     pub(crate) counts: Arc<Counts>,
     workers: Semaphore,
-    /// Started by the first request, which runs within the runtime.
+    /// Started lazily by the first request, because spawning the task requires a runtime.
     state_owner: OnceLock<StateOwner>,
 }
 
@@ -54,14 +55,15 @@ impl Host {
         })
     }
 
-    /// Whether a client's next request may start while a handler waits.
+    /// Returns whether a client's next request may start while a handler is waiting.
     pub(crate) fn is_concurrent(&self) -> bool {
         self.options.work.is_some() || self.options.handler.is_concurrent()
     }
 
-    /// Counts a request that has one reply, and does what comes before that reply.
+    /// Counts a unary request, and does the work that precedes its reply.
     pub(crate) async fn handle(&self) {
         self.counts.request();
+
         let HostOptions { handler, work, .. } = self.options;
         match handler {
             Handler::Echo => {}
@@ -69,8 +71,9 @@ impl Host {
             Handler::Block => block(),
             _ => self.state_owner.get_or_init(|| StateOwner::start(handler)).ask().await,
         }
+
         if let Some(time) = work {
-            // Boxed, so that handlers without work stay small.
+            // Box this future so that it does not enlarge handlers that run without `--work`.
             Box::pin(async {
                 let _worker = self.workers.acquire().await;
                 tokio::time::sleep(time).await;

@@ -1,4 +1,4 @@
-//! The machine that figures are of.
+//! A description of the machine that the measurements ran on.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::allocator;
 
-/// What matters for figures.
+/// The properties of a machine and build that affect the results.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Machine {
     pub(crate) cpu: String,
@@ -17,14 +17,17 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// The machine that this runs on, as far as `/proc` tells.
+    /// Describes the current machine, using `/proc` where it is available.
     pub(crate) fn this() -> Self {
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         let info = read("/proc/cpuinfo");
         let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-        // Only the major and minor version: the rest of the name tells who has built the kernel.
+
+        // Keep only the major and minor version, because the rest of the release string reveals who built the
+        // kernel.
         let release = read("/proc/sys/kernel/osrelease");
         let version: Vec<_> = release.trim().split(['.', '-']).take(2).collect();
+
         Self {
             cpu: model.map_or(std::env::consts::ARCH, |(_, model)| model.trim()).to_owned(),
             cores: std::thread::available_parallelism().map_or(1, usize::from),

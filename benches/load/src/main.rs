@@ -1,4 +1,4 @@
-//! A load generator for gorums: `gorums-bench --help` tells more.
+//! A load generator for gorums. Run `gorums-bench --help` for usage.
 
 #![allow(
     clippy::cast_precision_loss,
@@ -62,6 +62,7 @@ fn run(command: Command) -> Result<()> {
     if let Some(measuring) = command.measuring() {
         return measure(&measuring?);
     }
+
     match command {
         Command::Report(report) => report::report(&report),
         Command::Serve { addresses, contender, workers } => serve::serve(&addresses, contender, workers),

@@ -1,4 +1,4 @@
-//! One measurement: a contender in one cell, once.
+//! A single measurement: one run of one contender in one cell.
 
 mod caller;
 mod calls;
@@ -21,7 +21,7 @@ use crate::serve;
 use crate::servers::Servers;
 use crate::setup::{Environment, Kind, Scenario, Setup, Timing};
 
-/// All that a measurement needs to know.
+/// The complete description of a measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     pub(crate) setup: Setup,
@@ -29,15 +29,20 @@ pub(crate) struct Measurement {
     pub(crate) environment: Environment,
 }
 
-/// How long tasks may take to end once the figures are known.
+/// How long tasks may take to shut down after the measurement.
 const SHUTDOWN: Duration = Duration::from_millis(200);
-/// The hidden command that [`Measurement::run_apart`] gives to another process.
+/// The hidden subcommand that [`Measurement::run_in_child_process`] passes to its child process.
 pub(crate) const COMMAND: &str = "measure";
 
 impl Measurement {
-    /// Measures, in a process of its own where memory is of interest: what earlier measurements have left with the
-    /// allocator would hide what this one takes. Metrics get one too, because their recorder would go on working beside later
-    /// measurements, and so does `--work`, which the report measures side by side.
+    /// Runs the measurement.
+    ///
+    /// It runs in a child process in these cases:
+    ///
+    /// - Memory is measured. Memory that the allocator kept from earlier measurements would hide what this
+    ///   one uses.
+    /// - Metrics are enabled. Their recorder would keep running during later measurements.
+    /// - `--work` is set. The report runs those measurements concurrently.
     pub(crate) fn run(&self) -> Result<Sample> {
         let Setup { scenario, conditions, .. } = &self.setup;
         if matches!(scenario, Scenario::BlackHole | Scenario::Idle)
@@ -50,7 +55,7 @@ impl Measurement {
         }
     }
 
-    /// Measures in this process.
+    /// Runs the measurement in this process.
     pub(crate) fn run_here(&self) -> Result<Sample> {
         match self.setup.contender {
             Kind::Gorums | Kind::GorumsBalanced | Kind::GorumsAdaptive => self.run_as::<Gorums>(),
@@ -70,6 +75,7 @@ impl Measurement {
             .stderr(Stdio::inherit())
             .output()
             .context("cannot start another process of this program")?;
+
         ensure!(output.status.success(), "the process that measures has failed");
         serde_json::from_slice(&output.stdout).context("the process that measures has said something else")
     }
@@ -77,9 +83,11 @@ impl Measurement {
     fn run_as<C: Contender>(&self) -> Result<Sample> {
         let runtime = serve::runtime(Some(self.setup.workers))?;
         let measurement = self.clone();
-        // In a task, so that the main thread is idle if there are worker threads.
+
+        // Spawn a task, so that the main thread stays idle if the runtime has worker threads.
         let measuring = runtime.spawn(async move { measurement.measure::<C>().await });
         let sample = runtime.block_on(measuring)?;
+
         runtime.shutdown_timeout(SHUTDOWN);
         sample
     }

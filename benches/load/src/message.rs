@@ -1,4 +1,4 @@
-//! What all contenders send.
+//! The messages that all contenders exchange.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 /// A request.
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 pub(crate) struct Request {
-    /// How long the reply is to be, in bytes; the payload is sent back if it is as long.
+    /// The requested reply length, in bytes. If it equals the payload's length, the payload is echoed.
     #[prost(uint32, tag = "1")]
     pub(crate) reply_bytes: u32,
-    /// How many replies a streaming call is to give.
+    /// How many replies a streaming call should produce.
     #[prost(uint32, tag = "2")]
     pub(crate) updates: u32,
-    /// Any bytes.
+    /// Arbitrary bytes.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) payload: Bytes,
 }
@@ -20,7 +20,7 @@ pub(crate) struct Request {
 /// A reply.
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 pub(crate) struct Reply {
-    /// As many bytes as were asked for.
+    /// A payload of the requested length.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) payload: Bytes,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Reply {
 /// A request on a stream that many calls share.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct NumberedRequest {
-    /// The number of its call.
+    /// The id of the call that this request belongs to.
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
     /// The request itself.
@@ -36,28 +36,28 @@ pub(crate) struct NumberedRequest {
     pub(crate) request: Request,
 }
 
-/// A reply on such a stream.
+/// A reply on a stream that many calls share.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct NumberedReply {
-    /// The number of its call.
+    /// The id of the call that this reply belongs to.
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
-    /// As many bytes as were asked for.
+    /// A payload of the requested length.
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) payload: Bytes,
 }
 
-/// The longest reply that can be asked for, in bytes.
+/// The maximum reply length that a request can ask for, in bytes.
 pub(crate) const MAX_REPLY: usize = 4 << 20;
 
 impl Request {
-    /// What every contender's server answers. No bytes are copied.
+    /// Builds the reply to this request, without copying any bytes.
     pub(crate) fn reply(self) -> Reply {
         Reply { payload: answer(self.payload, self.reply_bytes) }
     }
 }
 
-/// The payload itself, if it is to be as long as that, and else other bytes.
+/// Returns `payload` if it already has the requested length, or else static filler bytes of that length.
 pub(crate) fn answer(payload: Bytes, reply_bytes: u32) -> Bytes {
     static BYTES: [u8; MAX_REPLY] = [7; MAX_REPLY];
     let len = (reply_bytes as usize).min(MAX_REPLY);

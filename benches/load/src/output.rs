@@ -1,4 +1,4 @@
-//! What the program says: figures to stdout or files, all else to stderr.
+//! Output of results to stdout or files. All other messages go to stderr.
 
 mod csv;
 mod json;
@@ -15,7 +15,7 @@ use crate::plot;
 use crate::setup::Kind;
 use crate::stdout::print;
 
-/// Writes figures where the options say, and draws them, over the axis that varied if one did.
+/// Writes the results in the formats that `output` selects. If `axis` is given, plots are drawn against it.
 pub(crate) fn emit(rows: &[Row], axis: Option<Axis>, baseline: Kind, output: &OutputArgs) -> Result<()> {
     if let Some(file) = &output.json {
         write(file, &json::json(rows)?)?;
@@ -26,6 +26,7 @@ pub(crate) fn emit(rows: &[Row], axis: Option<Axis>, baseline: Kind, output: &Ou
     if let Some(directory) = &output.svg {
         plot::draw(rows, axis, baseline, directory)?;
     }
+
     let is_taken = [&output.json, &output.csv].into_iter().flatten().any(|file| file == Path::new("-"));
     if !is_taken {
         let style = if output.markdown { Style::Markdown } else { Style::Terminal };

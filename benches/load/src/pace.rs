@@ -1,8 +1,9 @@
-//! Calls that start at a rate, whatever becomes of the calls before them.
+//! Schedules calls at a fixed rate, regardless of whether earlier calls have finished.
 //!
-//! Each call has a moment at which it is meant to start, and its latency counts from there. A server that stalls delays
-//! the calls that were meant to start meanwhile, and every one of them shows it: there is no *coordinated omission* (Gil
-//! Tene, "How not to measure latency"), as there is where a caller only starts a call once the one before has ended.
+//! Each call has a scheduled start time, and its latency is measured from that time. A server that stalls
+//! delays every call scheduled during the stall, and all of their latencies show it. This avoids *coordinated
+//! omission* (Gil Tene, "How not to measure latency"), which occurs when a caller starts each call only after
+//! the previous one has finished.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -11,29 +12,29 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
-/// Hands out the moments at which calls are meant to start.
+/// A schedule that hands out the start times of calls.
 #[derive(Debug)]
 pub(crate) struct Pace {
     start: Instant,
     rate: u64,
-    /// One permit for each call that is due and not taken.
+    /// One permit for each call that is due but has not been taken by a caller.
     due: Semaphore,
     taken: AtomicU64,
     stopped: AtomicBool,
 }
 
-/// Keeps handing them out until it is dropped.
+/// Drives a [`Pace`] from a background thread until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Pacer {
     pace: Arc<Pace>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Even if calls are due more often, the thread wakes no more often than this.
+/// The thread's minimum sleep time, which applies even if calls are due more often.
 const SHORTEST_SLEEP: Duration = Duration::from_micros(20);
 
 impl Pacer {
-    /// Starts so many calls each second, from now on; at least one.
+    /// Starts scheduling `rate` calls per second. A rate of 0 is treated as 1.
     pub(crate) fn start(rate: u64) -> Self {
         let pace = Arc::new(Pace {
             start: Instant::now(),
@@ -42,6 +43,7 @@ impl Pacer {
             taken: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
         });
+
         let thread = thread::spawn({
             let pace = pace.clone();
             move || pace.run()
@@ -58,37 +60,39 @@ impl Drop for Pacer {
     fn drop(&mut self) {
         self.pace.stop();
         if let Some(thread) = self.thread.take() {
-            // It does not panic.
+            // The thread never panics, so there is no error to report.
             let _ = thread.join();
         }
     }
 }
 
 impl Pace {
-    /// Waits until a call is due, and gives the moment at which it was meant to start; `None` when it was stopped.
+    /// Waits until a call is due, and returns its scheduled start time. Returns `None` once the schedule is
+    /// stopped.
     pub(crate) async fn next(&self) -> Option<Instant> {
         self.due.acquire().await.ok()?.forget();
         Some(self.intended(self.taken.fetch_add(1, Relaxed)))
     }
 
-    /// No more calls are handed out.
+    /// Stops handing out calls.
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Relaxed);
         self.due.close();
     }
 
-    /// The moments of the calls that were due by `end` and that nobody has taken, after it was stopped.
+    /// Returns the start times of the calls that were due by `end` but never taken. Call this after
+    /// [`stop`](Self::stop).
     pub(crate) fn missed(&self, end: Instant) -> impl Iterator<Item = Instant> {
         (self.taken.load(Relaxed)..self.due_by(end)).map(|index| self.intended(index))
     }
 
-    /// When the call with this index, from 0, is meant to start.
+    /// Returns the scheduled start time of the call with this zero-based index.
     fn intended(&self, index: u64) -> Instant {
         let nanos = u128::from(index) * 1_000_000_000 / u128::from(self.rate);
         self.start + Duration::from_nanos(nanos as u64)
     }
 
-    /// How many calls are due by then.
+    /// Returns how many calls are due by `now`.
     fn due_by(&self, now: Instant) -> u64 {
         let nanos = now.saturating_duration_since(self.start).as_nanos();
         (nanos * u128::from(self.rate) / 1_000_000_000) as u64 + 1
@@ -101,15 +105,17 @@ impl Pace {
             let due = self.due_by(Instant::now());
             self.due.add_permits((due - handed_out) as usize);
             handed_out = due;
+
             thread::sleep(self.intended(due).saturating_duration_since(Instant::now()).max(SHORTEST_SLEEP));
         }
     }
 }
 
-/// Lets this thread wake when it wants to, and not up to 50 us later, as the kernel does to save energy.
+/// Minimizes this thread's timer slack. By default, the kernel may delay a wake-up by up to 50 µs to save
+/// energy.
 fn precise_sleep() {
     #[cfg(target_os = "linux")]
-    // Without it, calls only start a little later, and their latencies show it.
+    // If this fails, calls just start slightly later, which shows in their latencies.
     let _ = nix::sys::prctl::set_timerslack(1);
 }
 
@@ -133,6 +139,7 @@ mod tests {
         let after = |micros| pace.due_by(pace.start + Duration::from_micros(micros));
         assert_eq!([after(0), after(999), after(1_000), after(1_000_000)], [1, 1, 2, 1_001]);
         assert_eq!(pace.intended(2_500), pace.start + Duration::from_millis(2_500));
+
         let last = pace.due_by(pace.start + Duration::from_secs(3)) - 1;
         assert_eq!(pace.intended(last), pace.start + Duration::from_secs(3));
     }
@@ -141,11 +148,13 @@ mod tests {
     async fn calls_are_handed_out_in_order_and_not_too_early() {
         let pacer = Pacer::start(10_000);
         let pace = pacer.pace();
+
         for index in 0..200 {
             let intended = pace.next().await.unwrap();
             assert_eq!(intended, pace.intended(index));
             assert!(Instant::now() >= intended);
         }
+
         pace.stop();
         assert_eq!(pace.next().await, None);
         assert_eq!(pace.missed(pace.intended(209)).count(), 10);

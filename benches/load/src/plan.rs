@@ -1,4 +1,4 @@
-//! Which measurements are made, in which order, and what comes out.
+//! Plans, which list the measurements to make, run them in rounds, and collect the results.
 
 use std::thread;
 
@@ -10,10 +10,10 @@ use crate::progress::Progress;
 use crate::sample::{Sample, median};
 use crate::setup::{Environment, Kind, Setup, Timing};
 
-/// Cells that are measured in rounds, in which all cells and contenders take turns.
+/// A set of cells to measure. Each round measures every cell once with every contender.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// The contender in them stands for all.
+    /// The setups to measure. Their `contender` field is a placeholder for each of `contenders`.
     pub(crate) cells: Vec<Setup>,
     pub(crate) contenders: Vec<Kind>,
     pub(crate) baseline: Kind,
@@ -22,27 +22,27 @@ pub(crate) struct Plan {
     pub(crate) environment: Environment,
 }
 
-/// The medians of one contender in one cell.
+/// The median results of one contender in one cell.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Row {
     pub(crate) setup: Setup,
     pub(crate) sample: Sample,
-    /// The rounds that did not fail.
+    /// The number of rounds that succeeded.
     pub(crate) rounds: usize,
 }
 
 impl Plan {
-    /// Measures everything. What fails is told and left out.
+    /// Runs all measurements. Failed measurements are reported and left out of the results.
     ///
     /// # Errors
     ///
-    /// Everything has failed.
+    /// Returns an error if every measurement failed.
     pub(crate) fn run(&self, progress: &Progress) -> Result<Vec<Row>> {
         Self::run_together(&[self], progress)
     }
 
-    /// Like [`run`](Self::run) for several plans. Each round covers all of them, so that a change in the machine's speed
-    /// does not look like a difference between two rows.
+    /// Like [`run`](Self::run), but for several plans. Each round covers all of them, so that a change in the
+    /// machine's speed does not look like a difference between two rows.
     pub(crate) fn run_together(plans: &[&Self], progress: &Progress) -> Result<Vec<Row>> {
         let mut series: Vec<Vec<_>> =
             plans.iter().map(|plan| plan.setups().map(|setup| (setup, Vec::new())).collect()).collect();
@@ -53,9 +53,11 @@ impl Plan {
                 }
             }
         }
+
         if series.iter().any(|of_plan| of_plan.iter().all(|(_, samples)| samples.is_empty())) {
             bail!("every measurement has failed");
         }
+
         let row = |(setup, samples): (Setup, Vec<Sample>)| {
             let sample = median(&samples)?;
             if let Some(error) = &sample.error {
@@ -66,8 +68,8 @@ impl Plan {
         Ok(series.into_iter().flatten().filter_map(row).collect())
     }
 
-    /// Like [`run_together`](Self::run_together), with all cells and contenders at the same time. This suits only loads that
-    /// wait for timers, and leave the cores mostly idle.
+    /// Like [`run_together`](Self::run_together), but runs all cells and contenders concurrently. This is
+    /// suitable only for loads that mostly wait for timers and leave the cores idle.
     pub(crate) fn run_side_by_side(plans: &[&Self], progress: &Progress) -> Result<Vec<Row>> {
         let singles = plans.iter().flat_map(|&plan| {
             plan.setups().map(|setup| Self {
@@ -76,6 +78,7 @@ impl Plan {
                 ..plan.clone()
             })
         });
+
         thread::scope(|scope| {
             let threads: Vec<_> = singles.map(|plan| scope.spawn(move || plan.run(progress))).collect();
             let mut rows = Vec::new();
@@ -86,12 +89,12 @@ impl Plan {
         })
     }
 
-    /// How many measurements are made.
+    /// Returns the total number of measurements.
     pub(crate) fn measurements(&self) -> usize {
         self.setups().count() * self.rounds
     }
 
-    /// Each cell, once for each contender that can do it.
+    /// Returns one setup for each cell and each contender that supports it.
     fn setups(&self) -> impl Iterator<Item = Setup> {
         self.cells.iter().flat_map(|cell| {
             let able = self.contenders.iter().filter(|contender| contender.can_do(cell));
@@ -99,7 +102,7 @@ impl Plan {
         })
     }
 
-    /// Makes one measurement. If it fails, this reports why and returns `None`.
+    /// Runs one measurement. If it fails, reports the error and returns `None`.
     fn measure(&self, setup: &Setup, progress: &Progress) -> Option<Sample> {
         progress.now(setup);
         let (timing, environment) = (self.timing, self.environment.clone());

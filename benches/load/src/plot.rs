@@ -1,4 +1,4 @@
-//! Plots of what was measured, as SVG.
+//! SVG plots of the results.
 
 mod bars;
 mod canvas;
@@ -18,26 +18,29 @@ use crate::args::Axis;
 use crate::plan::Row;
 use crate::setup::Kind;
 
-/// Draws what rows have to show in a directory: along the axis of a sweep, or side by side.
+/// Plots `rows` into `directory`: against `axis` for a sweep, and otherwise as a bar chart and a latency
+/// distribution.
 pub(crate) fn draw(rows: &[Row], axis: Option<Axis>, baseline: Kind, directory: &Path) -> Result<()> {
     let Some(axis) = axis else {
         save(directory, "comparison", &comparison(rows, baseline)?)?;
         return save(directory, "latency", &distribution("Latency", rows)?);
     };
+
     for figure in Figure::ALL {
         save(directory, figure.name(), &sweep(figure, axis, rows)?)?;
     }
     Ok(())
 }
 
-/// Writes a plot in a directory, which is made if it is not there.
+/// Writes a plot into `directory`, creating the directory if necessary.
 pub(crate) fn save(directory: &Path, name: &str, svg: &str) -> Result<()> {
     std::fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
     let file = directory.join(name).with_extension("svg");
     std::fs::write(&file, svg).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// What a row is called beside others: what tells it apart from them, other than the axis.
+/// Returns a label for `row` made of the properties that distinguish it from the other rows, except for the
+/// axis.
 fn label(row: &Row, rows: &[Row], axis: Option<Axis>) -> String {
     let setup = &row.setup;
     let mut parts = Vec::new();
@@ -54,5 +57,6 @@ fn label(row: &Row, rows: &[Row], axis: Option<Axis>) -> String {
     if varies(&|other| is_at_same_point(other) && other.setup.rate != setup.rate) {
         parts.push(setup.rate.map_or_else(|| "closed loop".to_owned(), |rate| format!("{rate}/s")));
     }
+
     if parts.is_empty() { setup.contender.to_string() } else { parts.join(", ") }
 }

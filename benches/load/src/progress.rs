@@ -1,4 +1,4 @@
-//! How far it has come: a bar on a terminal, and nothing elsewhere.
+//! Progress reporting. The bar is shown only on a terminal.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -7,13 +7,13 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::setup::Setup;
 
-/// The measurements that were made, and those that are still to come.
+/// A progress bar that counts completed and remaining measurements.
 pub(crate) struct Progress {
     bar: ProgressBar,
 }
 
 const STYLE: &str = "{bar:24} {pos}/{len} {elapsed} (about {eta} left)  {wide_msg}";
-/// Seldom, so that drawing is no noise.
+/// The bar is redrawn rarely, so that drawing does not disturb the measurements.
 const REDRAW: Duration = Duration::from_millis(500);
 
 impl Progress {
@@ -26,7 +26,7 @@ impl Progress {
         Self { bar }
     }
 
-    /// So many more measurements are to be made.
+    /// Adds `measurements` to the total, and starts drawing the bar.
     pub(crate) fn start(&self, measurements: usize) {
         self.bar.inc_length(measurements as u64);
         if !self.bar.is_hidden() {
@@ -34,7 +34,7 @@ impl Progress {
         }
     }
 
-    /// This is being measured.
+    /// Shows which setup is currently being measured.
     pub(crate) fn now(&self, setup: &Setup) {
         self.bar.set_message(setup.to_string());
     }
@@ -43,12 +43,12 @@ impl Progress {
         self.bar.inc(1);
     }
 
-    /// Says something that is not to be lost.
+    /// Prints a line to stderr without letting the bar overwrite it.
     pub(crate) fn note(&self, line: &str) {
         self.bar.suspend(|| notice(line));
     }
 
-    /// Nothing is left to be done for now.
+    /// Stops and clears the bar.
     pub(crate) fn finish(&self) {
         self.bar.disable_steady_tick();
         self.bar.finish_and_clear();
@@ -57,6 +57,6 @@ impl Progress {
 
 /// Writes a line to stderr.
 pub(crate) fn notice(line: &str) {
-    // There is no other place to say that this failed.
+    // If stderr fails, there is nowhere left to report the error.
     let _ = writeln!(io::stderr().lock(), "{line}");
 }

@@ -1,4 +1,4 @@
-//! What the callers have done so far, counted where all of them see it.
+//! Counters and latency histograms that all callers share.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,21 +6,22 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// What is done with the calls that end now.
+/// The phase of a measurement, which determines whether finished calls are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Phase {
-    /// They do not count.
+    /// Calls are not counted yet.
     WarmUp = 0,
-    /// They count.
+    /// Calls are counted.
     Measure = 1,
-    /// They do not count, and no others are started.
+    /// Calls are no longer counted, and no new calls start.
     Stop = 2,
 }
 
-/// The callers share so few histograms because each is large, and so many because they are locked.
+/// The number of histograms that the callers share. More would use too much memory, and fewer would cause
+/// lock contention.
 const SHARDS: usize = 8;
-/// Latencies are kept to 3 digits, up to a minute; longer ones count as a minute.
+/// Latencies are recorded with 3 significant digits, and are clamped to this maximum.
 const LONGEST: Duration = Duration::from_secs(60);
 
 /// Counters, and histograms of latencies in nanoseconds.
@@ -58,37 +59,37 @@ impl Recorder {
         self.phase.store(phase as u8, Relaxed);
     }
 
-    /// A call of this caller has succeeded. Its latency counts in any phase: the caller decides.
+    /// Counts a successful call and records its latency. This ignores the phase, which the caller must check.
     pub(crate) fn succeeded(&self, caller: usize, latency: Duration) {
         self.count();
         self.latency(caller, latency);
     }
 
-    /// A call has succeeded.
+    /// Counts a successful call.
     pub(crate) fn count(&self) {
         self.done.fetch_add(1, Relaxed);
     }
 
-    /// A call took at least so long.
+    /// Records a call's latency, or a lower bound if the call did not finish.
     pub(crate) fn latency(&self, caller: usize, latency: Duration) {
         let nanos = latency.min(LONGEST).as_nanos() as u64;
         lock(&self.shards[caller % SHARDS]).saturating_record(nanos.max(1));
     }
 
-    /// A call has failed.
+    /// Counts a failed call, and keeps the error if it is the first.
     pub(crate) fn failed(&self, error: &anyhow::Error) {
         if self.errors.fetch_add(1, Relaxed) == 0 {
             *lock(&self.first_error) = Some(format!("{error:#}"));
         }
     }
 
-    /// Records that the call which was due at this time has failed or was slow.
+    /// Records that the call scheduled for `due` failed or was slow.
     pub(crate) fn record_degraded(&self, due: Instant) {
         let mut last = lock(&self.last_degraded);
         *last = (*last).max(Some(due));
     }
 
-    /// When the last call that failed or was slow was due.
+    /// Returns the scheduled start of the last call that failed or was slow.
     pub(crate) fn last_degraded(&self) -> Option<Instant> {
         *lock(&self.last_degraded)
     }
@@ -105,11 +106,11 @@ impl Recorder {
         lock(&self.first_error).clone()
     }
 
-    /// All latencies together.
+    /// Merges the latencies of all callers into one histogram.
     pub(crate) fn latencies(&self) -> Histogram<u64> {
         let mut all = histogram();
         for shard in &self.shards {
-            // The bounds are the same.
+            // This cannot fail, because all histograms have the same bounds.
             let _ = all.add(&*lock(shard));
         }
         all
@@ -132,12 +133,14 @@ mod tests {
     #[test]
     fn what_callers_record_adds_up() {
         let recorder = Recorder::new();
+
         for caller in 0..20 {
             recorder.succeeded(caller, Duration::from_micros(10));
         }
         recorder.latency(3, Duration::from_secs(1_000));
         recorder.failed(&anyhow::anyhow!("first"));
         recorder.failed(&anyhow::anyhow!("second"));
+
         let latencies = recorder.latencies();
         assert_eq!((recorder.done(), recorder.errors(), latencies.len()), (20, 2, 21));
         assert_eq!(recorder.first_error().as_deref(), Some("first"));

@@ -1,6 +1,7 @@
-//! Everything that `docs/performance.md` shows.
+//! Generates the tables and plots in `docs/performance.md`.
 //!
-//! Each section of the page is some commands of this program, whose figures become a table and plots.
+//! Each section of the page runs a few of this program's commands, and turns their results into a table and
+//! plots.
 
 mod page;
 mod sections;
@@ -24,7 +25,7 @@ use crate::progress::Progress;
 use crate::setup::Kind;
 use crate::stdout;
 
-/// What was measured for one section.
+/// The results for one section.
 #[derive(Serialize, Deserialize)]
 struct Measured {
     section: String,
@@ -32,17 +33,18 @@ struct Measured {
     rows: Vec<Row>,
 }
 
-/// The file of all figures.
+/// The file that stores the results of all sections.
 const FIGURES: &str = "figures.json";
 const BASELINE: Kind = Kind::RawTcp;
 
-/// Measures, draws and writes.
+/// Measures the selected sections, draws their plots, and updates the page.
 pub(crate) fn report(args: &ReportArgs) -> Result<()> {
     let sections = chosen(&args.only)?;
     let mut figures = read(&args.out)?;
     if !args.redraw {
         measure(&sections, args, &mut figures)?;
     }
+
     let mut fragments = Vec::new();
     for section in sections {
         let Some(measured) = figures.iter().find(|measured| measured.section == section.name) else {
@@ -55,15 +57,19 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
         draw(section, &measured.rows, &args.out)?;
         fragments.push((section.name, fragment(section, measured, args)));
     }
+
     let written = fragments.len();
     if args.only.is_empty() {
         fragments.extend(figures.first().map(|first| ("machine", format!("Measured on {}.", first.machine))));
     }
+
+    // Fragments without markers in the page go into separate files.
     let left = if args.page.exists() { page::replace(&args.page, fragments)? } else { fragments };
     for (name, text) in &left {
         let file = args.out.join(name).with_extension("md");
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
+
     stdout::print(&format!("{written} sections are in {} and {}", args.out.display(), args.page.display()))
 }
 
@@ -72,13 +78,15 @@ fn chosen(only: &[String]) -> Result<Vec<&'static Section>> {
         let names: Vec<_> = Section::all().map(|section| section.name).collect();
         ensure!(names.contains(&&**name), "there is no section `{name}`: they are {}", names.join(", "));
     }
+
     if only.is_empty() {
         return Ok(PAGE.iter().collect());
     }
     Ok(Section::all().filter(|section| only.iter().any(|name| name == section.name)).collect())
 }
 
-/// Replaces the figures of each section, and saves them at once, so that an interrupted report keeps them.
+/// Measures each section and saves its results immediately, so that they survive if the report is
+/// interrupted.
 fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<Measured>) -> Result<()> {
     let mut plans = Vec::new();
     for section in sections {
@@ -86,23 +94,28 @@ fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<M
         let commands: Vec<_> = commands.iter().map(|command| parse(command)).collect::<Result<_>>()?;
         plans.push((section, commands));
     }
+
     let progress = Progress::new(args.quiet);
     progress.start(
         plans.iter().flat_map(|(_, commands)| commands).map(|command| command.plan.measurements()).sum(),
     );
+
     for (section, commands) in plans {
         let plans: Vec<_> = commands.iter().map(|command| &command.plan).collect();
         let only_waits = plans.iter().flat_map(|plan| &plan.cells).all(|cell| cell.conditions.work.is_some());
         let run = if only_waits { Plan::run_side_by_side } else { Plan::run_together };
+
         let started = Instant::now();
         let mut rows =
             run(&plans, &progress).with_context(|| format!("in the section `{}`", section.name))?;
-        // The distributions are long, and few of them are drawn.
+
+        // The distributions take a lot of space, so keep them only if they are plotted.
         if !section.drawings.iter().any(|drawing| matches!(drawing, Drawing::Distribution(_))) {
             for row in &mut rows {
                 row.sample.latency.quantiles.clear();
             }
         }
+
         replace(figures, Measured { section: section.name.to_owned(), machine: Machine::this(), rows });
         let file = args.out.join(FIGURES);
         fs::write(&file, serde_json::to_string(figures)?)
@@ -111,6 +124,7 @@ fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<M
             progress.note(&format!("{}: {} s", section.name, started.elapsed().as_secs()));
         }
     }
+
     progress.finish();
     Ok(())
 }
@@ -132,7 +146,7 @@ fn draw(section: &Section, rows: &[Row], directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What the page shows of a section.
+/// Returns the Markdown that the page shows for a section.
 fn fragment(section: &Section, measured: &Measured, args: &ReportArgs) -> String {
     let directory =
         args.page.parent().and_then(|parent| args.out.strip_prefix(parent).ok()).unwrap_or(&args.out);
@@ -141,6 +155,7 @@ fn fragment(section: &Section, measured: &Measured, args: &ReportArgs) -> String
         format!("\n![{}]({})\n", drawing.title(), file.display())
     };
     let pictures: String = section.drawings.iter().map(picture).collect();
+
     match section.table {
         Table::Summary(figures) => format!("{}\n{pictures}", summary::summary(&measured.rows, figures)),
         Table::Ratios => format!("{}\n{pictures}", summary::ratios(&measured.rows)),
@@ -158,12 +173,13 @@ fn read(directory: &Path) -> Result<Vec<Measured>> {
     if !file.exists() {
         return Ok(Vec::new());
     }
+
     let text = fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     serde_json::from_slice(&text)
         .with_context(|| format!("{} is of another version: remove it", file.display()))
 }
 
-/// Replaces the figures of a section, and keeps all in the order of the page.
+/// Replaces a section's results, and keeps all sections in page order.
 fn replace(figures: &mut Vec<Measured>, new: Measured) {
     let place = |measured: &Measured| Section::all().position(|section| section.name == measured.section);
     figures.retain(|old| old.section != new.section && place(old).is_some());

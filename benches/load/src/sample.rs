@@ -1,45 +1,45 @@
-//! The figures of one measurement, and medians of them.
+//! The results of one measurement, and their medians across rounds.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// What one measurement found. Times are in microseconds; what is *per call* covers the client and the servers, if they
-/// are in one process.
+/// The results of one measurement. Times are in microseconds. *Per-call* figures cover both the client and
+/// the servers if they share a process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// Calls that succeeded, or one-way messages that the slowest server has got.
+    /// The number of successful calls, or of one-way messages that the slowest server received.
     pub(crate) calls: u64,
     pub(crate) calls_per_s: f64,
     pub(crate) errors: u64,
-    /// Calls at a rate that had not even started when the time was over.
+    /// The number of scheduled calls that had not started when the measurement ended.
     pub(crate) missed: u64,
-    /// The first error, in words.
+    /// The message of the first error.
     pub(crate) error: Option<String>,
     pub(crate) latency: Latency,
     pub(crate) user_us_per_call: f64,
     pub(crate) system_us_per_call: f64,
     pub(crate) switches_per_call: f64,
-    /// 0 unless allocations are counted.
+    /// Zero unless the `count-alloc` feature is enabled.
     pub(crate) allocations_per_call: f64,
-    /// 0 unless allocations are counted.
+    /// Zero unless the `count-alloc` feature is enabled.
     pub(crate) allocated_bytes_per_call: f64,
     /// Resident memory at the end, in KiB.
     pub(crate) resident_kib: f64,
-    /// Resident memory that each idle node takes, both ends together, in KiB; 0 in other scenarios.
+    /// Resident memory per idle node for both ends together, in KiB; 0 in other scenarios.
     pub(crate) kib_per_node: f64,
-    /// The requests that the node with the fewest has got, as a part of those of the node with the most.
+    /// The ratio of the lowest request count of any node to the highest.
     #[serde(default)]
     pub(crate) least_share: f64,
     /// Seconds from the end of a spike to the start of the last call that failed or was slow; 0 without a spike.
     #[serde(default)]
     pub(crate) recovery_s: f64,
-    /// What happened in each second, where that is of interest.
+    /// Per-second samples, which are recorded only in the black-hole scenario.
     pub(crate) seconds: Vec<Second>,
-    /// What servers in other processes used.
+    /// The resource usage of servers in other processes.
     pub(crate) servers: Option<ServerFigures>,
 }
 
-/// Latencies.
+/// Latency statistics, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Latency {
     pub(crate) mean: f64,
@@ -48,40 +48,40 @@ pub(crate) struct Latency {
     pub(crate) p99: f64,
     pub(crate) p999: f64,
     pub(crate) max: f64,
-    /// The distribution, as far as there were calls enough to tell.
+    /// The distribution, up to the highest quantile that the number of calls supports.
     pub(crate) quantiles: Vec<Quantile>,
 }
 
-/// This part of the calls took at most so long.
+/// A point of a latency distribution: the fraction `part` of all calls took at most `us` microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Quantile {
-    /// From 0 up to 1.
+    /// A fraction between 0 and 1.
     pub(crate) part: f64,
     pub(crate) us: f64,
 }
 
-/// One second.
+/// The calls completed during one second, and the resident memory at its end.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Second {
     pub(crate) calls: u64,
     pub(crate) resident_kib: u64,
 }
 
-/// What servers used meanwhile, as they told.
+/// The resource usage that the servers reported for a measurement.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ServerFigures {
     pub(crate) processes: usize,
-    /// CPU of all of them together.
+    /// The CPU time of all server processes together.
     pub(crate) user_us_per_call: f64,
     pub(crate) system_us_per_call: f64,
-    /// Resident memory of all of them together.
+    /// The resident memory of all server processes together.
     pub(crate) resident_kib: f64,
-    /// Requests and one-way messages that each has got, the fewest first.
+    /// The number of requests and one-way messages that each server received, in ascending order.
     pub(crate) requests: Vec<u64>,
 }
 
 impl Sample {
-    /// CPU time of a call, in microseconds: of the client and of all servers.
+    /// Returns the CPU time per call of the client and all servers together, in microseconds.
     pub(crate) fn cpu_us_per_call(&self) -> f64 {
         match &self.servers {
             Some(servers) => {
@@ -91,27 +91,29 @@ impl Sample {
         }
     }
 
-    /// CPU time of a call in this process, in microseconds.
+    /// Returns the CPU time per call in this process, in microseconds.
     pub(crate) fn own_cpu_us_per_call(&self) -> f64 {
         self.user_us_per_call + self.system_us_per_call
     }
 }
 
-/// Quantiles that are drawn: each is half as far from 1 as the one before, with steps between.
+/// The plotted quantiles approach 1 geometrically, halving their distance from 1 in this many steps.
 const STEPS_PER_HALVING: u32 = 4;
 const HALVINGS: u32 = 20;
 
 impl Latency {
-    /// From latencies in nanoseconds.
+    /// Summarizes a histogram of latencies in nanoseconds.
     pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
         if histogram.is_empty() {
             return Self::default();
         }
+
         let us = |part| histogram.value_at_quantile(part) as f64 / 1e3;
-        // A quantile of which no call is beyond says nothing.
+        // A quantile is meaningful only if at least one call lies beyond it.
         let telling = |part: &f64| (1.0 - part) * histogram.len() as f64 >= 1.0;
         let steps = 0..HALVINGS * STEPS_PER_HALVING;
         let parts = steps.map(|step| 1.0 - 0.5_f64.powf(f64::from(step) / f64::from(STEPS_PER_HALVING)));
+
         Self {
             mean: histogram.mean() / 1e3,
             p50: us(0.5),
@@ -124,17 +126,21 @@ impl Latency {
     }
 }
 
-/// The median of each figure; all errors; and what is no figure as it was in the median round by calls per second.
-/// `None` if there are no samples.
+/// Combines the samples of several rounds, or returns `None` if there are none.
+///
+/// Takes the median of each figure, and sums the errors and missed calls. The remaining fields come from the
+/// round with the median throughput.
 pub(crate) fn median(samples: &[Sample]) -> Option<Sample> {
     let mut by_rate: Vec<_> = samples.iter().collect();
     by_rate.sort_by(|a, b| a.calls_per_s.total_cmp(&b.calls_per_s));
     let middle = *by_rate.get(by_rate.len() / 2)?;
+
     let of = |figure: fn(&Sample) -> f64| {
         let mut values: Vec<f64> = samples.iter().map(figure).collect();
         values.sort_by(f64::total_cmp);
         values[values.len() / 2]
     };
+
     Some(Sample {
         errors: samples.iter().map(|sample| sample.errors).sum(),
         missed: samples.iter().map(|sample| sample.missed).sum(),
@@ -172,7 +178,9 @@ mod tests {
             latency: Latency { p50, ..Latency::default() },
             ..Sample::default()
         };
+
         let median = median(&[sample(3.0, 10.0, 1), sample(1.0, 30.0, 0), sample(2.0, 5.0, 2)]).unwrap();
+
         assert_eq!((median.calls_per_s, median.latency.p50, median.errors), (2.0, 10.0, 3));
         assert_eq!(super::median(&[]), None);
     }
@@ -181,7 +189,9 @@ mod tests {
     fn quantiles_go_only_as_far_as_there_are_calls() {
         let mut histogram = Histogram::<u64>::new(3).unwrap();
         (1..=1_000_u64).for_each(|us| histogram.record(us * 1_000).unwrap());
+
         let latency = Latency::of(&histogram);
+
         assert!((499.0..=501.0).contains(&latency.p50), "{}", latency.p50);
         let last = latency.quantiles.last().unwrap();
         assert!((0.998..=0.999).contains(&last.part), "{last:?}");

@@ -1,4 +1,4 @@
-//! Servers for other processes to call.
+//! Runs servers for other processes to call.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::host::{Host, HostOptions};
 use crate::setup::Kind;
 use crate::stdout;
 
-/// A runtime with so many worker threads; by default one for each core, and with 0 the current thread.
+/// Creates a runtime with `workers` worker threads. `None` means one per core, and 0 means a current-thread
+/// runtime.
 pub(crate) fn runtime(workers: Option<usize>) -> Result<Runtime> {
     let mut builder = match workers {
         Some(0) => Builder::new_current_thread(),
@@ -36,17 +37,18 @@ pub(crate) async fn node(contender: Kind, listener: TcpListener, host: Arc<Host>
     }
 }
 
-/// Serves on all addresses until it is interrupted.
+/// Serves on all `addresses` until the process is interrupted.
 pub(crate) fn serve(addresses: &[String], contender: Kind, workers: Option<usize>) -> Result<()> {
     runtime(workers)?.block_on(async {
         let mut servers = JoinSet::new();
         for address in addresses {
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("cannot listen on `{address}`"))?;
-            // With port 0, the port that was chosen.
+            // Print the bound address, which reveals the chosen port if the address has port 0.
             stdout::print(&format!("serving on {}", listener.local_addr()?))?;
             servers.spawn(node(contender, listener, Host::new(HostOptions::default())));
         }
+
         tokio::select! {
             interrupted = signal::ctrl_c() => interrupted.context("cannot wait for an interrupt"),
             ended = servers.join_next() => match ended {

@@ -1,4 +1,4 @@
-//! The servers of one measurement: some that are started for it, or some that run already.
+//! The servers that a measurement calls, which are either started for it or already running.
 
 mod link;
 pub(crate) mod process;
@@ -20,15 +20,15 @@ use crate::setup::{Environment, Scenario, Setup};
 use crate::statistics::{ServerUsage, UsageReader};
 use crate::usage::Counts;
 
-/// The servers.
+/// The servers of one measurement.
 #[derive(Default)]
 pub(crate) struct Servers {
-    /// Of all but the node that is in this process.
+    /// The addresses of all nodes except the local node.
     pub(crate) addresses: Vec<String>,
     pub(crate) options: HostOptions,
-    /// The node that is in this process.
+    /// The local node, if there is one.
     pub(crate) local: Option<Arc<Host>>,
-    /// What is counted at those that were started here, and that read what they get.
+    /// The request counters of the servers in this process, except for a black-hole node.
     counts: Vec<Arc<Counts>>,
     statistics: Option<UsageReader>,
     processes: Vec<NodeProcess>,
@@ -36,9 +36,10 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Starts servers, unless there are some.
+    /// Starts the servers, unless `environment` names remote servers to use instead.
     pub(crate) async fn start<C: Contender>(setup: &Setup, environment: &Environment) -> Result<Self> {
         let (remotes, conditions) = (&environment.remotes, &setup.conditions);
+
         let tls = conditions.tls.then(Certificates::new).transpose()?;
         let options = HostOptions {
             tls,
@@ -53,6 +54,7 @@ impl Servers {
         };
         let local = setup.local_node.then(|| Host::new(options.clone()));
         let mut servers = Self { options, local, ..Self::default() };
+
         let others = setup.nodes - usize::from(setup.local_node);
         if !remotes.is_empty() {
             servers.addresses = remotes[..others].to_vec();
@@ -61,8 +63,10 @@ impl Servers {
             }
             return Ok(servers);
         }
+
         servers.counts.extend(servers.local.iter().map(|local| local.counts.clone()));
-        // Nodes that call one another have to know all addresses when they start.
+
+        // Nodes that call one another must know all addresses when they start, so bind their listeners first.
         let mut listeners = Vec::new();
         while conditions.handler == Handler::Forward && listeners.len() < others {
             listeners.push(listen().await?);
@@ -70,6 +74,7 @@ impl Servers {
         for listener in &listeners {
             servers.options.members.push(listener.local_addr()?.to_string());
         }
+
         for index in 0..others {
             let hangs = setup.scenario == Scenario::BlackHole && index + 1 == others;
             let mut address = servers.start_node::<C>(setup, listeners.pop(), hangs).await?;
@@ -94,6 +99,7 @@ impl Servers {
             self.processes.push(process);
             return Ok(address);
         }
+
         let listener = match listener {
             Some(listener) => listener,
             None => listen().await?,
@@ -109,7 +115,7 @@ impl Servers {
         Ok(address)
     }
 
-    /// What servers in other processes say that they have used.
+    /// Returns the resource usage reported by servers in other processes.
     pub(crate) async fn usage(&mut self) -> Result<Vec<ServerUsage>> {
         match &self.statistics {
             Some(statistics) => statistics.fetch().await,
@@ -117,7 +123,7 @@ impl Servers {
         }
     }
 
-    /// How many requests each server has got, in this process.
+    /// Returns how many requests each server in this process has received.
     pub(crate) fn requests(&self) -> Vec<u64> {
         self.counts.iter().map(|counts| counts.requests()).collect()
     }
@@ -127,7 +133,7 @@ async fn listen() -> Result<TcpListener> {
     TcpListener::bind("127.0.0.1:0").await.context("cannot listen")
 }
 
-/// A node that looks alive and never reads.
+/// Simulates a black hole: a node that accepts connections but never reads from them.
 async fn accept_only(listener: TcpListener) {
     let mut open = Vec::new();
     while let Ok((stream, _)) = listener.accept().await {

@@ -1,4 +1,4 @@
-//! What one measurement is of, and how long it takes.
+//! The parameters of a measurement: its scenario, contender, load and timing.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,56 +11,57 @@ use crate::call_type::CallType;
 use crate::conditions::{CallStyle, Conditions};
 use crate::handler::Handler;
 
-/// What is done while it is measured.
+/// The kind of activity that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Scenario {
-    /// Callers that call all the time, or at a rate.
+    /// Callers make calls back to back, or at a fixed rate.
     Calls,
-    /// The same with one node that accepts connections and never reads.
+    /// Like `Calls`, but one node accepts connections and never reads from them.
     BlackHole,
-    /// Connections that do nothing.
+    /// Connections are opened and then left idle.
     Idle,
-    /// Connections that are made, used once, and closed.
+    /// Connections are opened, used once, and closed.
     Connect,
 }
 
-/// One cell of a table. Everything but the contender is the same for those that are compared.
+/// The parameters of one measurement. Setups that differ only in their contender form a *cell*, and are
+/// compared with each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) scenario: Scenario,
     pub(crate) contender: Kind,
     pub(crate) call: CallType,
     pub(crate) nodes: usize,
-    /// Replies that a call waits for.
+    /// The number of replies that a call waits for.
     pub(crate) needed: usize,
     pub(crate) request_bytes: usize,
     pub(crate) reply_bytes: usize,
-    /// Calls that are open at once, of all callers together.
+    /// The number of calls in flight, across all callers.
     pub(crate) in_flight: usize,
-    /// Calls that one caller has open at once.
+    /// The number of calls in flight per caller.
     pub(crate) pipeline: usize,
-    /// Sets of connections, among which the callers are spread.
+    /// The number of clients that the callers are spread over. Each client has its own connections.
     pub(crate) clients: usize,
-    /// Calls that are meant to start in a second; `None` to start one whenever another has ended.
+    /// The offered load in calls per second, or `None` to start a call whenever another one finishes.
     pub(crate) rate: Option<u64>,
-    /// Replies of each node to a streaming call.
+    /// The number of replies that each node sends to a streaming call.
     pub(crate) updates: usize,
-    /// Worker threads of the runtime; 0 is a current-thread runtime.
+    /// The number of worker threads; 0 selects a current-thread runtime.
     pub(crate) workers: usize,
-    /// The first node is this process itself.
+    /// Whether the first node is the local node.
     pub(crate) local_node: bool,
     #[serde(default)]
     pub(crate) conditions: Conditions,
 }
 
 impl Setup {
-    /// The same for all contenders.
+    /// Returns whether the two setups are equal except for their contender.
     pub(crate) fn is_same_cell(&self, other: &Self) -> bool {
         Self { contender: other.contender, ..self.clone() } == *other
     }
 
-    /// How many tasks call.
+    /// Returns the number of calling tasks.
     pub(crate) fn callers(&self) -> usize {
         self.in_flight.div_ceil(self.pipeline)
     }
@@ -74,25 +75,25 @@ impl fmt::Display for Setup {
     }
 }
 
-/// How long things take.
+/// The durations of a measurement's phases.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Timing {
-    /// Before anything is counted.
+    /// How long to run before measuring starts.
     pub(crate) warm_up: Duration,
     pub(crate) duration: Duration,
 }
 
-/// What is the same for all measurements of one run of the program, and no figure of any.
+/// Settings that apply to all measurements in a run, and are not recorded in the results.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Environment {
-    /// Servers that run already. Without any, servers are started in this process.
+    /// The addresses of servers that are already running. If empty, each measurement starts its own servers.
     pub(crate) remotes: Vec<String>,
     pub(crate) raw_tcp_queue: FullQueue,
     pub(crate) queue_messages: Option<usize>,
     pub(crate) queue_bytes: Option<usize>,
 }
 
-/// What the router over TCP does with a message when the queue is full.
+/// What the raw TCP router does with a message when its queue is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum FullQueue {
     /// The caller waits.
@@ -100,25 +101,26 @@ pub(crate) enum FullQueue {
     Wait,
     /// The call fails on that node.
     Fail,
-    /// There is no bound.
+    /// The queue is unbounded.
     Grow,
 }
 
-/// The contenders, by name.
+/// The contenders that `--contenders` can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
-    /// This project
+    /// This library
     Gorums,
-    /// A generated unary gRPC client for each node, and the replies as they come
+    /// One generated unary gRPC client per node
     Tonic,
-    /// tarpc with bincode over TCP, and the replies as they come
+    /// One tarpc client per node, using bincode over TCP
     Tarpc,
-    /// A router by hand: length-prefixed frames over TCP, a map of pending calls and a writer for each node
+    /// A hand-written router: length-prefixed frames over TCP, with a map of pending calls and a writer per
+    /// node
     RawTcp,
-    /// The same as tonic, with eight connections to each node
+    /// Like tonic, with eight connections per node
     TonicEight,
-    /// The same as raw-tcp, over one stream of tonic for each node
+    /// Like raw-tcp, over one tonic stream per node
     TonicStream,
     /// gorums with `Stage::balanced()`; for quorum-first
     GorumsBalanced,
@@ -129,7 +131,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The contenders that `all` stands for: one of each library.
+    /// The contenders that `all` stands for: one per library.
     pub(crate) const ALL: [Self; 4] = [Self::Gorums, Self::Tonic, Self::Tarpc, Self::RawTcp];
 
     pub(crate) fn name(self) -> &'static str {
@@ -150,7 +152,7 @@ impl Kind {
         matches!(self, Self::Gorums | Self::GorumsBalanced | Self::GorumsAdaptive)
     }
 
-    /// The stage of its calls, if it makes staged gorums calls.
+    /// Returns the contender's stage, if it makes staged gorums calls.
     pub(crate) fn stage(self) -> Option<Stage> {
         match self {
             Self::GorumsBalanced => Some(Stage::balanced()),
@@ -159,7 +161,7 @@ impl Kind {
         }
     }
 
-    /// Whether it can do this at all.
+    /// Returns whether the contender supports the call type and conditions of `setup`.
     pub(crate) fn can_do(self, setup: &Setup) -> bool {
         let has_deadlines =
             self.is_gorums() || matches!(self, Self::Tonic | Self::TonicEight | Self::TonicP2c);
@@ -172,7 +174,7 @@ impl Kind {
         self.supports(setup.call) && meets_conditions && (self.is_gorums() || !needs_gorums)
     }
 
-    /// Whether it has calls of this type.
+    /// Returns whether the contender supports this call type.
     pub(crate) fn supports(self, call: CallType) -> bool {
         let quorum = matches!(
             call,

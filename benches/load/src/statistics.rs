@@ -1,4 +1,4 @@
-//! What the servers use, which they tell through a service of their own.
+//! A service through which servers report their resource usage.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::usage::{Counts, Usage};
 
-/// What one server has used since its process started.
+/// A server's resource usage since its process started.
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 pub(crate) struct ServerUsage {
-    /// Tells processes apart: servers that share one use the same CPU and memory.
+    /// Identifies the process. Servers that share a process report the same CPU and memory usage.
     #[prost(uint64, tag = "1")]
     pub(crate) process: u64,
     /// CPU time in user mode, in microseconds.
@@ -25,7 +25,7 @@ pub(crate) struct ServerUsage {
     /// Resident memory, in KiB.
     #[prost(uint64, tag = "4")]
     pub(crate) resident_kib: u64,
-    /// Requests and one-way messages.
+    /// The number of requests and one-way messages received.
     #[prost(uint64, tag = "5")]
     pub(crate) requests: u64,
     /// Heap allocations; 0 if they are not counted.
@@ -47,14 +47,14 @@ impl ServerUsage {
     }
 }
 
-/// Tells what a server uses.
+/// Reports a server's resource usage.
 #[gorums::service(package = "bench")]
 pub(crate) trait Statistics {
     #[quorumcall(idempotent)]
     async fn usage(&self, ctx: &ServerContext, request: ()) -> Result<ServerUsage, Status>;
 }
 
-/// The server's end.
+/// The server-side implementation of [`Statistics`].
 pub(crate) struct Resources(pub(crate) Arc<Counts>);
 
 impl Statistics for Resources {
@@ -63,7 +63,7 @@ impl Statistics for Resources {
     }
 }
 
-/// A number that no other process on any machine is likely to have.
+/// Returns an id for this process that is unlikely to collide with any other process on any machine.
 fn process() -> u64 {
     static PROCESS: OnceLock<u64> = OnceLock::new();
     *PROCESS.get_or_init(|| {
@@ -72,7 +72,7 @@ fn process() -> u64 {
     })
 }
 
-/// Asks servers what they use, over connections that carry nothing else.
+/// A client that fetches the servers' resource usage over dedicated connections.
 pub(crate) struct UsageReader(Configuration);
 
 impl UsageReader {
@@ -81,7 +81,7 @@ impl UsageReader {
         Ok(Self(configuration.context("the servers tell no statistics")?))
     }
 
-    /// What each server has used so far, in no order.
+    /// Returns each server's resource usage so far, in no particular order.
     pub(crate) async fn fetch(&self) -> Result<Vec<ServerUsage>> {
         let mut replies = self.0.usage(()).send();
         let mut usages = Vec::new();
@@ -105,8 +105,10 @@ mod tests {
         let address = server.local_addr().to_string();
         tokio::spawn(server.serve());
         let client = UsageReader::connect(&[address]).await.unwrap();
+
         counts.request();
         let usages = client.fetch().await.unwrap();
+
         assert_eq!(usages.len(), 1);
         assert_eq!((usages[0].requests, usages[0].process), (1, process()));
         assert!(usages[0].resident_kib > 0);

@@ -1,4 +1,4 @@
-//! What this process has used so far.
+//! The resource usage of this process.
 
 #[cfg(unix)]
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
@@ -6,15 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::allocator;
 
-/// Raises the limit for open files as far as the system permits: 1,000 clients of three nodes need 6,000.
+/// Raises the open file limit as far as the system permits, because 1,000 clients of three nodes need 6,000
+/// file descriptors.
 pub(crate) fn raise_file_limit() {
-    // If this fails, a large measurement reports that it has run out of files.
+    // If this fails, a large measurement will report that it ran out of file descriptors.
     #[cfg(unix)]
     let _ = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
 }
 
-/// CPU time, context switches and allocations, at one moment.
+/// Cumulative CPU time, context switches and allocations at one point in time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) user_us: u64,
@@ -25,10 +26,12 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// CPU time and context switches are 0 if the kernel does not tell them, as on Windows.
+    /// Reads the current usage. CPU time and context switches are 0 on platforms without `getrusage`, such as
+    /// Windows.
     pub(crate) fn now() -> Self {
         let (allocations, allocated_bytes) = allocator::counts();
         let counted = Self { allocations, allocated_bytes, ..Self::default() };
+
         #[cfg(unix)]
         if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
             use nix::sys::time::TimeValLike;
@@ -43,7 +46,7 @@ impl Usage {
         counted
     }
 
-    /// What was used since an earlier moment.
+    /// Returns the usage since `earlier`.
     pub(crate) fn since(&self, earlier: &Self) -> Self {
         Self {
             user_us: self.user_us.saturating_sub(earlier.user_us),
@@ -54,7 +57,7 @@ impl Usage {
         }
     }
 
-    /// Resident memory of this process in KiB; 0 where there is no `/proc`.
+    /// Returns this process's resident memory in KiB, or 0 on platforms without `/proc`.
     pub(crate) fn resident_kib() -> u64 {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -62,14 +65,14 @@ impl Usage {
     }
 }
 
-/// What one server has got.
+/// Counts the requests that one server has received.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     requests: AtomicU64,
 }
 
 impl Counts {
-    /// One more request or one-way message.
+    /// Counts one request or one-way message.
     pub(crate) fn request(&self) {
         self.requests.fetch_add(1, Relaxed);
     }
@@ -89,6 +92,7 @@ mod tests {
         while Usage::now().since(&before).user_us + Usage::now().since(&before).system_us < 10_000 {
             std::hint::black_box(vec![1; 1_000]);
         }
+
         assert!(!cfg!(target_os = "linux") || Usage::resident_kib() > 0);
         let counted = Usage::now().since(&before).allocations > 0;
         assert_eq!(counted, cfg!(feature = "count-alloc"));

@@ -1,4 +1,4 @@
-//! What is measured: who calls whom, how, how often and for how long.
+//! Options that describe the load: the contenders, the call types, the rate and the duration.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::handler::Handler;
 use crate::plan::Plan;
 use crate::setup::{Environment, FullQueue, Kind, Scenario, Setup, Timing};
 
-/// Options of the load.
+/// Options that describe the load.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Load")]
 pub(crate) struct LoadArgs {
@@ -21,56 +21,57 @@ pub(crate) struct LoadArgs {
     /// quorum-majority, or quorum-all for `idle` and `connect`]
     #[arg(long, short, value_name = "REGEX")]
     pub(crate) calls: Option<Regex>,
-    /// The contenders to measure, in the order in which they take turns. `all` stands for gorums, tonic, tarpc and raw-tcp
+    /// The contenders to measure, in the order in which they run. `all` stands for gorums, tonic, tarpc and
+    /// raw-tcp
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "gorums")]
     pub(crate) contenders: Vec<String>,
-    /// The contender to which the ratios compare, if it is among --contenders
+    /// The contender that the ratios are relative to, if it is among --contenders
     #[arg(long, value_enum, value_name = "NAME", default_value = "raw-tcp")]
     pub(crate) baseline: Kind,
-    /// The number of nodes [default: that of --remotes, or else 3; 100 for `idle`]
+    /// The number of nodes [default: the number of --remotes, or else 3; 100 for `idle`]
     #[arg(long, short, value_name = "NUMBER", value_parser = positive)]
     pub(crate) nodes: Option<usize>,
-    /// How many replies a call waits for, if its type leaves this open [default: a majority]
+    /// How many replies a call waits for, unless its call type determines that [default: a majority]
     #[arg(long, value_name = "NUMBER", value_parser = positive)]
     pub(crate) quorum_size: Option<usize>,
-    /// The payload of requests, such as `16`, `1k` or `1MiB`
+    /// The payload size of requests, such as `16`, `1k` or `1MiB`
     #[arg(long, short, value_name = "BYTES", value_parser = bytes, default_value = "16")]
     pub(crate) payload: usize,
-    /// The payload of replies [default: that of the request]
+    /// The payload size of replies [default: the same as for requests]
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub(crate) reply: Option<usize>,
-    /// How many calls are in flight at once [default: 64]
+    /// How many calls are in flight at a time [default: 64]
     #[arg(long, short, value_name = "NUMBER", value_parser = positive)]
     pub(crate) in_flight: Option<usize>,
-    /// How many of these belong to each caller, for the call type `async`
+    /// How many calls each caller keeps in flight, for the `async` call type
     #[arg(long, value_name = "NUMBER", value_parser = positive, default_value = "16")]
     pub(crate) pipeline: usize,
     /// The number of clients, each with its own connections to all nodes
     #[arg(long, value_name = "NUMBER", value_parser = positive, default_value = "1")]
     pub(crate) clients: usize,
-    /// Start this number of calls each second, even if earlier ones have not ended. Latency counts from the
-    /// scheduled start of a call. At most --in-flight calls run at once; further ones wait
+    /// Start this many calls per second, even if earlier calls have not finished. Latency is measured from a
+    /// call's scheduled start. At most --in-flight calls run concurrently; the rest wait
     #[arg(long, value_name = "CALLS", value_parser = positive)]
     pub(crate) rate: Option<usize>,
-    /// How often each node replies to a streaming call
+    /// How many replies each node sends to a streaming call
     #[arg(long, value_name = "NUMBER", value_parser = positive, default_value = "10")]
     pub(crate) updates: usize,
-    /// Use this process itself as the first node
+    /// Use the local node as the first node
     #[arg(long)]
     pub(crate) local_node: bool,
     /// Use these running servers, started with `gorums-bench serve`
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     pub(crate) remotes: Vec<String>,
-    /// Worker threads of the runtime; 0 is a current-thread runtime [default: one for each core]
+    /// The number of worker threads; 0 selects a current-thread runtime [default: one per core]
     #[arg(long, value_name = "NUMBER")]
     pub(crate) workers: Option<usize>,
-    /// Messages that may wait for a node of raw-tcp; gorums counts only bytes [default: 1,024]
+    /// How many messages raw-tcp may queue per node; gorums limits only bytes [default: 1,024]
     #[arg(long, value_name = "NUMBER", value_parser = positive)]
     pub(crate) queue_messages: Option<usize>,
-    /// The queue limit of gorums [default: that of the library]
+    /// The gorums queue limit [default: the library's default]
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub(crate) queue_bytes: Option<usize>,
-    /// What raw-tcp does when the queue to a node is full
+    /// What raw-tcp does when a node's queue is full
     #[arg(long, value_enum, value_name = "POLICY", default_value = "wait")]
     pub(crate) raw_tcp_queue: FullQueue,
     #[command(flatten)]
@@ -79,7 +80,7 @@ pub(crate) struct LoadArgs {
     pub(crate) timing: TimingArgs,
 }
 
-/// Options of time.
+/// Timing options.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TimingArgs {
     /// How long to run before measuring
@@ -88,12 +89,12 @@ pub(crate) struct TimingArgs {
     /// How long each measurement takes, such as `500ms` or `10s` [default: 2s; 10s for `black-hole`]
     #[arg(long, short, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(crate) duration: Option<Duration>,
-    /// The number of rounds in which the contenders take turns
+    /// The number of rounds; each contender is measured once per round
     #[arg(long, value_name = "NUMBER", value_parser = positive, default_value = "3")]
     pub(crate) rounds: usize,
 }
 
-/// What a scenario takes where no option says otherwise.
+/// A scenario's default values for options that are not given.
 struct Defaults {
     calls: &'static str,
     nodes: usize,
@@ -114,7 +115,7 @@ impl Defaults {
 }
 
 impl LoadArgs {
-    /// The measurements that these options ask for.
+    /// Returns the measurements that these options describe.
     pub(crate) fn plan(&self, scenario: Scenario) -> Result<Plan> {
         let defaults = Defaults::of(scenario);
         let contenders = self.contenders()?;
@@ -122,6 +123,7 @@ impl LoadArgs {
             Some(pattern) => CallType::matching(pattern)?,
             None => CallType::matching(&Regex::new(defaults.calls)?)?,
         };
+
         let cells = call_types.into_iter().map(|call| self.cell(scenario, call, contenders[0], &defaults));
         let cells: Vec<_> = cells.collect::<Result<_>>()?;
         ensure!(
@@ -131,6 +133,7 @@ impl LoadArgs {
              --tls and --work need gorums or tonic, and --style and --handler forward need gorums. \
              gorums-balanced, gorums-adaptive and tonic-p2c need --calls quorum-first"
         );
+
         if !self.remotes.is_empty() {
             ensure!(
                 contenders.len() == 1,
@@ -141,11 +144,13 @@ impl LoadArgs {
                 "this is measured with servers of this process: leave --remotes out"
             );
         }
+
         let timing = Timing {
             warm_up: self.timing.warm_up,
             duration: self.timing.duration.unwrap_or(defaults.duration),
         };
         ensure!(!timing.duration.is_zero(), "--duration has to be longer than 0");
+
         Ok(Plan {
             cells,
             contenders,
@@ -202,6 +207,7 @@ impl LoadArgs {
             scenario != Scenario::BlackHole || nodes > 1,
             "of one node, none can fail: give at least 2 --nodes"
         );
+
         let quorum_size = self.quorum_size.unwrap_or(nodes / 2 + 1);
         ensure!(
             local || quorum_size <= nodes,
@@ -212,6 +218,7 @@ impl LoadArgs {
             scenario != Scenario::BlackHole || needed < nodes,
             "{call} waits for all {nodes} nodes, of which one never replies: choose another type with --calls"
         );
+
         let (links, others) = (self.conditions.round_trips.len(), nodes - usize::from(local_node));
         ensure!(
             links == 0 || links == others,
@@ -235,6 +242,7 @@ impl LoadArgs {
             !self.conditions.parallel || call == CallType::QuorumMajority,
             "--parallel is for quorum-majority, and not for {call}: leave out --calls"
         );
+
         let pipelined = call == CallType::Async;
         let in_flight = self.in_flight.unwrap_or(defaults.in_flight);
         let pipeline = if pipelined && self.rate.is_none() { self.pipeline.min(in_flight) } else { 1 };

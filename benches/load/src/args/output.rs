@@ -1,10 +1,10 @@
-//! Where the figures go.
+//! Options that control where the results are written.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-/// Options of the output.
+/// Output options.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Output")]
 pub(crate) struct OutputArgs {
@@ -20,7 +20,7 @@ pub(crate) struct OutputArgs {
     /// Draw plots as SVG in this directory
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) svg: Option<PathBuf>,
-    /// Show no progress
+    /// Hide the progress bar
     #[arg(long, short)]
     pub(crate) quiet: bool,
 }

@@ -1,4 +1,4 @@
-//! One option that takes several values.
+//! Sweeps, which repeat a measurement for several values of one option.
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
@@ -9,7 +9,7 @@ use super::values::{bytes, display_bytes, positive};
 use crate::plan::Plan;
 use crate::setup::{Scenario, Setup};
 
-/// Options of a sweep.
+/// Options for the `sweep` command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SweepArgs {
     /// The option that varies
@@ -20,7 +20,7 @@ pub(crate) struct SweepArgs {
     pub(crate) values: Vec<String>,
 }
 
-/// What can vary.
+/// An option that a sweep can vary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Axis {
@@ -39,7 +39,7 @@ pub(crate) enum Axis {
 }
 
 impl Axis {
-    /// What is written at the axis of a plot.
+    /// Returns the title of this axis in a plot.
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Nodes => "nodes",
@@ -51,7 +51,7 @@ impl Axis {
         }
     }
 
-    /// The value that a measurement has.
+    /// Returns the value of this option in `setup`.
     pub(crate) fn of(self, setup: &Setup) -> usize {
         match self {
             Self::Nodes => setup.nodes,
@@ -63,7 +63,7 @@ impl Axis {
         }
     }
 
-    /// A value, for people.
+    /// Formats a value of this option for display.
     pub(crate) fn display(self, value: usize) -> String {
         if self == Self::Payload { display_bytes(value) } else { value.to_string() }
     }
@@ -93,16 +93,18 @@ impl Axis {
 }
 
 impl SweepArgs {
-    /// The measurements for every value.
+    /// Returns one plan that covers every value of the axis.
     pub(crate) fn plan(&self, load: &LoadArgs) -> Result<Plan> {
         let defaults = || self.axis.defaults().iter().copied().map(str::to_owned).collect();
         let values = if self.values.is_empty() { defaults() } else { self.values.clone() };
+
         let mut whole: Option<Plan> = None;
         for value in values {
             let mut load = load.clone();
             if let Err(reason) = self.axis.set(&mut load, &value) {
                 bail!("--values has `{value}`: {reason}");
             }
+
             let plan = load.plan(Scenario::Calls).with_context(|| format!("--values has `{value}`"))?;
             match &mut whole {
                 Some(whole) => whole.cells.extend(plan.cells),

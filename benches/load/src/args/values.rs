@@ -1,6 +1,6 @@
-//! Values that options take.
+//! Parsing and formatting of option values.
 
-/// A size, such as `16`, `1k` or `4MiB`, in bytes.
+/// Parses a size such as `16`, `1k` or `4MiB` into a number of bytes.
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
@@ -12,6 +12,7 @@ pub(super) fn bytes(text: &str) -> Result<usize, String> {
             return Err("a size is a number of bytes, or of KiB as in `16k`, or of MiB as in `1m`".to_owned());
         }
     };
+
     let number: usize = number.parse().map_err(|_| "a size begins with a number".to_owned())?;
     number
         .checked_mul(unit)
@@ -19,10 +20,10 @@ pub(super) fn bytes(text: &str) -> Result<usize, String> {
         .ok_or_else(|| "messages are limited to 4 MiB, with what goes around the payload".to_owned())
 }
 
-/// Room for all that goes around a payload.
+/// The number of bytes reserved for the envelope around a payload.
 const OVERHEAD: usize = 1 << 10;
 
-/// A number from 1 up.
+/// Parses a positive integer.
 pub(super) fn positive(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(0) => Err("at least 1 is needed".to_owned()),
@@ -31,7 +32,7 @@ pub(super) fn positive(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Bytes, for people.
+/// Formats a size using the largest unit that divides it evenly.
 pub(crate) fn display_bytes(bytes: usize) -> String {
     match bytes {
         0..1024 => format!("{bytes} B"),
@@ -51,9 +52,11 @@ mod tests {
         {
             assert_eq!(bytes(text), Ok(expected), "{text}");
         }
+
         for text in ["", "k", "-1", "1.5k", "1g", "4MiB", "99999999999999999999", "18446744073709551615k"] {
             assert!(bytes(text).is_err(), "{text}");
         }
+
         for size in [0, 16, 1_000, 1_024, 1_025, 3 << 20] {
             assert_eq!(bytes(&display_bytes(size)), Ok(size));
         }

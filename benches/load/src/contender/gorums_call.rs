@@ -1,4 +1,4 @@
-//! This project.
+//! The gorums contender.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use crate::message::{Reply, Request};
 use crate::prometheus;
 use crate::statistics::{Resources, StatisticsServer};
 
-/// The metadata of [`CallStyle::Middleware`]: the context of a trace, as W3C defines it.
+/// The metadata that [`CallStyle::Middleware`] sends: a W3C trace context.
 const TRACE_KEY: &str = "traceparent";
 const TRACE_VALUE: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-00";
 
-/// What is measured: every call type.
+/// The service under test, with a method for every call type.
 #[gorums::service(package = "bench")]
 pub(crate) trait Load {
     async fn echo(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status>;
@@ -59,11 +59,11 @@ impl Versioned for Reply {
     }
 }
 
-/// One node.
+/// The service implementation of one node.
 #[derive(Clone)]
 pub(crate) struct Peer {
     host: Arc<Host>,
-    /// The nodes to which requests are forwarded, if they are.
+    /// The nodes to forward requests to, with [`Handler::Forward`].
     members: Option<Configuration>,
 }
 
@@ -73,9 +73,10 @@ impl Load for Peer {
             ctx.release();
         }
         if let Some(members) = &self.members {
-            // Boxed, so that the other handlers stay small.
+            // Box the call so that it does not enlarge the future for the other handlers.
             return Ok(Box::pin(members.store(request).majority()).await?);
         }
+
         self.host.handle().await;
         Ok(request.reply())
     }
@@ -125,7 +126,7 @@ impl Load for Peer {
     }
 }
 
-/// A configuration of all nodes.
+/// A gorums client with a configuration of all nodes.
 pub(crate) struct Gorums {
     nodes: Configuration,
     handler: Handler,
@@ -143,6 +144,7 @@ impl Contender for Gorums {
                 accepted.and_then(|(stream, _)| stream.set_nodelay(true).map(|()| Incoming::from(stream)));
             Some((incoming, listener))
         });
+
         let mut server = Server::builder().lean_frames(!host.options.no_lean_frames);
         if let Some(tls) = &host.options.tls {
             server = server.tls(ServerTls::from_pem(&tls.certificate, &tls.key)?.client_ca_pem(&tls.ca)?);
@@ -155,10 +157,14 @@ impl Contender for Gorums {
             server = server.interceptor(require_trace);
         }
         let server = server.add_service(StatisticsServer::new(Resources(host.counts.clone())));
+
+        // A node that is not listed as a member runs as a plain server. Members form a `System`, so that
+        // they can forward requests to each other.
         let Some(own) = (1_u32..).zip(&host.options.members).find(|(_, member)| **member == address) else {
             let server = server.add_service(LoadServer::new(Peer { host, members: None }));
             return Ok(server.serve_with_incoming(incoming).await?);
         };
+
         let member = System::builder().own(own.0).nodes(&host.options.members).server(server);
         let member = member.with_incoming(incoming)?;
         let members = Some(member.configuration().clone());
@@ -182,13 +188,14 @@ impl Contender for Gorums {
             builder = builder.local_node(1, LoadServer::new(Peer { host: host.clone(), members: None }));
         }
         builder = builder.nodes(&connect.addresses);
+
         let configuration = if connect.lazy { builder.connect_lazy() } else { builder.connect().await };
         let HostOptions { handler, parallel, style, .. } = connect.options;
         Ok(Self { nodes: configuration?, handler, parallel, style, stage: connect.stage })
     }
 
     fn call<'a>(&'a self, job: &'a Job) -> impl Future<Output = Result<()>> + Send + 'a {
-        // An asynchronous call is under way before anybody waits for it.
+        // Send an `async` call right away, before the returned future is first polled.
         let sent = (job.call == CallType::Async).then(|| self.ask(job.request.clone()).send());
         async move {
             match sent {
@@ -217,7 +224,7 @@ impl Gorums {
                 CallStyle::Plain => self.ask(request).majority().await?,
                 CallStyle::Each => {
                     let each = all.each(move |node| node.echo(request.clone()).into_future());
-                    // Boxed, so that the other calls stay small.
+                    // Box the call so that it does not enlarge the future for the other call types.
                     Box::pin(each.majority()).await?
                 }
                 CallStyle::Middleware => {
@@ -236,7 +243,7 @@ impl Gorums {
         check(&reply.payload, job)
     }
 
-    /// Describes a quorum call of the method that a user would declare for the handler.
+    /// Builds a quorum call to the method that a user would declare for the chosen handler.
     fn ask(&self, request: Request) -> QuorumCall<Request, Reply> {
         match self.handler {
             _ if self.parallel => self.nodes.verify(request),
@@ -275,6 +282,7 @@ async fn read_all(mut replies: Replies<Reply>, job: &Job) -> Result<()> {
         check(&reply.result.map_err(|error| anyhow!(error))?.payload, job)?;
         got += 1;
     }
+
     if got != expected {
         bail!("{got} replies came and not {expected}");
     }

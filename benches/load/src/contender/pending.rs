@@ -1,4 +1,4 @@
-//! The calls that wait for one node, for the routers that are written by hand.
+//! The table of calls that are waiting for a reply from one node, used by the hand-written routers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,22 +14,24 @@ type Calls = HashMap<u64, oneshot::Sender<Bytes>>;
 pub(super) struct Pending(Arc<Mutex<Calls>>);
 
 impl Pending {
-    /// Registers a call, lets `send` send its request, and waits for its reply.
+    /// Registers a call, awaits `send` to send its request, and waits for its reply.
     pub(super) async fn call(&self, id: u64, send: impl Future<Output = Result<()>>) -> Result<Bytes> {
         let (reply, replied) = oneshot::channel();
         self.lock().insert(id, reply);
         let waiting = Waiting { pending: self, id };
+
         send.await?;
         let reply = replied.await.map_err(|_| anyhow!("the connection is closed"))?;
-        // `deliver` has removed it.
+
+        // `deliver` has already removed the call, so the guard has nothing to do.
         std::mem::forget(waiting);
         Ok(reply)
     }
 
-    /// Gives a reply to its call, if that still waits.
+    /// Delivers a reply to its call, if the call is still waiting.
     pub(super) fn deliver(&self, id: u64, reply: Bytes) {
         if let Some(waiting) = self.lock().remove(&id) {
-            // Its caller may have gone.
+            // The caller may have dropped the call in the meantime.
             let _ = waiting.send(reply);
         }
     }
@@ -39,7 +41,7 @@ impl Pending {
     }
 }
 
-/// Removes a call that is given up.
+/// A guard that removes a call from the table if the call is abandoned.
 struct Waiting<'a> {
     pending: &'a Pending,
     id: u64,

@@ -1,5 +1,6 @@
-//! What a good engineer writes by hand over TCP: for each node a bounded queue, a task that writes what has queued up,
-//! a task that reads, and a map of the calls that wait, each with a oneshot channel.
+//! A router over raw TCP, as a competent engineer would write it by hand. Each node has a bounded queue, a
+//! task that writes queued messages in batches, a task that reads replies, and a map from pending calls to
+//! oneshot channels.
 
 mod frames;
 
@@ -20,12 +21,12 @@ use crate::host::Host;
 use crate::message::answer;
 use crate::setup::FullQueue;
 
-/// Messages that wait for one node, unless another bound is asked for.
+/// The default number of messages that may be queued per node.
 const QUEUE: usize = 1_024;
-/// The id of messages that nobody replies to.
+/// The id of one-way messages, which get no reply.
 const ONE_WAY: u64 = 0;
 
-/// One link for each node.
+/// A client with one link per node.
 pub(crate) struct RawTcp {
     links: Vec<Link>,
     last_id: AtomicU64,
@@ -53,12 +54,14 @@ impl Contender for RawTcp {
         let links = if job.call.is_to_one() { &self.links[..1] } else { &self.links[..] };
         let frame =
             |id| Frame { id, reply_bytes: job.request.reply_bytes, payload: job.request.payload.clone() };
+
         if job.call.is_one_way() {
             for link in links {
                 link.send(frame(ONE_WAY)).await?;
             }
             return Ok(());
         }
+
         let id = self.last_id.fetch_add(1, Relaxed) + 1;
         enough(job.needed, links.iter().map(|link| link.call(frame(id))), job).await
     }
@@ -77,6 +80,7 @@ impl Link {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (reader, writer) = stream.into_split();
+
         let full = connect.raw_tcp_queue;
         let bound = match full {
             FullQueue::Grow => Semaphore::MAX_PERMITS,
@@ -85,6 +89,7 @@ impl Link {
             }
         };
         let (queue, queued) = mpsc::channel(bound);
+
         let pending = Pending::default();
         let writing = tokio::spawn(write_frames(writer, queued));
         let reading = tokio::spawn(deliver(FrameReader::new(reader), pending.clone()));
@@ -111,7 +116,7 @@ impl Drop for Link {
     }
 }
 
-/// Gives replies to the calls that wait for them.
+/// Reads replies and delivers them to their pending calls.
 async fn deliver(mut frames: FrameReader, pending: Pending) -> io::Result<()> {
     while let Some(frame) = frames.next().await? {
         pending.deliver(frame.id, frame.payload);
@@ -125,12 +130,14 @@ async fn echo(stream: TcpStream, host: Arc<Host>) -> io::Result<()> {
     let (reader, writer) = stream.into_split();
     let (replies, queued) = mpsc::channel(QUEUE);
     tokio::spawn(write_frames(writer, queued));
+
     let mut frames = FrameReader::new(reader);
     while let Some(mut frame) = frames.next().await? {
         if frame.id == ONE_WAY {
             host.counts.request();
             continue;
         }
+
         frame.payload = answer(frame.payload, frame.reply_bytes);
         if host.is_concurrent() {
             let (host, replies) = (host.clone(), replies.clone());
@@ -140,6 +147,7 @@ async fn echo(stream: TcpStream, host: Arc<Host>) -> io::Result<()> {
             });
             continue;
         }
+
         host.handle().await;
         if replies.send(frame).await.is_err() {
             break;

@@ -1,4 +1,4 @@
-//! tarpc over TCP with bincode: a client for each node.
+//! The tarpc contender, which uses bincode over TCP.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl Node for Echo {
     }
 }
 
-/// One client for each node.
+/// One tarpc client per node.
 pub(crate) struct Tarpc(Vec<NodeClient>);
 
 impl Contender for Tarpc {
@@ -65,7 +65,7 @@ impl Contender for Tarpc {
 }
 
 fn framed(stream: TcpStream) -> Framed<TcpStream, LengthDelimitedCodec> {
-    // Without it the connection still works, only slower.
+    // Ignore errors: the connection still works without `TCP_NODELAY`, only more slowly.
     let _ = stream.set_nodelay(true);
     let codec = LengthDelimitedCodec::builder().max_frame_length(2 * MAX_REPLY).new_codec();
     Framed::new(stream, codec)

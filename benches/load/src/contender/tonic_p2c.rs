@@ -18,9 +18,9 @@ use super::tonic_unary::PeerClient;
 use super::{Connect, Contender, Job, Tonic, check, tonic_transport};
 use crate::host::Host;
 
-/// The latency that is assumed for a node until it has replied, as in tower's balancer example.
+/// The latency assumed for a node until its first reply, as in tower's balancer example.
 const DEFAULT_RTT: Duration = Duration::from_millis(30);
-/// How quickly a latency peak is forgotten, as in the same example.
+/// How quickly a latency peak decays, as in tower's balancer example.
 const DECAY: Duration = Duration::from_secs(10);
 /// How many requests may wait for the balancer, as in tonic's own channels.
 const BUFFERED_REQUESTS: usize = 1024;
@@ -30,7 +30,7 @@ type BalancedChannel = BoxCloneSyncService<HttpRequest, http::Response<Body>, St
 
 /// Sends each call to the less loaded of two random nodes, judged by latency and pending requests.
 ///
-/// tonic's `Channel::balance_list` is no substitute: it reports the same load for every node.
+/// tonic's `Channel::balance_list` is not a substitute, because it reports the same load for every node.
 pub(crate) struct TonicP2c {
     client: PeerClient<BalancedChannel>,
 }

@@ -1,4 +1,4 @@
-//! The servers and connections of all contenders that use tonic.
+//! Server and connection setup shared by all contenders that use tonic.
 
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use super::Connect;
 use crate::host::HostOptions;
 
-/// The calls that a quorum call does not wait for are reset, and many of these look like an attack. So this many are allowed.
+/// A quorum call resets the streams of the requests that it no longer needs. Many resets look like an attack
+/// to the server, so its limit has to be raised.
 const RESETS: usize = 1 << 20;
-/// The default of gorums.
+/// Matches the default call timeout in gorums.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn serve(listener: TcpListener, options: &HostOptions, routes: Routes) -> Result<()> {
@@ -26,9 +27,10 @@ pub(super) async fn serve(listener: TcpListener, options: &HostOptions, routes: 
     Ok(server.add_routes(routes).serve_with_incoming(incoming).await?)
 }
 
-/// One connection to each node.
+/// Opens one connection to each node.
 pub(super) async fn channels(connect: &Connect) -> Result<Vec<Channel>> {
     let scheme = if connect.options.tls.is_some() { "https" } else { "http" };
+
     let mut channels = Vec::new();
     for address in &connect.addresses {
         let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?.tcp_nodelay(true);
@@ -39,6 +41,7 @@ pub(super) async fn channels(connect: &Connect) -> Result<Vec<Channel>> {
         if connect.options.work.is_some() {
             endpoint = endpoint.timeout(TIMEOUT);
         }
+
         channels.push(if connect.lazy { endpoint.connect_lazy() } else { endpoint.connect().await? });
     }
     Ok(channels)

@@ -1,4 +1,4 @@
-//! Those who call: all the time, or at the pace of a rate.
+//! The tasks that make calls, either back to back or at a fixed rate.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,10 +8,11 @@ use crate::contender::{Contender, Job};
 use crate::pace::Pace;
 use crate::recorder::{Phase, Recorder};
 
-/// A call that takes longer shows that the nodes have not recovered from a spike. People notice about this delay.
+/// A call that takes longer than this shows that the nodes have not recovered from a spike. This is roughly
+/// the delay at which people start to notice.
 const SLOW_CALL: Duration = Duration::from_millis(100);
 
-/// One caller.
+/// The state of one calling task.
 pub(super) struct Caller<C> {
     pub(super) client: Arc<C>,
     pub(super) job: Arc<Job>,
@@ -19,7 +20,7 @@ pub(super) struct Caller<C> {
     pub(super) index: usize,
 }
 
-/// The calls that count: those that are meant to start from here on, and before there.
+/// The measurement window. A call counts if its scheduled start is in `from..until`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     pub(super) from: Instant,
@@ -33,7 +34,7 @@ impl Window {
 }
 
 impl<C: Contender> Caller<C> {
-    /// Starts a call whenever the one before has ended: a *closed loop*.
+    /// Starts each call as soon as the previous one has finished: a *closed loop*.
     pub(super) async fn call_all_the_time(self) {
         while self.recorder.phase() != Phase::Stop {
             let start = Instant::now();
@@ -42,7 +43,7 @@ impl<C: Contender> Caller<C> {
         }
     }
 
-    /// Has so many calls open all the time, and waits for the oldest.
+    /// Keeps `pipeline` calls in flight, always waiting for the oldest one.
     pub(super) async fn call_ahead(self, pipeline: usize) {
         let mut open = VecDeque::with_capacity(pipeline);
         while self.recorder.phase() != Phase::Stop {
@@ -55,13 +56,14 @@ impl<C: Contender> Caller<C> {
         }
     }
 
-    /// Starts calls when they are meant to start, as far as callers are free: an *open loop*.
+    /// Starts each call at its scheduled time, or as soon as a caller is free: an *open loop*.
     pub(super) async fn call_at_pace(self, pace: Arc<Pace>, window: Window) {
         while let Some(intended) = pace.next().await {
             let counts = window.contains(intended);
             let _timed = PacedCall { recorder: &self.recorder, index: self.index, intended, counts };
             match self.client.call(&self.job).await {
-                // The rate is of the calls that end while it is measured: under overload, they began long before.
+                // Throughput counts the calls that finish during the window. Under overload, they were
+                // scheduled long before it.
                 Ok(()) if intended < window.until && Instant::now() >= window.from => self.recorder.count(),
                 Ok(()) => {}
                 Err(error) => {
@@ -81,14 +83,15 @@ impl<C: Contender> Caller<C> {
             Ok(()) => {}
             Err(error) => {
                 self.recorder.failed(&error);
-                // A contender that fails at once does not keep the others from working.
+                // Yield, so that a call that fails immediately does not starve the other tasks.
                 tokio::task::yield_now().await;
             }
         }
     }
 }
 
-/// A call that was meant to start at some moment. Whatever becomes of it, the time since then counts.
+/// A guard that records a call's latency from its scheduled start, whether the call succeeds, fails or is
+/// dropped.
 struct PacedCall<'a> {
     recorder: &'a Recorder,
     index: usize,

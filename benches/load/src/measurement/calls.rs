@@ -1,4 +1,4 @@
-//! Callers that call for a while.
+//! Measures throughput and latency by running callers for a fixed duration.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::servers::Servers;
 use crate::setup::Scenario;
 use crate::usage::Usage;
 
-/// How long the first call may take, and the calls that are open at the end.
+/// How long to wait for the first call, and for calls that are still in flight at the end.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Measurement {
@@ -28,18 +28,22 @@ impl Measurement {
         for _ in 0..self.setup.clients {
             clients.push(self.client::<C>(&servers).await?);
         }
+
         if self.setup.scenario == Scenario::Calls {
             self.try_once(&*clients[0]).await?;
         }
+
         let recorder = Arc::new(Recorder::new());
         let sample = self.with_callers(&mut servers, &clients, &recorder).await?;
+
         for client in &clients {
             let _ = timeout(PATIENCE, client.close()).await;
         }
         Ok(sample)
     }
 
-    /// What fails always is to fail here, and not only to be counted.
+    /// Makes one trial call, so that a setup in which every call fails is reported as an error instead of
+    /// being measured.
     async fn try_once<C: Contender>(&self, client: &C) -> Result<()> {
         let job = self.job();
         let result = timeout(PATIENCE, client.call(&job)).await;
@@ -56,9 +60,11 @@ impl Measurement {
     ) -> Result<Sample> {
         let from = Instant::now() + self.timing.warm_up;
         let pacer = self.setup.rate.map(Pacer::start);
-        // The extra calls of a spike have their own callers, and count in no figure.
+        // A spike's extra calls have their own callers and recorder, so they do not count towards the
+        // results.
         let spike = self.setup.conditions.spike.map(|rate| (Pacer::start(rate), Arc::new(Recorder::new())));
         let window = Window { from, until: from + self.timing.duration };
+
         let mut callers = JoinSet::new();
         let job = Arc::new(self.job());
         for index in 0..self.setup.callers() {
@@ -75,26 +81,33 @@ impl Measurement {
                 None => callers.spawn(caller.call_all_the_time()),
             };
         }
+
         sleep_until(window.from.into()).await;
         if let Some((pacer, _)) = &spike {
             pacer.pace().stop();
         }
+
         let before = Marks::take(servers).await?;
         recorder.enter(Phase::Measure);
         let seconds = self.watch(recorder).await;
-        // On a busy machine, no call may end in a short time, and then there are no figures.
+
+        // On a busy machine, a short measurement may end before any call does. Wait for one, so that there
+        // are results.
         let late = Instant::now() + PATIENCE;
         while recorder.done() + recorder.errors() == 0 && Instant::now() < late {
             sleep(Duration::from_millis(10)).await;
         }
+
         let (done, after) = (recorder.done(), Marks::take(servers).await?);
         recorder.enter(Phase::Stop);
         if let Some(pacer) = &pacer {
             pacer.pace().stop();
         }
-        // Calls that hang are given up.
+
+        // Abort any calls that hang.
         let _ = timeout(PATIENCE, async { while callers.join_next().await.is_some() {} }).await;
         callers.shutdown().await;
+
         let mut sample = after.since(&before, &self.setup, done);
         if let Some(pacer) = &pacer {
             for intended in pacer.pace().missed(window.until) {
@@ -105,6 +118,7 @@ impl Measurement {
         if let Some(last) = recorder.last_degraded().filter(|_| spike.is_some()) {
             sample.recovery_s = last.saturating_duration_since(window.from).as_secs_f64();
         }
+
         sample.errors = recorder.errors();
         sample.error = recorder.first_error();
         sample.latency = Latency::of(&recorder.latencies());
@@ -112,13 +126,15 @@ impl Measurement {
         Ok(sample)
     }
 
-    /// Waits until the time is over. With a node that does not read, what happens in each second is of interest.
+    /// Waits for the duration of the measurement. In the black-hole scenario, also samples calls and memory
+    /// once per second.
     async fn watch(&self, recorder: &Recorder) -> Vec<Second> {
         let mut seconds = Vec::new();
         if self.setup.scenario != Scenario::BlackHole {
             sleep(self.timing.duration).await;
             return seconds;
         }
+
         let (start, mut before) = (Instant::now(), 0);
         while start.elapsed() < self.timing.duration {
             sleep(Duration::from_secs(1).min(self.timing.duration)).await;

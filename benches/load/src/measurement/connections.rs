@@ -1,4 +1,4 @@
-//! Connections that do nothing, and connections that are made again and again.
+//! Measures the memory of idle connections, and the time that it takes to connect.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,20 +14,23 @@ use crate::sample::{Latency, Sample};
 use crate::servers::Servers;
 use crate::usage::Usage;
 
-/// So that a machine does not run out of ports.
+/// Limits the number of clients per measurement, so that the machine does not run out of ports.
 const MOST_CONNECTS: u64 = 500;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Measurement {
-    /// How much memory connections take that were used once. What a process needs that has any is left out.
+    /// Measures the memory of connections that have been used once.
     pub(super) async fn idle<C: Contender>(&self) -> Result<Sample> {
+        // Connect one client first, so that the process's one-time costs are not counted.
         let _some = self.connected::<C>().await?;
         let before = Usage::resident_kib();
+
         let mut clients = Vec::new();
         for _ in 0..self.setup.clients {
             clients.push(self.connected::<C>().await?);
         }
         sleep(self.timing.duration).await;
+
         let resident_kib = Usage::resident_kib();
         let nodes = self.setup.nodes * self.setup.clients;
         Ok(Sample {
@@ -37,7 +40,7 @@ impl Measurement {
         })
     }
 
-    /// A client that has called servers of its own once.
+    /// Starts a new set of servers, and returns a client that has called them once.
     async fn connected<C: Contender>(&self) -> Result<Arc<C>> {
         let servers = Servers::start::<C>(&self.setup, &self.environment).await?;
         let client = self.client::<C>(&servers).await?;
@@ -45,7 +48,7 @@ impl Measurement {
         Ok(client)
     }
 
-    /// How long it takes to connect and to get a reply from every node, one client after the other.
+    /// Measures how long it takes to connect and get a reply from every node, one client at a time.
     pub(super) async fn connects<C: Contender>(&self) -> Result<Sample> {
         let mut servers = Servers::start::<C>(&self.setup, &self.environment).await?;
         let (recorder, job) = (Recorder::new(), self.job());
@@ -56,6 +59,7 @@ impl Measurement {
             if !warm && start.elapsed() >= self.timing.warm_up {
                 (before, start, warm) = (Marks::take(&mut servers).await?, Instant::now(), true);
             }
+
             let connecting = Instant::now();
             let client = self.client::<C>(&servers).await?;
             client.call(&job).await.context("the first call fails")?;
@@ -64,6 +68,7 @@ impl Measurement {
             }
             let _ = timeout(PATIENCE, client.close()).await;
         }
+
         let mut sample = Marks::take(&mut servers).await?.since(&before, &self.setup, recorder.done());
         sample.latency = Latency::of(&recorder.latencies());
         Ok(sample)

@@ -1,4 +1,4 @@
-//! What was used between two moments.
+//! Snapshots of resource usage, and the differences between them.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::setup::Setup;
 use crate::statistics::ServerUsage;
 use crate::usage::Usage;
 
-/// One moment.
+/// The resource usage and request counts at one point in time.
 pub(super) struct Marks {
     at: Instant,
     usage: Usage,
@@ -25,15 +25,18 @@ impl Marks {
         Ok(Self { at: Instant::now(), usage: Usage::now(), requests: servers.requests(), servers: told })
     }
 
-    /// What was used since an earlier moment, by so many calls. One-way messages are those that have arrived.
+    /// Returns the usage since `earlier`, averaged over `calls`. For one-way call types, the number of
+    /// delivered messages is used instead of `calls`.
     pub(super) fn since(&self, earlier: &Self, setup: &Setup, calls: u64) -> Sample {
         let requests = self.requests_since(earlier);
         let calls = if setup.call.is_one_way() { arrived(setup, &requests) } else { calls };
+
         let used = self.usage.since(&earlier.usage);
         let per_call = |amount: u64| amount as f64 / calls.max(1) as f64;
         let seconds = self.at.saturating_duration_since(earlier.at).as_secs_f64();
         let [least, most] =
             [requests.iter().min(), requests.iter().max()].map(|count| count.copied().unwrap_or(0));
+
         Sample {
             calls,
             calls_per_s: calls as f64 / seconds.max(f64::MIN_POSITIVE),
@@ -53,9 +56,11 @@ impl Marks {
         if self.servers.is_empty() {
             return self.requests.iter().zip(&earlier.requests).map(|(now, then)| now - then).collect();
         }
+
         let mut now: Vec<u64> = self.servers.iter().map(|server| server.requests).collect();
         let mut then: Vec<u64> = earlier.servers.iter().map(|server| server.requests).collect();
-        // They come in any order. The difference of the sorted ones is at least as small as the smallest of all.
+        // The servers reply in any order, so pair their counts by rank. The differences are only approximate
+        // if the ranks changed between the two snapshots.
         now.sort_unstable();
         then.sort_unstable();
         now.iter().zip(then).map(|(now, then)| now.saturating_sub(then)).collect()
@@ -71,12 +76,14 @@ impl Marks {
         if now.is_empty() {
             return None;
         }
+
         let used = |figure: fn(&ServerUsage) -> u64| {
             let used = |(process, now): (&u64, &&ServerUsage)| {
                 figure(now).saturating_sub(then.get(process).map_or(0, |then| figure(then)))
             };
             now.iter().map(used).sum::<u64>()
         };
+
         requests.sort_unstable();
         Some(ServerFigures {
             processes: now.len(),
@@ -88,13 +95,13 @@ impl Marks {
     }
 }
 
-/// How many one-way messages have arrived everywhere they went.
+/// Returns how many one-way messages have reached all of their recipients.
 fn arrived(setup: &Setup, requests: &[u64]) -> u64 {
     if setup.call.is_to_one() { requests.iter().copied().max() } else { requests.iter().copied().min() }
         .unwrap_or(0)
 }
 
-/// One of the servers of each process.
+/// Picks one server per process, because servers that share a process report the same CPU and memory usage.
 fn by_process(servers: &[ServerUsage]) -> HashMap<u64, &ServerUsage> {
     servers.iter().map(|server| (server.process, server)).collect()
 }

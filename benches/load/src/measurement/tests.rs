@@ -16,11 +16,11 @@ use tokio::time::{sleep, sleep_until, timeout};
 const WARM_UP: Duration = Duration::from_millis(50);
 const STALL: Duration = Duration::from_millis(250);
 const CALLERS: usize = 4;
-/// The calls before the stall of [`StallingByCount`].
+/// The number of calls that [`StallingByCount`] answers before it stalls.
 const FIRST_CALLS: usize = 100;
 
-/// A server that answers after a millisecond, but stalls once. The stall is timed from the first call after the trial
-/// call, however long the setup takes.
+/// A fake contender that replies after a millisecond, but stalls once. The stall is timed from the first call
+/// after the trial call, so it does not depend on how long the setup takes.
 #[derive(Default)]
 struct StallingAfterSetup {
     was_tried: AtomicBool,
@@ -40,6 +40,7 @@ impl Contender for StallingAfterSetup {
         if !self.was_tried.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
+
         let from = *self.stalls_from.get_or_init(|| Instant::now() + 2 * WARM_UP);
         let until = from + STALL;
         sleep(Duration::from_millis(1)).await;
@@ -50,8 +51,8 @@ impl Contender for StallingAfterSetup {
     }
 }
 
-/// A server that answers at once, but holds up one call of each caller after [`FIRST_CALLS`]. So the number of calls
-/// before its stall does not depend on the speed of the machine.
+/// A fake contender that replies immediately, but stalls one call per caller after [`FIRST_CALLS`] calls. The
+/// number of calls before the stall therefore does not depend on the machine's speed.
 struct StallingByCount {
     calls: AtomicUsize,
     stall: Duration,
@@ -62,7 +63,7 @@ impl Contender for StallingByCount {
         Ok(())
     }
 
-    /// Its stall outlasts the measurement.
+    /// Creates a contender whose stall outlasts the measurement.
     async fn connect(_: &Connect) -> Result<Self> {
         Ok(Self { calls: AtomicUsize::new(0), stall: 1_000 * STALL })
     }
@@ -98,24 +99,28 @@ fn measurement(rate: Option<u64>) -> Measurement {
     Measurement { setup, timing, environment: Environment::default() }
 }
 
+/// A latency of at least this many microseconds indicates that a call was delayed by the stall.
 const SHOWS: f64 = 100_000.0;
 
-/// Half of the calls are meant to start while the server stalls, and each of them shows how long it had to wait.
+/// Half of the calls are scheduled to start during the stall, and each one's latency includes its wait.
 #[test]
 fn a_stall_shows_in_the_latencies_of_calls_at_a_rate() {
     let sample = measurement(Some(1_000)).run_as::<StallingAfterSetup>().unwrap();
+
     assert!(sample.latency.p90 >= SHOWS, "{:?}", sample.latency);
     assert!(sample.latency.max >= 200_000.0, "{:?}", sample.latency);
     assert_eq!(sample.errors, 0);
 }
 
-/// The same stall hits only one call of each caller: this is what hides it.
+/// In a closed loop, a stall delays only one call per caller, so the percentiles hide it.
 #[tokio::test]
 async fn a_stall_is_hidden_where_callers_wait_for_it() {
-    // To delay a tenth of so many calls by 100 ms, a busy machine would have to stand still for 10 s.
+    // To delay a tenth of this many calls by 100 ms, a busy machine would have to freeze for 10 s.
     const CALLS: u64 = 4_000;
+
     let client = Arc::new(StallingByCount { calls: AtomicUsize::new(0), stall: STALL });
     let (job, recorder) = (Arc::new(measurement(None).job()), Arc::new(Recorder::new()));
+
     recorder.enter(Phase::Measure);
     let mut callers = JoinSet::new();
     for index in 0..CALLERS {
@@ -130,6 +135,7 @@ async fn a_stall_is_hidden_where_callers_wait_for_it() {
     timeout(Duration::from_secs(30), measured).await.unwrap();
     recorder.enter(Phase::Stop);
     callers.join_all().await;
+
     let latency = Latency::of(&recorder.latencies());
     assert!(latency.p90 < SHOWS, "{latency:?}");
     assert!(latency.max >= SHOWS, "{latency:?}");
@@ -138,7 +144,8 @@ async fn a_stall_is_hidden_where_callers_wait_for_it() {
 #[test]
 fn calls_that_could_not_even_start_are_not_forgotten() {
     let sample = measurement(Some(1_000)).run_as::<StallingByCount>().unwrap();
-    // The stall begins a tenth into the time, and lasts.
+
+    // The stall begins a tenth of the way into the run, and never ends.
     assert!(sample.missed >= 300, "{}", sample.missed);
     assert!(sample.latency.p50 >= SHOWS, "{:?}", sample.latency);
     assert!(sample.calls < 200, "{}", sample.calls);
@@ -148,15 +155,19 @@ fn calls_that_could_not_even_start_are_not_forgotten() {
 fn recovery_from_a_spike_lasts_until_the_last_slow_call() {
     let mut measurement = measurement(Some(100));
     measurement.setup.in_flight = 100;
+
     assert!(measurement.run_as::<StallingAfterSetup>().unwrap().recovery_s <= 0.0, "there was no spike");
+
     measurement.setup.conditions.spike = Some(10_000);
     let sample = measurement.run_as::<StallingAfterSetup>().unwrap();
+
     // The stall ends 300 ms after the spike, so the calls of the first 200 ms are slow.
     assert!(sample.recovery_s >= 0.1, "{}", sample.recovery_s);
     assert!(sample.calls <= 60, "the extra calls were counted: {}", sample.calls);
 }
 
-/// Makes `quorum-first` calls to three nodes in `batches` of concurrent calls. Returns each node's requests.
+/// Makes `quorum-first` calls to three nodes in `batches` of concurrent calls. Returns each node's request
+/// count.
 async fn requests_per_node<C: Contender>(contender: Kind, batches: &[usize]) -> Vec<u64> {
     let mut measurement = measurement(None);
     measurement.setup.contender = contender;
@@ -179,7 +190,7 @@ async fn staged_contenders_do_not_ask_every_node() {
     for contender in [Kind::GorumsBalanced, Kind::GorumsAdaptive] {
         let requests = requests_per_node::<Gorums>(contender, &[1; 10]).await;
 
-        // Without a stage, there would be 30. The slack is for hedges.
+        // Without staging, there would be 30 requests. The slack above 10 allows for hedged requests.
         assert!(requests.iter().sum::<u64>() <= 20, "{contender}: {requests:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Figures as CSV: one line for each contender and cell.
+//! CSV output, with one line per contender and cell.
 
 use anyhow::Result;
 use serde::Serialize;
@@ -7,7 +7,7 @@ use crate::call_type::CallType;
 use crate::plan::Row;
 use crate::setup::{Kind, Scenario};
 
-/// One line.
+/// One CSV record.
 #[derive(Serialize)]
 struct Line {
     scenario: Scenario,

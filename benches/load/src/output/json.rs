@@ -1,4 +1,4 @@
-//! Figures as JSON.
+//! JSON output.
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::Machine;
 use crate::plan::Row;
 
-/// All that was measured, and where.
+/// All results, and the machine that they were measured on.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Document {
     pub(crate) machine: Machine,

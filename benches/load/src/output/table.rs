@@ -1,4 +1,4 @@
-//! Figures as a table.
+//! Table output, for terminals and Markdown.
 
 use comfy_table::presets::{ASCII_MARKDOWN, NOTHING};
 use comfy_table::{CellAlignment, Table};
@@ -8,23 +8,26 @@ use crate::plan::Row;
 use crate::sample::Sample;
 use crate::setup::Kind;
 
-/// How a table looks.
+/// The output format of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Style {
     Terminal,
     Markdown,
 }
 
-/// One column: what is above it, and what is in it for each row.
+/// A column's heading, and a function that formats its value for each row.
 struct Column<'a> {
     head: &'static str,
     cell: Box<dyn Fn(&Row) -> String + 'a>,
 }
 
-/// A table of all rows. What is the same in all of them is said above it; a column `×` compares the one before it with the
-/// baseline in the same cell.
+/// Formats `rows` as a table.
+///
+/// Properties that all rows share are listed above the table. Each `×` column shows the preceding column as a
+/// ratio to the baseline in the same cell.
 pub(crate) fn table(rows: &[Row], baseline: Kind, style: Style) -> String {
     let Some(first) = rows.first() else { return String::new() };
+
     let (varying, same): (Vec<_>, Vec<_>) = PROPERTIES
         .iter()
         .map(|&(head, value)| Column { head, cell: Box::new(move |row: &Row| value(&row.setup)) })
@@ -44,12 +47,14 @@ pub(crate) fn table(rows: &[Row], baseline: Kind, style: Style) -> String {
     for row in rows {
         table.add_row(columns.iter().map(|column| (column.cell)(row)));
     }
+
     let is_text = |head: &str| matches!(head, "contender" | "call" | "scenario" | "with");
     for (column, described) in table.column_iter_mut().zip(&columns) {
         if !is_text(described.head) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
+
     let table = match style {
         Style::Terminal => table.trim_fmt(),
         Style::Markdown => {
@@ -59,7 +64,7 @@ pub(crate) fn table(rows: &[Row], baseline: Kind, style: Style) -> String {
     if same.is_empty() { table } else { format!("{}\n\n{table}", same.join(", ")) }
 }
 
-/// What was measured, as far as it was.
+/// Returns the result columns, omitting any that are zero in every row.
 fn figures(rows: &[Row], baseline: Kind) -> Vec<Column<'_>> {
     let mut columns = Vec::new();
     let mut figure = |head, digits: usize, compared: bool, value: fn(&Sample) -> f64| {
@@ -75,6 +80,8 @@ fn figures(rows: &[Row], baseline: Kind) -> Vec<Column<'_>> {
             columns.push(Column { head: "×", cell: Box::new(ratio) });
         }
     };
+
+    // The arguments are the heading, the decimal places, whether to add a `×` column, and the value.
     figure("calls/s", 0, true, |s| s.calls_per_s);
     figure("p50 µs", 1, true, |s| s.latency.p50);
     figure("p99 µs", 1, false, |s| s.latency.p99);
@@ -89,6 +96,7 @@ fn figures(rows: &[Row], baseline: Kind) -> Vec<Column<'_>> {
     figure("recovery, s", 1, false, |s| s.recovery_s);
     figure("not started", 0, false, |s| s.missed as f64);
     figure("errors", 0, false, |s| s.errors as f64);
+
     if rows.iter().any(|row| !row.sample.seconds.is_empty()) {
         let seconds = |row: &Row, figure: fn(&crate::sample::Second) -> u64| {
             let figures: Vec<_> =
@@ -103,7 +111,7 @@ fn figures(rows: &[Row], baseline: Kind) -> Vec<Column<'_>> {
     columns
 }
 
-/// The row of the baseline in the same cell.
+/// Finds the baseline's row for the same cell as `row`.
 fn base<'a>(rows: &'a [Row], row: &Row, baseline: Kind) -> Option<&'a Row> {
     rows.iter().find(|other| other.setup.contender == baseline && other.setup.is_same_cell(&row.setup))
 }
@@ -116,11 +124,12 @@ fn ratio(value: f64, base: f64) -> String {
     }
 }
 
-/// A number with commas between thousands.
+/// Formats a number with thousands separators, and with `digits` decimal places if it is below 1,000.
 pub(crate) fn number(value: f64, digits: usize) -> String {
     let digits = if value.abs() >= 1_000.0 { 0 } else { digits };
     let text = format!("{value:.digits$}");
     let (whole, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
+
     let mut grouped = String::new();
     for (index, digit) in whole.chars().enumerate() {
         if index > 0 && (whole.len() - index).is_multiple_of(3) && !grouped.ends_with('-') {
@@ -131,7 +140,7 @@ pub(crate) fn number(value: f64, digits: usize) -> String {
     grouped + rest
 }
 
-/// Says in the second line of a Markdown table which columns are aligned to the right.
+/// Rewrites a Markdown table's delimiter row so that the given columns are right-aligned.
 fn align_right(markdown: &str, right: impl Iterator<Item = bool>) -> String {
     let rule: String = right.map(|right| if right { "--:|" } else { "---|" }).collect();
     let mut lines: Vec<_> = markdown.lines().map(|line| line.trim_end().to_owned()).collect();

@@ -1,4 +1,4 @@
-//! Bars: contenders side by side.
+//! Bar charts that compare the contenders.
 
 use anyhow::Result;
 use plotters::coord::Shift;
@@ -11,24 +11,24 @@ use crate::describe::differences;
 use crate::plan::Row;
 use crate::setup::Kind;
 
-/// Groups of bars that go to the right, one below the other.
+/// A chart with groups of horizontal bars, stacked vertically.
 struct Bars {
     title: String,
     groups: Vec<Group>,
 }
 
-/// Bars that belong together.
+/// Bars that share a heading.
 struct Group {
     label: String,
     bars: Vec<Bar>,
 }
 
-/// One bar.
+/// A labelled bar.
 struct Bar {
     label: String,
     colour: RGBColor,
     value: f64,
-    /// What is written at its end.
+    /// The text drawn at the end of the bar.
     text: String,
 }
 
@@ -37,10 +37,11 @@ const GAP: i32 = 3;
 const BETWEEN_GROUPS: i32 = 14;
 const TOP: i32 = 52;
 const LEFT: i32 = 140;
-/// For what is written at the ends.
+/// The right margin, which leaves room for the text at the end of each bar.
 const RIGHT: i32 = 120;
 
-/// The calls per second of all rows: cell by cell, as multiples of the baseline where there is one.
+/// Plots the calls per second of all rows. If every cell has a baseline, the bars are grouped by cell and
+/// show multiples of the baseline.
 pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
     let is_compared = rows.iter().any(|row| row.setup.contender != baseline)
         && rows.iter().all(|row| base(rows, row, baseline).is_some());
@@ -49,6 +50,7 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
     } else {
         "Calls per second".to_owned()
     };
+
     let mut groups: Vec<Group> = Vec::new();
     let mut first = None;
     for row in rows {
@@ -68,6 +70,7 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
                 text,
             },
         };
+
         let is_same = !is_compared || first.is_some_and(|first: &Row| first.setup.is_same_cell(&row.setup));
         match groups.last_mut() {
             Some(group) if is_same => group.bars.push(bar),
@@ -78,10 +81,11 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
         }
         first = Some(row);
     }
+
     Bars { title, groups }.draw()
 }
 
-/// The row of the baseline in the same cell.
+/// Finds the baseline's row for the same cell as `row`, unless its rate is zero.
 fn base<'a>(rows: &'a [Row], row: &Row, baseline: Kind) -> Option<&'a Row> {
     rows.iter()
         .find(|other| other.setup.contender == baseline && other.setup.is_same_cell(&row.setup))
@@ -89,15 +93,17 @@ fn base<'a>(rows: &'a [Row], row: &Row, baseline: Kind) -> Option<&'a Row> {
 }
 
 impl Bars {
-    /// Draws them; the longest takes all the width there is.
+    /// Renders the chart as SVG, scaled so that the longest bar fills the available width.
     fn draw(&self) -> Result<String> {
         let heading = |group: &Group| if group.label.is_empty() { 0 } else { BAR + GAP };
         let height = |group: &Group| heading(group) + group.bars.len() as i32 * (BAR + GAP) + BETWEEN_GROUPS;
         let whole = TOP + self.groups.iter().map(height).sum::<i32>();
+
         let mut svg = String::new();
         let area = SVGBackend::with_string(&mut svg, (SIZE.0, whole as u32)).into_drawing_area();
         area.fill(&WHITE)?;
         area.draw(&Text::new(self.title.clone(), (16, 16), text(TITLE)))?;
+
         let mut y = TOP;
         for group in &self.groups {
             if !group.label.is_empty() {
@@ -113,6 +119,7 @@ impl Bars {
             ))?;
             y += height(group);
         }
+
         area.present()?;
         drop(area);
         Ok(svg)
@@ -123,6 +130,7 @@ impl Bars {
             self.groups.iter().flat_map(|group| &group.bars).map(|bar| bar.value).fold(0.0, f64::max);
         let width = f64::from(SIZE.0 as i32 - LEFT - RIGHT);
         let len = (bar.value / longest.max(f64::MIN_POSITIVE) * width).max(1.0) as i32;
+
         let middle = y + (BAR - TEXT as i32) / 2;
         let left = text(TEXT).pos(Pos::new(HPos::Right, VPos::Top));
         area.draw(&Text::new(bar.label.clone(), (LEFT - 8, middle), left))?;

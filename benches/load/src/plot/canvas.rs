@@ -1,11 +1,11 @@
-//! What all plots have in common: size, fonts and colours.
+//! The size, fonts and colours that all plots share.
 
 use plotters::prelude::*;
 
 use crate::plan::Row;
 use crate::setup::Kind;
 
-/// Width and height.
+/// The width and height of a plot, in pixels.
 pub(super) const SIZE: (u32, u32) = (760, 420);
 pub(super) const FONT: &str = "Helvetica, Arial, sans-serif";
 pub(super) const TITLE: u32 = 19;
@@ -13,7 +13,7 @@ pub(super) const TEXT: u32 = 13;
 pub(super) const INK: RGBColor = RGBColor(0x24, 0x29, 0x2f);
 pub(super) const GRID: RGBColor = RGBColor(0xe1, 0xe4, 0xe8);
 
-/// Colours that are told apart by people who see few of them (Okabe and Ito, "Color universal design", 2008).
+/// A palette that is distinguishable with colour blindness (Okabe and Ito, "Color universal design", 2008).
 const COLOURS: [RGBColor; 7] = [
     RGBColor(0x00, 0x72, 0xb2),
     RGBColor(0xd5, 0x5e, 0x00),
@@ -26,14 +26,15 @@ const COLOURS: [RGBColor; 7] = [
 /// An extra colour, because there are more contenders than `COLOURS`.
 const WINE: RGBColor = RGBColor(0x88, 0x22, 0x55);
 
-/// The colour of the n-th of some rows: that of its contender, unless that is the same for all.
+/// Returns the colour of the row's contender. If all rows have the same contender, picks a colour by `index`
+/// instead.
 pub(super) fn colour_of(row: &Row, rows: &[Row], index: usize) -> RGBColor {
     let kind = row.setup.contender;
     let is_only = rows.iter().all(|other| other.setup.contender == kind);
     if is_only { COLOURS[index % COLOURS.len()] } else { colour_of_kind(kind) }
 }
 
-/// The colour of a contender, the same in all plots.
+/// Returns a contender's colour, which is the same in all plots.
 pub(super) fn colour_of_kind(kind: Kind) -> RGBColor {
     match kind {
         Kind::Gorums => COLOURS[0],
@@ -48,7 +49,7 @@ pub(super) fn colour_of_kind(kind: Kind) -> RGBColor {
     }
 }
 
-/// Text of a size.
+/// Returns the text style for the given font size.
 pub(super) fn text(size: u32) -> TextStyle<'static> {
     (FONT, size).into_font().color(&INK)
 }

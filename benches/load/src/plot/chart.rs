@@ -1,4 +1,4 @@
-//! A frame with a scale to the right and one upwards, and lines in it.
+//! Line charts with a horizontal and a vertical axis.
 
 use anyhow::Result;
 use plotters::coord::Shift;
@@ -9,23 +9,23 @@ use super::canvas::{FONT, GRID, INK, SIZE, TEXT, TITLE, text};
 use super::scale;
 
 const LEFT: i32 = 78;
-/// For the names of the lines.
+/// The right edge of the plot area, which leaves room for the line labels.
 const RIGHT: i32 = SIZE.0 as i32 - 150;
 const TOP: i32 = 52;
 const BOTTOM: i32 = SIZE.1 as i32 - 58;
 
-/// One axis.
+/// The range and ticks of one axis.
 pub(super) struct Scale {
     pub(super) from: f64,
     pub(super) to: f64,
-    /// Only upwards.
+    /// Whether the scale is logarithmic. Only the vertical axis supports this.
     pub(super) is_logarithmic: bool,
-    /// Where something is written, and what.
+    /// The position and label of each tick.
     pub(super) ticks: Vec<(f64, String)>,
 }
 
 impl Scale {
-    /// A logarithmic scale that has all values.
+    /// Creates a logarithmic scale that covers all `values`.
     pub(super) fn logarithmic(values: impl Iterator<Item = f64>, display: impl Fn(f64) -> String) -> Self {
         let (from, to) = scale::decades(values);
         Self {
@@ -36,7 +36,7 @@ impl Scale {
         }
     }
 
-    /// A linear scale from zero that has all values.
+    /// Creates a linear scale that starts at zero and covers all `values`.
     pub(super) fn linear(values: impl Iterator<Item = f64>, display: impl Fn(f64) -> String) -> Self {
         let (_, to) = scale::decades(values);
         let ticks =
@@ -45,7 +45,7 @@ impl Scale {
     }
 }
 
-/// One line, with the points from left to right.
+/// A line whose points are ordered from left to right.
 pub(super) struct Line {
     pub(super) label: String,
     pub(super) colour: RGBColor,
@@ -53,7 +53,7 @@ pub(super) struct Line {
     pub(super) has_dots: bool,
 }
 
-/// A frame and its lines.
+/// A line chart.
 pub(super) struct Chart<'a> {
     pub(super) title: &'a str,
     pub(super) x_title: &'a str,
@@ -70,7 +70,8 @@ impl Chart<'_> {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
         self.frame(&area)?;
-        // Where lines coincide, the first one is on top.
+
+        // Draw in reverse order, so that the first line is on top where lines overlap.
         for line in self.lines.iter().rev() {
             let points: Vec<_> = line.points.iter().map(|&(x, y)| (self.right(x), self.up(y))).collect();
             area.draw(&PathElement::new(points.clone(), line.colour.stroke_width(2)))?;
@@ -79,6 +80,7 @@ impl Chart<'_> {
             }
         }
         self.names(&area)?;
+
         area.present()?;
         drop(area);
         Ok(svg)
@@ -86,6 +88,7 @@ impl Chart<'_> {
 
     fn frame(&self, area: &Area<'_>) -> Result<()> {
         area.draw(&Text::new(self.title.to_owned(), (16, 16), text(TITLE)))?;
+
         let anchored = |horizontal, vertical| text(TEXT).pos(Pos::new(horizontal, vertical));
         for (at, label) in &self.x.ticks {
             let x = self.right(*at);
@@ -97,6 +100,7 @@ impl Chart<'_> {
             area.draw(&PathElement::new([(LEFT, y), (RIGHT, y)], GRID))?;
             area.draw(&Text::new(label.clone(), (LEFT - 8, y), anchored(HPos::Right, VPos::Center)))?;
         }
+
         let middle = i32::midpoint(LEFT, RIGHT);
         let title =
             Text::new(self.x_title.to_owned(), (middle, BOTTOM + 30), anchored(HPos::Center, VPos::Top));
@@ -105,11 +109,12 @@ impl Chart<'_> {
         Ok(())
     }
 
-    /// Each line has its name at its end, and names keep clear of each other.
+    /// Draws each line's label at its right end, moving labels down where they would overlap.
     fn names(&self, area: &Area<'_>) -> Result<()> {
         let end = |line: &&Line| line.points.last().map_or(BOTTOM, |&(_, y)| self.up(y));
         let mut lines: Vec<_> = self.lines.iter().filter(|line| !line.points.is_empty()).collect();
         lines.sort_by_key(end);
+
         let mut free = i32::MIN;
         for line in lines {
             let y = end(&line).max(free);

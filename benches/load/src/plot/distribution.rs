@@ -1,4 +1,4 @@
-//! How latencies are distributed: the part of the calls against the time within which they ended.
+//! Latency distribution plots, which show latency against percentile.
 
 use anyhow::Result;
 
@@ -7,12 +7,14 @@ use super::chart::{Chart, Line, Scale};
 use super::{label, scale};
 use crate::plan::Row;
 
-/// The latencies of all rows. To the right, each step is a tenth of the calls before: 90 %, 99 %, 99.9 %.
+/// Plots the latency distribution of each row. Each step along the horizontal axis adds a nine: 90%, 99%,
+/// 99.9%.
 pub(crate) fn distribution(title: &str, rows: &[Row]) -> Result<String> {
     let rows: Vec<Row> =
         rows.iter().filter(|row| !row.sample.latency.quantiles.is_empty()).cloned().collect();
     let all = || rows.iter().flat_map(|row| &row.sample.latency.quantiles);
     let furthest = all().map(|quantile| nines(quantile.part)).fold(1.0, f64::max);
+
     let line = |(index, row): (usize, &Row)| Line {
         label: label(row, &rows, None),
         colour: colour_of(row, &rows, index),
@@ -25,6 +27,7 @@ pub(crate) fn distribution(title: &str, rows: &[Row]) -> Result<String> {
             .collect(),
         has_dots: false,
     };
+
     let chart = Chart {
         title,
         x_title: "part of the calls that took at most so long",
@@ -35,12 +38,12 @@ pub(crate) fn distribution(title: &str, rows: &[Row]) -> Result<String> {
     chart.svg()
 }
 
-/// 1 for 90 %, 2 for 99 %, and so on.
+/// Converts a quantile to its number of nines: 1 for 90%, 2 for 99%, and so on.
 fn nines(part: f64) -> f64 {
     -(1.0 - part).log10()
 }
 
-/// 50, 90, 99 % and so on.
+/// Returns ticks at 50%, 90%, 99% and so on, up to `furthest` nines.
 fn ticks(furthest: f64) -> Vec<(f64, String)> {
     let whole = (1..=furthest as i32).map(f64::from);
     let all = [nines(0.5)].into_iter().chain(whole);

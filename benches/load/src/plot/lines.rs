@@ -1,4 +1,4 @@
-//! Lines: how a figure changes along an axis, for each contender and call type.
+//! Sweep plots, which show how a figure changes along an axis for each contender and call type.
 
 use super::canvas::colour_of;
 use super::chart::{Chart, Line, Scale};
@@ -8,7 +8,7 @@ use crate::plan::Row;
 use crate::sample::Sample;
 use anyhow::Result;
 
-/// What is drawn over an axis.
+/// A figure that can be plotted against an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Figure {
     Rate,
@@ -20,7 +20,7 @@ pub(crate) enum Figure {
 impl Figure {
     pub(crate) const ALL: [Self; 4] = [Self::Rate, Self::Cpu, Self::Median, Self::Tail];
 
-    /// The name of its file.
+    /// Returns the name used for the plot's file.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Rate => "rate",
@@ -30,7 +30,7 @@ impl Figure {
         }
     }
 
-    /// What it is, in words.
+    /// Returns the plot's title.
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Rate => "Calls per second",
@@ -54,8 +54,10 @@ impl Figure {
     }
 }
 
-/// A figure over an axis whose values are drawn at equal distances, with a logarithmic scale upwards. Goodput under an
-/// offered load may fall to zero, so its scale is linear.
+/// Plots `figure` against `axis`, whose values are spaced evenly.
+///
+/// The vertical scale is logarithmic, except for goodput under an offered load, which may fall to zero and
+/// therefore uses a linear scale.
 pub(crate) fn sweep(figure: Figure, axis: Axis, rows: &[Row]) -> Result<String> {
     let mut values: Vec<usize> = rows.iter().map(|row| axis.of(&row.setup)).collect();
     values.sort_unstable();
@@ -63,11 +65,13 @@ pub(crate) fn sweep(figure: Figure, axis: Axis, rows: &[Row]) -> Result<String> 
     let last = values.len().saturating_sub(1) as f64;
     let ticks =
         values.iter().enumerate().map(|(index, value)| (index as f64, axis.display(*value))).collect();
+
     let is_useful_work = figure == Figure::Rate && rows.iter().all(|row| row.setup.rate.is_some());
     let mut lines = lines(figure, axis, &values, rows);
     for line in &mut lines {
         line.points.retain(|point| is_useful_work || point.1 > 0.0);
     }
+
     let display = |value| figure.display(value);
     let points = lines.iter().flat_map(|line| line.points.iter().map(|point| point.1));
     let chart = Chart {

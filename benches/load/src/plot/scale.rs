@@ -1,6 +1,6 @@
-//! Numbers at an axis.
+//! Axis ranges, ticks and tick labels.
 
-/// A range that begins and ends with 1, 2 or 5 times a power of ten, and has all values within it.
+/// Returns a range that covers all positive `values`, and whose bounds are 1, 2 or 5 times a power of ten.
 pub(super) fn decades(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let (mut low, mut high) = (f64::INFINITY, 0.0_f64);
     for value in values.filter(|value| *value > 0.0) {
@@ -9,11 +9,13 @@ pub(super) fn decades(values: impl Iterator<Item = f64>) -> (f64, f64) {
     if low > high {
         return (1.0, 10.0);
     }
+
     let (low, high) = (below(low), above(high));
     if low < high { (low, high) } else { (low, high * 2.0) }
 }
 
-/// The ticks between two numbers: 1, 2 and 5 times powers of ten, or these powers alone if there are many.
+/// Returns the ticks from `low` to `high`: 1, 2 and 5 times each power of ten, or only the powers of ten if
+/// the range is wide.
 pub(super) fn ticks(low: f64, high: f64) -> Vec<f64> {
     let steps: &[f64] = if high / low > 2_000.0 { &[1.0] } else { &[1.0, 2.0, 5.0] };
     let decades = low.log10().floor() as i32..=high.log10().ceil() as i32;
@@ -31,7 +33,7 @@ fn above(value: f64) -> f64 {
     [1.0, 2.0, 5.0].into_iter().map(|step| step * decade).find(|edge| *edge >= value).unwrap_or(10.0 * decade)
 }
 
-/// A count, in short.
+/// Formats a count compactly, such as `1.5 k`.
 pub(super) fn count(value: f64) -> String {
     match value {
         1_000_000.0.. => format!("{} M", short(value / 1e6)),
@@ -40,7 +42,7 @@ pub(super) fn count(value: f64) -> String {
     }
 }
 
-/// A time that is given in microseconds, in short.
+/// Formats a time in microseconds compactly, such as `1.2 ms`.
 pub(super) fn time(us: f64) -> String {
     match us {
         1_000_000.0.. => format!("{} s", short(us / 1e6)),
@@ -49,7 +51,7 @@ pub(super) fn time(us: f64) -> String {
     }
 }
 
-/// Three digits at most, without zeros that say nothing.
+/// Formats a number with about three significant digits, and without trailing zeros.
 fn short(value: f64) -> String {
     let digits = match value {
         100.0.. => 0,
@@ -69,6 +71,7 @@ mod tests {
         assert_eq!(decades([3.0, 170.0, 0.0].into_iter()), (2.0, 200.0));
         assert_eq!(decades([10.0].into_iter()), (10.0, 20.0));
         assert_eq!(decades([].into_iter()), (1.0, 10.0));
+
         let (low, high) = decades([0.7, 0.71].into_iter());
         assert!((0.49..=0.7).contains(&low) && (0.71..=1.01).contains(&high), "{low} {high}");
     }

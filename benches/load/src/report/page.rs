@@ -1,19 +1,20 @@
-//! A page in which tables are replaced.
+//! Replaces the generated parts of a Markdown page.
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
-/// The name of a section, and what the page shows of it.
+/// A section's name, and the Markdown that the page shows for it.
 pub(super) type Fragment<'a> = (&'a str, String);
 
-/// What a fragment ends with.
+/// The marker that ends a fragment.
 const END: &str = "<!-- end -->";
 
-/// Replaces what is between the marks of each fragment. Gives those that have no marks.
+/// Replaces the text between each fragment's markers. Returns the fragments that have no markers in the page.
 pub(super) fn replace<'a>(page: &Path, fragments: Vec<Fragment<'a>>) -> Result<Vec<Fragment<'a>>> {
     let mut text = fs::read_to_string(page).with_context(|| format!("cannot read {}", page.display()))?;
+
     let mut left = Vec::new();
     for (name, fragment) in fragments {
         match replaced(&text, name, &fragment).with_context(|| format!("in {}", page.display()))? {
@@ -21,11 +22,12 @@ pub(super) fn replace<'a>(page: &Path, fragments: Vec<Fragment<'a>>) -> Result<V
             None => left.push((name, fragment)),
         }
     }
+
     fs::write(page, text).with_context(|| format!("cannot write {}", page.display()))?;
     Ok(left)
 }
 
-/// The page with the fragment, if it has marks for it.
+/// Returns `page` with `fragment` inserted, or `None` if the page has no markers for `name`.
 fn replaced(page: &str, name: &str, fragment: &str) -> Result<Option<String>> {
     let mark = format!("<!-- figures: {name} -->");
     let Some((before, rest)) = page.split_once(&mark) else { return Ok(None) };
@@ -40,6 +42,7 @@ mod tests {
     #[test]
     fn only_what_is_between_the_marks_is_replaced() {
         let page = "a\n<!-- figures: x -->\nold\n<!-- end -->\nb\n<!-- figures: y -->\n<!-- end -->\nc\n";
+
         let once = replaced(page, "x", "new\n").unwrap().unwrap();
         assert_eq!(once, page.replace("old", "new"));
         assert_eq!(replaced(&once, "x", "new").unwrap(), Some(once), "again");

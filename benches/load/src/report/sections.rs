@@ -1,4 +1,4 @@
-//! The sections of the page.
+//! The sections of the performance report.
 
 use super::summary::{
     CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, NODE_MIB, RATE, REACHED, RECOVERY, Shown, TAIL_MS,
@@ -7,7 +7,7 @@ use super::summary::{
 use crate::args::Axis;
 use crate::plot::Figure;
 
-/// One section: some commands, and what is drawn of what they measure.
+/// One section of the report: the commands to run, and how to present their results.
 pub(super) struct Section {
     pub(super) name: &'static str,
     commands: &'static [&'static str],
@@ -18,15 +18,16 @@ pub(super) struct Section {
 /// The form of a section's table.
 #[derive(Clone, Copy)]
 pub(super) enum Table {
-    /// These figures, with a column for each contender.
+    /// The given figures, with one column per contender.
     Summary(&'static [Shown]),
-    /// The cost of conditions, for loads whose own rate is in another section.
+    /// Each condition's throughput relative to the defaults, for loads whose absolute throughput is in
+    /// another section.
     Ratios,
     /// All figures, with the commands and the machine.
     Full,
 }
 
-/// One plot.
+/// A plot in a section.
 #[derive(Clone, Copy)]
 pub(super) enum Drawing {
     Sweep(Figure, Axis),
@@ -35,7 +36,7 @@ pub(super) enum Drawing {
 }
 
 impl Drawing {
-    /// The name of its file.
+    /// Returns the plot's file name, without the extension.
     pub(super) fn file(self, section: &Section) -> String {
         match self {
             Self::Sweep(figure, _) => format!("{}-{}", section.name, figure.name()),
@@ -44,7 +45,7 @@ impl Drawing {
         }
     }
 
-    /// What it shows, in words.
+    /// Returns the plot's title.
     pub(super) fn title(self) -> String {
         match self {
             Self::Sweep(figure, axis) => format!("{} versus {}", figure.title(), axis.title()),
@@ -54,9 +55,9 @@ impl Drawing {
     }
 }
 
-/// What is added to the commands of a quick report.
+/// The timing options for a quick report.
 const QUICK: &str = "--duration 150ms --warm-up 50ms --rounds 1";
-/// The rounds of loads whose calls take tenths of a second.
+/// The timing options for loads whose calls take tenths of a second.
 const SLOW_CALLS: &str = "--warm-up 500ms --duration 1500ms --rounds 3";
 
 /// The sections that the page shows.
@@ -206,7 +207,7 @@ pub(super) const PAGE: &[Section] = &[
     },
 ];
 
-/// The sections that are measured only if they are named.
+/// The sections that are measured only if `--only` names them.
 pub(super) const OTHERS: &[Section] = &[
     Section {
         name: "many",
@@ -297,16 +298,17 @@ impl Section {
         PAGE.iter().chain(OTHERS)
     }
 
-    /// The commands of this program.
+    /// Returns the section's command lines, including their timing options.
     pub(super) fn commands(&self, is_quick: bool) -> Vec<String> {
         let timing = |command| if is_quick { QUICK } else { self.timing(command) };
         self.commands.iter().map(|command| format!("{command} {}", timing(command))).collect()
     }
 
-    /// The rounds of a command: many short ones where calls are quick, and longer ones where they are not.
+    /// Returns a command's timing options: many short rounds if its calls are fast, and longer rounds if they
+    /// are slow.
     fn timing(&self, command: &str) -> &'static str {
         match self.name {
-            // Queues have to fill, and the first deadlines to pass.
+            // The run must be long enough for the queues to fill and the first deadlines to expire.
             "black-hole" => "--warm-up 100ms --duration 6s --rounds 1",
             "spike" => "--warm-up 15s --duration 40s --rounds 1",
             "overload" => "--warm-up 30s --duration 5s --rounds 1",
@@ -317,7 +319,8 @@ impl Section {
             // Each round has to include one scrape, and the difference is small.
             "metrics" => "--warm-up 300ms --duration 1s --rounds 7",
             "clients" => SLOW_CALLS,
-            // Connecting takes long, and each of the 10,000 clients is to call once before the figures count.
+            // Connecting takes a long time, and each of the 10,000 clients must make one call before
+            // measuring starts.
             "deployed-clients" => "--warm-up 5s --duration 5s --rounds 1",
             _ if command.contains("--in-flight 1000") && command.contains("compute") => SLOW_CALLS,
             _ if command.starts_with("sweep") => "--warm-up 300ms --duration 1s --rounds 3",
@@ -336,12 +339,14 @@ mod tests {
     fn the_page_has_a_place_for_each_section_and_one_figure_for_each_load() {
         let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md"))
             .unwrap();
+
         let mut loads = Vec::new();
         for section in PAGE {
             assert!(page.contains(&format!("<!-- figures: {} -->", section.name)), "{}", section.name);
             if matches!(section.table, Table::Ratios) {
                 continue;
             }
+
             for command in section.commands(false) {
                 for cell in super::super::parse(&command).unwrap().plan.cells {
                     assert!(!loads.iter().any(|load| cell.is_same_cell(load)), "`{command}` repeats a load");
@@ -359,6 +364,7 @@ mod tests {
                 let measuring = super::super::parse(&command).unwrap();
                 assert!(measuring.plan.measurements() > 0, "{command}");
             }
+
             assert!(
                 section.drawings.iter().all(|drawing| files.insert(drawing.file(section))),
                 "{}",

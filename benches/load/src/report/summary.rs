@@ -1,4 +1,4 @@
-//! A short table for the page: a line for each cell and figure, and a column for each contender.
+//! Compact tables for the page, with one row per cell and figure, and one column per contender.
 
 use std::fmt::Write;
 
@@ -9,7 +9,8 @@ use crate::plan::Row;
 use crate::sample::Sample;
 use crate::setup::Setup;
 
-/// A figure: its name, its digits after the point, and its value.
+/// A figure to show in a table: its name, its number of decimal places, and a function that computes its
+/// value.
 #[derive(Clone, Copy)]
 pub(super) struct Shown(&'static str, usize, fn(&Sample) -> f64);
 
@@ -28,7 +29,7 @@ pub(super) const NODE_MIB: Shown = Shown("memory per node, MiB", 0, |sample| {
 });
 pub(super) const IDLE: Shown = Shown("KiB per node", 0, |sample| sample.kib_per_node);
 
-/// The table, in Markdown.
+/// Formats the summary table as Markdown.
 pub(super) fn summary(rows: &[Row], figures: &[Shown]) -> String {
     let (mut contenders, mut cells) = (Vec::new(), Vec::<&Row>::new());
     for row in rows {
@@ -39,16 +40,19 @@ pub(super) fn summary(rows: &[Row], figures: &[Shown]) -> String {
             cells.push(row);
         }
     }
+
     let mut table = format!("| {} |", if let [only] = figures { only.0 } else { "" });
     for contender in &contenders {
         let _ = write!(table, " {contender} |");
     }
     let _ = write!(table, "\n|---|{}", "--:|".repeat(contenders.len()));
+
     for cell in cells {
         for Shown(name, digits, value) in figures {
             let mut label = differences(cell, rows);
             label.extend((figures.len() > 1).then(|| (*name).to_owned()));
             let _ = write!(table, "\n| {} |", label.join(", "));
+
             for contender in &contenders {
                 let is_it =
                     |row: &&Row| row.setup.contender == *contender && row.setup.is_same_cell(&cell.setup);
@@ -60,7 +64,8 @@ pub(super) fn summary(rows: &[Row], figures: &[Shown]) -> String {
     table
 }
 
-/// The rate of each row that has conditions, divided by that of the same load without any. In Markdown.
+/// Formats a Markdown table that shows the throughput of each row with conditions, relative to the same load
+/// without conditions.
 pub(super) fn ratios(rows: &[Row]) -> String {
     let mut table = "| | calls/s, relative to the defaults |\n|---|--:|".to_owned();
     for row in rows.iter().filter(|row| row.setup.conditions != Conditions::default()) {

@@ -1,4 +1,6 @@
-//! A relay on the loopback address that stands for a distant link. That of `gorums::testing` would turn on its feature.
+//! A loopback relay that simulates a long-distance link.
+//!
+//! `gorums::testing` has a similar relay, but using it would enable the `testing` feature in the benchmark.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,11 +17,12 @@ use tokio::time::{Instant, sleep_until};
 
 /// 1 Gbit/s, in each direction.
 const TIME_PER_BYTE: Duration = Duration::from_nanos(8);
-/// How far ahead of its rate the link accepts bytes. Timers count whole milliseconds, so with less it would fall idle.
+/// How far ahead of its rate the link accepts bytes. Timers have millisecond resolution, so a smaller value
+/// would leave the link idle.
 const BUFFERED: Duration = Duration::from_millis(2);
 const READ_SIZE: usize = 16 << 10;
 
-/// A link to one node. Its connections share its rate, and end when it is dropped.
+/// A link to one node. Its connections share its bandwidth, and are closed when it is dropped.
 pub(crate) struct Link {
     pub(crate) address: SocketAddr,
     _relay: JoinSet<()>,
@@ -30,6 +33,7 @@ impl Link {
         let (address, mut relay) = (listener.local_addr()?, JoinSet::new());
         let direction = || Direction { delay: round_trip / 2, busy_until: Mutex::new(Instant::now()) };
         let directions = Arc::new([direction(), direction()]);
+
         relay.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
@@ -44,6 +48,7 @@ async fn connect(mut client: TcpStream, node: SocketAddr, directions: Arc<[Direc
     let mut node = TcpStream::connect(node).await?;
     client.set_nodelay(true)?;
     node.set_nodelay(true)?;
+
     let ((from_client, to_client), (from_node, to_node)) = (client.split(), node.split());
     tokio::try_join!(directions[0].carry(from_client, to_node), directions[1].carry(from_node, to_client))?;
     Ok(())
@@ -51,14 +56,16 @@ async fn connect(mut client: TcpStream, node: SocketAddr, directions: Arc<[Direc
 
 struct Direction {
     delay: Duration,
-    /// When all bytes that it has accepted will have left.
+    /// The time at which all accepted bytes will have been transmitted.
     busy_until: Mutex<Instant>,
 }
 
 impl Direction {
     async fn carry(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
-        // With reads of the full size, this holds half a second at the full rate. It bounds the memory if the receiver hangs.
+        // With full-size reads, the channel holds half a second of data at the full rate. It bounds memory
+        // usage if the receiver hangs.
         let (sender, mut on_the_way) = mpsc::channel::<(Instant, Bytes)>(4 << 10);
+
         let read = async move {
             let mut buffer = BytesMut::with_capacity(READ_SIZE);
             while from.read_buf(&mut buffer).await? > 0 {
@@ -69,6 +76,7 @@ impl Direction {
             }
             Ok(())
         };
+
         let write = async {
             while let Some((due, bytes)) = on_the_way.recv().await {
                 wait_until(due).await;
@@ -76,10 +84,11 @@ impl Direction {
             }
             to.shutdown().await
         };
+
         tokio::try_join!(read, write).map(|_| ())
     }
 
-    /// Takes the link's time for this many bytes, and returns when they will have left.
+    /// Reserves transmission time for `bytes` bytes, and returns the time at which their transmission ends.
     fn reserve(&self, bytes: usize) -> Instant {
         let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
         *busy_until = Instant::now().max(*busy_until) + TIME_PER_BYTE * bytes as u32;
@@ -87,7 +96,8 @@ impl Direction {
     }
 }
 
-/// Unlike a sleep, this does not wait for the next millisecond if the time has passed.
+/// Sleeps until `time`. Unlike `sleep_until`, does not wait for the next timer tick if `time` has already
+/// passed.
 async fn wait_until(time: Instant) {
     if time > Instant::now() {
         sleep_until(time).await;

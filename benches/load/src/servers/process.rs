@@ -1,7 +1,7 @@
-//! A node in a process of its own.
+//! Runs a node in a child process.
 //!
-//! The child reads its options from its first line of input, and prints its address. It answers each further line with
-//! what it has used, and ends with its input.
+//! The child reads its options from the first line of stdin, and prints its address. It answers each further
+//! line with its resource usage, and exits when stdin is closed.
 
 use std::io::stdin;
 use std::net::SocketAddr;
@@ -18,10 +18,10 @@ use crate::setup::{Kind, Setup};
 use crate::statistics::ServerUsage;
 use crate::{serve, stdout};
 
-/// The hidden command of the child.
+/// The hidden subcommand that the child runs.
 pub(crate) const COMMAND: &str = "node";
 
-/// The parent's end.
+/// The parent's handle to a node's process.
 pub(super) struct NodeProcess {
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
@@ -33,8 +33,10 @@ impl NodeProcess {
         let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
         command.arg(COMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("cannot start the process of a node")?;
+
         let (input, output) = child.stdin.take().zip(child.stdout.take()).context("a node has no pipes")?;
         let mut node = Self { input, output: BufReader::new(output).lines(), _child: child };
+
         let address = node.ask(&serde_json::to_string(&(setup.contender, setup.workers, options))?).await?;
         Ok((node, address))
     }
@@ -49,19 +51,23 @@ impl NodeProcess {
     }
 }
 
-/// The child's end.
+/// Runs the node in the child process.
 pub(crate) fn run() -> Result<()> {
     let mut line = String::new();
     stdin().read_line(&mut line)?;
     let (contender, workers, options): (Kind, usize, HostOptions) = serde_json::from_str(&line)?;
+
     let (runtime, host) = (serve::runtime(Some(workers))?, Host::new(options));
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
     stdout::print(&serde_json::to_string(&listener.local_addr()?)?)?;
+
     let counts = host.counts.clone();
     let answers = runtime.spawn_blocking(move || {
         stdin().lines().try_for_each(|_| stdout::print(&serde_json::to_string(&ServerUsage::now(&counts))?))
     });
     let serving = runtime.spawn(serve::node(contender, listener, host));
+
+    // Exit when stdin is closed or the server stops, whichever happens first.
     let ended = runtime.block_on(futures_util::future::select(answers, serving)).factor_first().0;
     runtime.shutdown_background();
     ended?

@@ -1,4 +1,5 @@
-//! Frames: the length of what follows (u32), the id of the call (u64), how long the reply is to be (u32), the payload.
+//! Framing for the raw TCP router. A frame consists of the length of the remainder (`u32`), the call id
+//! (`u64`), the requested reply length (`u32`), and the payload.
 
 use std::io;
 
@@ -9,13 +10,16 @@ use tokio::sync::mpsc;
 
 use crate::message::MAX_REPLY;
 
+/// The size of the length prefix.
 const LENGTH: usize = 4;
+/// The size of the whole header, including the length prefix.
 const HEAD: usize = LENGTH + 12;
-/// What is written or read at once.
+/// The target number of bytes per read or write.
 const BATCH: usize = 64 << 10;
+/// The maximum number of frames taken from the queue at a time.
 const BATCH_FRAMES: usize = 256;
 
-/// A message of either direction.
+/// A request or a reply.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Frame {
     pub(super) id: u64,
@@ -32,13 +36,14 @@ impl Frame {
     }
 }
 
-/// Writes frames until nobody queues any more: all that have queued up at once, in one write of some size.
+/// Writes frames until the queue is closed, coalescing queued frames into writes of about [`BATCH`] bytes.
 pub(super) async fn write_frames(
     mut writer: OwnedWriteHalf,
     mut queued: mpsc::Receiver<Frame>,
 ) -> io::Result<()> {
     let mut frames = Vec::with_capacity(BATCH_FRAMES);
     let mut buffer = Vec::with_capacity(BATCH);
+
     while queued.recv_many(&mut frames, BATCH_FRAMES).await > 0 {
         for frame in frames.drain(..) {
             frame.put(&mut buffer);
@@ -53,7 +58,7 @@ pub(super) async fn write_frames(
     Ok(())
 }
 
-/// Cuts frames out of what it reads. Their payloads are not copied.
+/// Splits a byte stream into frames without copying their payloads.
 pub(super) struct FrameReader<R = OwnedReadHalf> {
     reader: R,
     buffer: BytesMut,
@@ -64,12 +69,13 @@ impl<R: AsyncReadExt + Unpin> FrameReader<R> {
         Self { reader, buffer: BytesMut::with_capacity(BATCH) }
     }
 
-    /// The next frame; `None` at the end.
+    /// Returns the next frame, or `None` at the end of the stream.
     pub(super) async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.cut()? {
                 return Ok(Some(frame));
             }
+
             if self.buffer.capacity() - self.buffer.len() < BATCH / 8 {
                 self.buffer.reserve(BATCH);
             }
@@ -79,6 +85,7 @@ impl<R: AsyncReadExt + Unpin> FrameReader<R> {
         }
     }
 
+    /// Removes the first frame from the buffer, or returns `None` if the frame is incomplete.
     fn cut(&mut self) -> io::Result<Option<Frame>> {
         let Some(mut head) = self.buffer.get(..HEAD) else { return Ok(None) };
         let len = head.get_u32() as usize;
@@ -88,6 +95,7 @@ impl<R: AsyncReadExt + Unpin> FrameReader<R> {
         if self.buffer.len() < LENGTH + len {
             return Ok(None);
         }
+
         let (id, reply_bytes) = (head.get_u64(), head.get_u32());
         let mut payload = self.buffer.split_to(LENGTH + len).freeze();
         payload.advance(HEAD);
@@ -110,6 +118,7 @@ mod tests {
         for frame in &frames {
             frame.put(&mut bytes);
         }
+
         let mut reader = FrameReader::new(&bytes[..]);
         for frame in frames {
             assert_eq!(reader.next().await.unwrap(), Some(frame));
