@@ -126,11 +126,16 @@ async fn serve(blob: Blob) -> Result<()> {
 }
 
 async fn measure(blob: Blob) -> Result<()> {
-    let (mut children, mut addresses, mut clients) = (Vec::new(), Vec::new(), Vec::new());
+    let mut children = Vec::new();
+    let mut addresses = Vec::new();
+    let mut clients = Vec::new();
     for _ in 0..3 {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(std::env::args_os().skip(1)).arg("--serve").stdin(Stdio::piped()).stdout(Stdio::piped());
-        let (mut child, mut line) = (command.spawn()?, String::new());
+        let mut child = command.spawn()?;
+
+        // The child prints the addresses of its gorums server and its tonic server.
+        let mut line = String::new();
         BufReader::new(child.stdout.take().context("no output")?).read_line(&mut line)?;
         let (ours, theirs) = line.trim().split_once(' ').context("a node has not started")?;
 

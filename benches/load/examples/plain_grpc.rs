@@ -64,7 +64,7 @@ impl mirror_server::Mirror for Node {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let (args, mut lowest) = (Args::parse(), f64::INFINITY);
+    let args = Args::parse();
     println!(
         "| in flight | bytes | handler awaits | tonic, calls/s | own port | mounted |\n|---|---|---|---|---|---|"
     );
@@ -72,14 +72,17 @@ async fn main() -> Result<()> {
     let mut runs = Vec::new();
     for load @ (_, _, awaits) in [(1, 16, false), (64, 16, false), (64, 16, true), (8, 64 << 10, false)] {
         let connect = async |address| Endpoint::from_shared(format!("http://{address}"))?.connect().await;
-        runs.push((load, try_join_all(serve(Node { awaits }).await?.map(connect)).await?, Vec::new()));
+        let addresses = serve(Node { awaits }).await?;
+        let channels = try_join_all(addresses.map(connect)).await?;
+        runs.push((load, channels, Vec::new()));
     }
 
     // Interleave the loads as well as the servers. Otherwise, a period in which the machine is slow could
     // skew all rounds of one load.
     for round in 0..usize::from(args.rounds) {
         for ((in_flight, bytes, _), channels, rounds) in &mut runs {
-            let (payload, mut rates) = (Bytes::from(vec![7; *bytes]), [0.0; 3]);
+            let payload = Bytes::from(vec![7; *bytes]);
+            let mut rates = [0.0; 3];
             for server in (round..round + 3).map(|server| server % 3) {
                 rates[server] = calls_per_second(&channels[server], *in_flight, &payload).await?;
             }
@@ -87,6 +90,7 @@ async fn main() -> Result<()> {
         }
     }
 
+    let mut lowest = f64::INFINITY;
     for ((in_flight, bytes, awaits), _, mut rounds) in runs {
         let [tonic, own, mounted] = [0, 1, 2].map(|column| {
             rounds.sort_by(|a, b| a[column].total_cmp(&b[column]));
@@ -106,22 +110,26 @@ async fn serve(node: Node) -> Result<[SocketAddr; 3]> {
     let listen = || TcpIncoming::bind(([127, 0, 0, 1], 0).into()).map(|tcp| tcp.with_nodelay(Some(true)));
     let gorums = || Server::builder().add_service(MirrorServer::new(node)).plain_grpc(true);
 
-    let (alone, own, host) = (listen()?, gorums().bind("127.0.0.1:0").await?, listen()?);
-    let addresses = [alone.local_addr()?, own.local_addr(), host.local_addr()?];
+    let tonic_listener = listen()?;
+    let standalone = gorums().bind("127.0.0.1:0").await?;
+    let host_listener = listen()?;
+    let addresses = [tonic_listener.local_addr()?, standalone.local_addr(), host_listener.local_addr()?];
 
     let mut tonic = tonic::transport::Server::builder();
-    tokio::spawn(tonic.add_service(mirror_server::MirrorServer::new(node)).serve_with_incoming(alone));
-    tokio::spawn(own.serve());
     tokio::spawn(
-        tonic.add_service(gorums().mount()?.plain_service::<MirrorServer<Node>>()).serve_with_incoming(host),
+        tonic.add_service(mirror_server::MirrorServer::new(node)).serve_with_incoming(tonic_listener),
     );
+    tokio::spawn(standalone.serve());
+    let mounted = gorums().mount()?.plain_service::<MirrorServer<Node>>();
+    tokio::spawn(tonic.add_service(mounted).serve_with_incoming(host_listener));
     Ok(addresses)
 }
 
 async fn calls_per_second(channel: &Channel, in_flight: usize, payload: &Bytes) -> Result<f64> {
     let start = Instant::now();
     let callers = (0..in_flight).map(|_| {
-        let (mut client, payload) = (MirrorClient::new(channel.clone()), payload.clone());
+        let mut client = MirrorClient::new(channel.clone());
+        let payload = payload.clone();
         tokio::spawn(async move {
             let mut calls = 0;
             while start.elapsed() < ROUND {

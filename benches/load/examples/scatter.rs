@@ -48,13 +48,15 @@ async fn measure() -> Result<()> {
         let stripe: Vec<Bytes> = (0..NODES).map(|index| vec![index; shard_kib << 10].into()).collect();
         let count = BYTES_PER_NODE / (shard_kib << 10);
 
-        let (mut plain, mut scattered) = (Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut scattered = Vec::new();
         for _ in 0..ROUNDS {
             plain.push(time(&nodes, stream::repeat(stripe[0].clone()).take(count)).await?);
             scattered.push(time(&nodes, scatter(stream::repeat(stripe.clone()).take(count))).await?);
         }
 
-        let (plain, scattered) = (median_rate(plain), median_rate(scattered));
+        let plain = median_rate(plain);
+        let scattered = median_rate(scattered);
         println!(
             "chunks of {shard_kib} KiB: scatter {scattered:.0} MiB/s per node, plain {plain:.0} MiB/s, ratio {:.2}",
             scattered / plain

@@ -134,7 +134,7 @@ impl Command {
 
         let plan = match self {
             Self::Sweep { sweep, .. } => sweep.plan(load),
-            Self::BlackHole { .. } => load.plan(Scenario::BlackHole).map(well_first),
+            Self::BlackHole { .. } => load.plan(Scenario::BlackHole).map(prepend_healthy_cells),
             Self::Idle { .. } => load.plan(Scenario::Idle),
             Self::Connect { .. } => load.plan(Scenario::Connect),
             _ => load.plan(Scenario::Calls),
@@ -144,8 +144,8 @@ impl Command {
 }
 
 /// Prepends a copy of each cell in which all nodes are healthy, for comparison.
-fn well_first(mut plan: Plan) -> Plan {
-    let well = plan.cells.iter().map(|cell| Setup { scenario: Scenario::Calls, ..cell.clone() });
-    plan.cells = well.chain(plan.cells.clone()).collect();
+fn prepend_healthy_cells(mut plan: Plan) -> Plan {
+    let healthy = plan.cells.iter().map(|cell| Setup { scenario: Scenario::Calls, ..cell.clone() });
+    plan.cells = healthy.chain(plan.cells.clone()).collect();
     plan
 }

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn call_types_are_chosen_by_regular_expression() {
+    fn selects_call_types_by_regex() {
         let matching = |pattern| CallType::matching(&Regex::new(pattern).unwrap());
         assert_eq!(matching("").unwrap(), CallType::ALL);
         assert_eq!(matching("^quorum-(first|all)$").unwrap(), [CallType::QuorumFirst, CallType::QuorumAll]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_of_the_serialized_form() {
+    fn display_names_match_serialized_names() {
         for call in CallType::ALL {
             assert_eq!(serde_json::to_string(&call).unwrap(), format!("\"{call}\""));
         }

@@ -60,7 +60,8 @@ impl Conditions {
             (self.metrics, "metrics"),
             (self.no_lean_frames, "no lean frames"),
         ];
-        let mut parts: Vec<String> = flags.iter().filter(|flag| flag.0).map(|flag| flag.1.into()).collect();
+        let mut parts: Vec<String> =
+            flags.iter().filter(|(is_set, _)| *is_set).map(|&(_, name)| name.into()).collect();
         parts.extend(self.sample_histograms.map(|n| format!("1 in {n} sampled")));
         parts.extend((self.handler != Handler::Echo).then(|| format!("handler {}", self.handler)));
         parts.extend(self.parallel.then(|| "parallel".into()));

@@ -75,23 +75,25 @@ pub(crate) trait Contender: Send + Sync + Sized + 'static {
 }
 
 /// Waits for the first `needed` successful replies. Used by contenders that call each node separately.
-async fn enough<E: fmt::Display>(
+async fn wait_for_quorum<E: fmt::Display>(
     needed: usize,
     calls: impl Iterator<Item = impl Future<Output = Result<Bytes, E>>>,
     job: &Job,
 ) -> Result<()> {
     let mut replies: FuturesUnordered<_> = calls.collect();
-    let (mut got, mut last_error) = (0, None);
-    while got < needed {
+    let mut received = 0;
+    let mut last_error = None;
+
+    while received < needed {
         match replies.next().await {
             Some(Ok(reply)) => {
                 check(&reply, job)?;
-                got += 1;
+                received += 1;
             }
             Some(Err(error)) => last_error = Some(error),
             None => {
                 let reason = last_error.map_or_else(String::new, |error| format!(": {error}"));
-                bail!("{got} of {needed} replies came{reason}");
+                bail!("{received} of {needed} replies came{reason}");
             }
         }
     }
@@ -100,7 +102,8 @@ async fn enough<E: fmt::Display>(
 
 /// Checks that a reply has the requested length.
 fn check(reply: &Bytes, job: &Job) -> Result<()> {
-    let (len, expected) = (reply.len(), job.request.reply_bytes as usize);
+    let len = reply.len();
+    let expected = job.request.reply_bytes as usize;
     if len != expected {
         bail!("a reply has {len} bytes and not {expected}");
     }

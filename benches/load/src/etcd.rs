@@ -33,7 +33,8 @@ pub(crate) fn run(address: &str, load: &Load) -> Result<()> {
             let uri = format!("http://{address}/etcdserverpb.KV/{name}").parse()?;
             anyhow::Ok(Method { connection: connection.clone(), uri })
         };
-        let (range, put) = (method("Range")?, method("Put")?);
+        let range = method("Range")?;
+        let put = method("Put")?;
 
         let get = move |key| range.clone().call(KeyValue { key, value: Bytes::new() });
         let put = move |key, value| put.clone().call(KeyValue { key, value });

@@ -18,7 +18,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Describes the current machine, using `/proc` where it is available.
-    pub(crate) fn this() -> Self {
+    pub(crate) fn current() -> Self {
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         let info = read("/proc/cpuinfo");
         let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));

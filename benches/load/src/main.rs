@@ -70,7 +70,7 @@ fn run(command: Command) -> Result<()> {
         Command::Measure { measurement } => {
             let measurement: Measurement =
                 serde_json::from_str(&measurement).context("a measurement as JSON is needed")?;
-            stdout::print(&serde_json::to_string(&measurement.run_here()?)?)
+            stdout::print(&serde_json::to_string(&measurement.run_in_this_process()?)?)
         }
         Command::Node => servers::process::run(),
         _ => list(),
@@ -87,9 +87,9 @@ fn measure(Measuring { plan, axis, output }: &Measuring) -> Result<()> {
 
 fn list() -> Result<()> {
     for call in CallType::ALL {
-        let able: Vec<_> = Kind::value_variants().iter().filter(|kind| kind.supports(call)).collect();
-        let able: Vec<_> = able.into_iter().map(|kind| kind.name()).collect();
-        stdout::print(&format!("{call:18} {} ({})", call.description(), able.join(", ")))?;
+        let supported = Kind::value_variants().iter().filter(|kind| kind.supports(call));
+        let names: Vec<_> = supported.map(|kind| kind.name()).collect();
+        stdout::print(&format!("{call:18} {} ({})", call.description(), names.join(", ")))?;
     }
     Ok(())
 }

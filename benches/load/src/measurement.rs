@@ -49,14 +49,14 @@ impl Measurement {
             || conditions.metrics
             || conditions.work.is_some()
         {
-            self.run_apart()
+            self.run_in_child_process()
         } else {
-            self.run_here()
+            self.run_in_this_process()
         }
     }
 
     /// Runs the measurement in this process.
-    pub(crate) fn run_here(&self) -> Result<Sample> {
+    pub(crate) fn run_in_this_process(&self) -> Result<Sample> {
         match self.setup.contender {
             Kind::Gorums | Kind::GorumsBalanced | Kind::GorumsAdaptive => self.run_as::<Gorums>(),
             Kind::Tonic => self.run_as::<Tonic<1>>(),
@@ -68,7 +68,7 @@ impl Measurement {
         }
     }
 
-    fn run_apart(&self) -> Result<Sample> {
+    fn run_in_child_process(&self) -> Result<Sample> {
         let program = std::env::current_exe().context("cannot find this program")?;
         let output = Command::new(program)
             .args([COMMAND, &serde_json::to_string(self)?])

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_as_long_as_asked_for() {
+    fn reply_has_requested_length() {
         for (len, reply_bytes, expected) in
             [(16, 16, 16), (16, 0, 0), (0, 1_000, 1_000), (3, u32::MAX, MAX_REPLY)]
         {
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_sent_back_is_not_copied() {
+    fn echoed_payload_is_not_copied() {
         let payload = Bytes::from(vec![1; 100]);
         assert_eq!(answer(payload.clone(), 100).as_ptr(), payload.as_ptr());
     }

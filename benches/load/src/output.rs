@@ -27,8 +27,9 @@ pub(crate) fn emit(rows: &[Row], axis: Option<Axis>, baseline: Kind, output: &Ou
         plot::draw(rows, axis, baseline, directory)?;
     }
 
-    let is_taken = [&output.json, &output.csv].into_iter().flatten().any(|file| file == Path::new("-"));
-    if !is_taken {
+    let is_stdout_taken =
+        [&output.json, &output.csv].into_iter().flatten().any(|file| file == Path::new("-"));
+    if !is_stdout_taken {
         let style = if output.markdown { Style::Markdown } else { Style::Terminal };
         print(&table(rows, baseline, style))?;
     }

@@ -106,7 +106,8 @@ impl Pace {
             self.due.add_permits((due - handed_out) as usize);
             handed_out = due;
 
-            thread::sleep(self.intended(due).saturating_duration_since(Instant::now()).max(SHORTEST_SLEEP));
+            let until_next = self.intended(due).saturating_duration_since(Instant::now());
+            thread::sleep(until_next.max(SHORTEST_SLEEP));
         }
     }
 }
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_calls_are_due_as_the_rate_says() {
+    fn schedule_follows_the_rate() {
         let pace = pace(1_000);
         let after = |micros| pace.due_by(pace.start + Duration::from_micros(micros));
         assert_eq!([after(0), after(999), after(1_000), after(1_000_000)], [1, 1, 2, 1_001]);
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_are_handed_out_in_order_and_not_too_early() {
+    async fn hands_out_calls_in_order_and_never_early() {
         let pacer = Pacer::start(10_000);
         let pace = pacer.pace();
 

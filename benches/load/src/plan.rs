@@ -46,7 +46,8 @@ impl Plan {
     pub(crate) fn run_together(plans: &[&Self], progress: &Progress) -> Result<Vec<Row>> {
         let mut series: Vec<Vec<_>> =
             plans.iter().map(|plan| plan.setups().map(|setup| (setup, Vec::new())).collect()).collect();
-        for round in 0..plans.iter().map(|plan| plan.rounds).max().unwrap_or(0) {
+        let rounds = plans.iter().map(|plan| plan.rounds).max().unwrap_or(0);
+        for round in 0..rounds {
             for (plan, series) in plans.iter().zip(&mut series).filter(|(plan, _)| round < plan.rounds) {
                 for (setup, samples) in series {
                     samples.extend(plan.measure(setup, progress));
@@ -97,17 +98,18 @@ impl Plan {
     /// Returns one setup for each cell and each contender that supports it.
     fn setups(&self) -> impl Iterator<Item = Setup> {
         self.cells.iter().flat_map(|cell| {
-            let able = self.contenders.iter().filter(|contender| contender.can_do(cell));
-            able.map(|&contender| Setup { contender, ..cell.clone() })
+            let supported = self.contenders.iter().filter(|contender| contender.can_do(cell));
+            supported.map(|&contender| Setup { contender, ..cell.clone() })
         })
     }
 
     /// Runs one measurement. If it fails, reports the error and returns `None`.
     fn measure(&self, setup: &Setup, progress: &Progress) -> Option<Sample> {
-        progress.now(setup);
-        let (timing, environment) = (self.timing, self.environment.clone());
-        let sample = Measurement { setup: setup.clone(), timing, environment }.run();
-        let sample = sample.inspect_err(|error| progress.note(&format!("{setup}: {error:#}"))).ok();
+        progress.set_current(setup);
+        let measurement =
+            Measurement { setup: setup.clone(), timing: self.timing, environment: self.environment.clone() };
+        let sample =
+            measurement.run().inspect_err(|error| progress.note(&format!("{setup}: {error:#}"))).ok();
         progress.step();
         sample
     }

@@ -35,7 +35,7 @@ impl Progress {
     }
 
     /// Shows which setup is currently being measured.
-    pub(crate) fn now(&self, setup: &Setup) {
+    pub(crate) fn set_current(&self, setup: &Setup) {
         self.bar.set_message(setup.to_string());
     }
 

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_callers_record_adds_up() {
+    fn aggregates_results_from_all_callers() {
         let recorder = Recorder::new();
 
         for caller in 0..20 {
@@ -142,7 +142,9 @@ mod tests {
         recorder.failed(&anyhow::anyhow!("second"));
 
         let latencies = recorder.latencies();
-        assert_eq!((recorder.done(), recorder.errors(), latencies.len()), (20, 2, 21));
+        assert_eq!(recorder.done(), 20);
+        assert_eq!(recorder.errors(), 2);
+        assert_eq!(latencies.len(), 21);
         assert_eq!(recorder.first_error().as_deref(), Some("first"));
         assert!(latencies.max() >= 60_000_000_000);
         assert!((9_900..10_100).contains(&latencies.value_at_quantile(0.5)));

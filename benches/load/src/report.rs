@@ -64,8 +64,8 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
     }
 
     // Fragments without markers in the page go into separate files.
-    let left = if args.page.exists() { page::replace(&args.page, fragments)? } else { fragments };
-    for (name, text) in &left {
+    let unplaced = if args.page.exists() { page::replace(&args.page, fragments)? } else { fragments };
+    for (name, text) in &unplaced {
         let file = args.out.join(name).with_extension("md");
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
@@ -76,7 +76,11 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
 fn chosen(only: &[String]) -> Result<Vec<&'static Section>> {
     for name in only {
         let names: Vec<_> = Section::all().map(|section| section.name).collect();
-        ensure!(names.contains(&&**name), "there is no section `{name}`: they are {}", names.join(", "));
+        ensure!(
+            names.contains(&name.as_str()),
+            "there is no section `{name}`: they are {}",
+            names.join(", ")
+        );
     }
 
     if only.is_empty() {
@@ -96,9 +100,8 @@ fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<M
     }
 
     let progress = Progress::new(args.quiet);
-    progress.start(
-        plans.iter().flat_map(|(_, commands)| commands).map(|command| command.plan.measurements()).sum(),
-    );
+    let all_commands = plans.iter().flat_map(|(_, commands)| commands);
+    progress.start(all_commands.map(|command| command.plan.measurements()).sum());
 
     for (section, commands) in plans {
         let plans: Vec<_> = commands.iter().map(|command| &command.plan).collect();
@@ -116,7 +119,7 @@ fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<M
             }
         }
 
-        replace(figures, Measured { section: section.name.to_owned(), machine: Machine::this(), rows });
+        replace(figures, Measured { section: section.name.to_owned(), machine: Machine::current(), rows });
         let file = args.out.join(FIGURES);
         fs::write(&file, serde_json::to_string(figures)?)
             .with_context(|| format!("cannot write {}", file.display()))?;
@@ -181,8 +184,8 @@ fn read(directory: &Path) -> Result<Vec<Measured>> {
 
 /// Replaces a section's results, and keeps all sections in page order.
 fn replace(figures: &mut Vec<Measured>, new: Measured) {
-    let place = |measured: &Measured| Section::all().position(|section| section.name == measured.section);
-    figures.retain(|old| old.section != new.section && place(old).is_some());
+    let position = |measured: &Measured| Section::all().position(|section| section.name == measured.section);
+    figures.retain(|old| old.section != new.section && position(old).is_some());
     figures.push(new);
-    figures.sort_by_key(place);
+    figures.sort_by_key(position);
 }

@@ -110,7 +110,7 @@ impl Latency {
 
         let us = |part| histogram.value_at_quantile(part) as f64 / 1e3;
         // A quantile is meaningful only if at least one call lies beyond it.
-        let telling = |part: &f64| (1.0 - part) * histogram.len() as f64 >= 1.0;
+        let is_meaningful = |part: &f64| (1.0 - part) * histogram.len() as f64 >= 1.0;
         let steps = 0..HALVINGS * STEPS_PER_HALVING;
         let parts = steps.map(|step| 1.0 - 0.5_f64.powf(f64::from(step) / f64::from(STEPS_PER_HALVING)));
 
@@ -121,7 +121,7 @@ impl Latency {
             p99: us(0.99),
             p999: us(0.999),
             max: histogram.max() as f64 / 1e3,
-            quantiles: parts.filter(telling).map(|part| Quantile { part, us: us(part) }).collect(),
+            quantiles: parts.filter(is_meaningful).map(|part| Quantile { part, us: us(part) }).collect(),
         }
     }
 }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians_are_of_each_figure_and_errors_add_up() {
+    fn median_is_per_figure_and_sums_errors() {
         let sample = |rate, p50, errors| Sample {
             calls_per_s: rate,
             errors,
@@ -181,12 +181,13 @@ mod tests {
 
         let median = median(&[sample(3.0, 10.0, 1), sample(1.0, 30.0, 0), sample(2.0, 5.0, 2)]).unwrap();
 
-        assert_eq!((median.calls_per_s, median.latency.p50, median.errors), (2.0, 10.0, 3));
+        assert_eq!((median.calls_per_s, median.latency.p50), (2.0, 10.0));
+        assert_eq!(median.errors, 3);
         assert_eq!(super::median(&[]), None);
     }
 
     #[test]
-    fn quantiles_go_only_as_far_as_there_are_calls() {
+    fn quantiles_are_limited_by_sample_count() {
         let mut histogram = Histogram::<u64>::new(3).unwrap();
         (1..=1_000_u64).for_each(|us| histogram.record(us * 1_000).unwrap());
 
@@ -195,7 +196,8 @@ mod tests {
         assert!((499.0..=501.0).contains(&latency.p50), "{}", latency.p50);
         let last = latency.quantiles.last().unwrap();
         assert!((0.998..=0.999).contains(&last.part), "{last:?}");
-        assert!(latency.quantiles.is_sorted_by(|a, b| a.part < b.part && a.us <= b.us));
+        assert!(latency.quantiles.is_sorted_by(|a, b| a.part < b.part));
+        assert!(latency.quantiles.is_sorted_by(|a, b| a.us <= b.us));
         assert_eq!(Latency::of(&Histogram::new(3).unwrap()), Latency::default());
     }
 }

@@ -38,7 +38,8 @@ pub(crate) struct Servers {
 impl Servers {
     /// Starts the servers, unless `environment` names remote servers to use instead.
     pub(crate) async fn start<C: Contender>(setup: &Setup, environment: &Environment) -> Result<Self> {
-        let (remotes, conditions) = (&environment.remotes, &setup.conditions);
+        let remotes = &environment.remotes;
+        let conditions = &setup.conditions;
 
         let tls = conditions.tls.then(Certificates::new).transpose()?;
         let options = HostOptions {

@@ -98,7 +98,7 @@ mod tests {
     use gorums::Server;
 
     #[tokio::test]
-    async fn a_server_tells_what_it_has_counted() {
+    async fn server_reports_its_usage() {
         let counts = Arc::new(Counts::default());
         let server = Server::builder().add_service(StatisticsServer::new(Resources(counts.clone())));
         let server = server.bind("127.0.0.1:0").await.unwrap();
@@ -110,7 +110,8 @@ mod tests {
         let usages = client.fetch().await.unwrap();
 
         assert_eq!(usages.len(), 1);
-        assert_eq!((usages[0].requests, usages[0].process), (1, process()));
+        assert_eq!(usages[0].requests, 1);
+        assert_eq!(usages[0].process, process());
         assert!(usages[0].resident_kib > 0);
     }
 }

@@ -12,7 +12,7 @@ pub(crate) fn raise_file_limit() {
     // If this fails, a large measurement will report that it ran out of file descriptors.
     #[cfg(unix)]
     let _ = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+        .and_then(|(_, hard_limit)| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit));
 }
 
 /// Cumulative CPU time, context switches and allocations at one point in time.
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_takes_time_and_memory() {
+    fn reports_cpu_time_memory_and_allocations() {
         let before = Usage::now();
         while Usage::now().since(&before).user_us + Usage::now().since(&before).system_us < 10_000 {
             std::hint::black_box(vec![1; 1_000]);

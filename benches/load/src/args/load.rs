@@ -193,11 +193,11 @@ impl LoadArgs {
         contender: Kind,
         defaults: &Defaults,
     ) -> Result<Setup> {
-        let local = call == CallType::Local;
+        let is_local_call = call == CallType::Local;
         let remotes = self.remotes.len() + usize::from(self.local_node);
-        let given = if self.remotes.is_empty() { defaults.nodes } else { remotes };
-        let nodes = if local { 1 } else { self.nodes.unwrap_or(given) };
-        let local_node = local || self.local_node;
+        let default_nodes = if self.remotes.is_empty() { defaults.nodes } else { remotes };
+        let nodes = if is_local_call { 1 } else { self.nodes.unwrap_or(default_nodes) };
+        let local_node = is_local_call || self.local_node;
         ensure!(
             self.remotes.is_empty() || nodes <= remotes,
             "{nodes} nodes need {} more --remotes: start them with `gorums-bench serve`, or ask for fewer --nodes",
@@ -210,7 +210,7 @@ impl LoadArgs {
 
         let quorum_size = self.quorum_size.unwrap_or(nodes / 2 + 1);
         ensure!(
-            local || quorum_size <= nodes,
+            is_local_call || quorum_size <= nodes,
             "a quorum of {quorum_size} needs as many nodes: there are {nodes}, see --nodes"
         );
         let needed = call.needed(nodes, quorum_size);
@@ -219,7 +219,8 @@ impl LoadArgs {
             "{call} waits for all {nodes} nodes, of which one never replies: choose another type with --calls"
         );
 
-        let (links, others) = (self.conditions.round_trips.len(), nodes - usize::from(local_node));
+        let links = self.conditions.round_trips.len();
+        let others = nodes - usize::from(local_node);
         ensure!(
             links == 0 || links == others,
             "--round-trips has {links} values: give one for each of {others} nodes"

@@ -98,7 +98,7 @@ impl SweepArgs {
         let defaults = || self.axis.defaults().iter().copied().map(str::to_owned).collect();
         let values = if self.values.is_empty() { defaults() } else { self.values.clone() };
 
-        let mut whole: Option<Plan> = None;
+        let mut combined: Option<Plan> = None;
         for value in values {
             let mut load = load.clone();
             if let Err(reason) = self.axis.set(&mut load, &value) {
@@ -106,11 +106,11 @@ impl SweepArgs {
             }
 
             let plan = load.plan(Scenario::Calls).with_context(|| format!("--values has `{value}`"))?;
-            match &mut whole {
-                Some(whole) => whole.cells.extend(plan.cells),
-                None => whole = Some(plan),
+            match &mut combined {
+                Some(combined) => combined.cells.extend(plan.cells),
+                None => combined = Some(plan),
             }
         }
-        whole.context("--values is empty: give some, as in `--values 1,4,16`")
+        combined.context("--values is empty: give some, as in `--values 1,4,16`")
     }
 }

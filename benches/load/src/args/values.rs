@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes() {
+    fn parses_and_formats_sizes() {
         for (text, expected) in [("0", 0), ("16", 16), ("1k", 1_024), ("16KiB", 16 << 10), ("2 MiB", 2 << 20)]
         {
             assert_eq!(bytes(text), Ok(expected), "{text}");

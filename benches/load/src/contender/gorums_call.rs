@@ -160,12 +160,13 @@ impl Contender for Gorums {
 
         // A node that is not listed as a member runs as a plain server. Members form a `System`, so that
         // they can forward requests to each other.
-        let Some(own) = (1_u32..).zip(&host.options.members).find(|(_, member)| **member == address) else {
+        let Some((id, _)) = (1_u32..).zip(&host.options.members).find(|(_, member)| **member == address)
+        else {
             let server = server.add_service(LoadServer::new(Peer { host, members: None }));
             return Ok(server.serve_with_incoming(incoming).await?);
         };
 
-        let member = System::builder().own(own.0).nodes(&host.options.members).server(server);
+        let member = System::builder().own(id).nodes(&host.options.members).server(server);
         let member = member.with_incoming(incoming)?;
         let members = Some(member.configuration().clone());
         let _system = member.add_service(LoadServer::new(Peer { host, members })).serve();
@@ -277,14 +278,14 @@ async fn require_trace(call: ServerCall, next: Next) -> Result<gorums::Reply, St
 /// Reads all replies of a streaming call.
 async fn read_all(mut replies: Replies<Reply>, job: &Job) -> Result<()> {
     let expected = replies.size() * job.request.updates as usize;
-    let mut got = 0;
+    let mut received = 0;
     while let Some(reply) = replies.next().await {
         check(&reply.result.map_err(|error| anyhow!(error))?.payload, job)?;
-        got += 1;
+        received += 1;
     }
 
-    if got != expected {
-        bail!("{got} replies came and not {expected}");
+    if received != expected {
+        bail!("{received} replies came and not {expected}");
     }
     Ok(())
 }

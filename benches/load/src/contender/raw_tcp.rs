@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 
 use self::frames::{Frame, FrameReader, write_frames};
 use super::pending::Pending;
-use super::{Connect, Contender, Job, enough};
+use super::{Connect, Contender, Job, wait_for_quorum};
 use crate::host::Host;
 use crate::message::answer;
 use crate::setup::FullQueue;
@@ -43,9 +43,9 @@ impl Contender for RawTcp {
     async fn connect(connect: &Connect) -> Result<Self> {
         let mut links = Vec::new();
         for address in &connect.addresses {
-            links.push(
-                Link::open(address, connect).await.with_context(|| format!("cannot connect to {address}"))?,
-            );
+            let link =
+                Link::open(address, connect).await.with_context(|| format!("cannot connect to {address}"))?;
+            links.push(link);
         }
         Ok(Self { links, last_id: AtomicU64::new(ONE_WAY) })
     }
@@ -63,7 +63,7 @@ impl Contender for RawTcp {
         }
 
         let id = self.last_id.fetch_add(1, Relaxed) + 1;
-        enough(job.needed, links.iter().map(|link| link.call(frame(id))), job).await
+        wait_for_quorum(job.needed, links.iter().map(|link| link.call(frame(id))), job).await
     }
 }
 
@@ -140,7 +140,8 @@ async fn echo(stream: TcpStream, host: Arc<Host>) -> io::Result<()> {
 
         frame.payload = answer(frame.payload, frame.reply_bytes);
         if host.is_concurrent() {
-            let (host, replies) = (host.clone(), replies.clone());
+            let host = host.clone();
+            let replies = replies.clone();
             tokio::spawn(async move {
                 host.handle().await;
                 replies.send(frame).await

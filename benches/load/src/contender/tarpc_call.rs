@@ -10,7 +10,7 @@ use tarpc::tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tarpc::{client, context, serde_transport};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{Connect, Contender, Job, enough};
+use super::{Connect, Contender, Job, wait_for_quorum};
 use crate::host::Host;
 use crate::message::{MAX_REPLY, Reply, Request};
 
@@ -47,8 +47,8 @@ impl Contender for Tarpc {
     async fn connect(connect: &Connect) -> Result<Self> {
         let mut clients = Vec::new();
         for address in &connect.addresses {
-            let transport =
-                serde_transport::new(framed(TcpStream::connect(address).await?), Bincode::default());
+            let stream = TcpStream::connect(address).await?;
+            let transport = serde_transport::new(framed(stream), Bincode::default());
             clients.push(NodeClient::new(client::Config::default(), transport).spawn());
         }
         Ok(Self(clients))
@@ -60,7 +60,7 @@ impl Contender for Tarpc {
             let reply = client.echo(context::current(), job.request.clone()).await;
             reply.map(|reply| reply.payload)
         });
-        enough(job.needed, calls, job).await
+        wait_for_quorum(job.needed, calls, job).await
     }
 }
 

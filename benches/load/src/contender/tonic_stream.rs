@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use super::pending::Pending;
-use super::{Connect, Contender, Job, enough, tonic_transport};
+use super::{Connect, Contender, Job, tonic_transport, wait_for_quorum};
 use crate::host::Host;
 use crate::message::{NumberedReply, NumberedRequest};
 
@@ -39,8 +39,8 @@ pub(crate) struct TonicStream {
 
 impl Contender for TonicStream {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
-        tonic_transport::serve(listener, &host.options, Routes::new(RouterServer::new(Echo(host.clone()))))
-            .await
+        let routes = Routes::new(RouterServer::new(Echo(host.clone())));
+        tonic_transport::serve(listener, &host.options, routes).await
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {
@@ -57,7 +57,7 @@ impl Contender for TonicStream {
                 link.queue.send(request).await.map_err(|_| anyhow!("the stream is closed"))
             })
         });
-        enough(job.needed, calls, job).await
+        wait_for_quorum(job.needed, calls, job).await
     }
 }
 
@@ -101,12 +101,15 @@ impl Router for Echo {
         &self,
         requests: tonic::Request<Streaming<NumberedRequest>>,
     ) -> Result<Response<Self::RouteStream>, Status> {
-        let (host, mut requests, (replies, queued)) = (self.0.clone(), requests.into_inner(), queue());
+        let host = self.0.clone();
+        let mut requests = requests.into_inner();
+        let (replies, queued) = queue();
 
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 if host.is_concurrent() {
-                    let (host, replies) = (host.clone(), replies.clone());
+                    let host = host.clone();
+                    let replies = replies.clone();
                     tokio::spawn(async move { answer(&host, request, &replies).await });
                 } else {
                     answer(&host, request, &replies).await;

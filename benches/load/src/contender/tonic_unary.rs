@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tonic::service::Routes;
 use tonic::transport::Channel;
 
-use super::{Connect, Contender, Job, enough, tonic_transport};
+use super::{Connect, Contender, Job, tonic_transport, wait_for_quorum};
 use crate::host::Host;
 use crate::message::{Reply, Request};
 
@@ -40,15 +40,15 @@ impl Peer for Echo {
 
 impl<const CONNECTIONS: usize> Contender for Tonic<CONNECTIONS> {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
-        tonic_transport::serve(listener, &host.options, Routes::new(PeerServer::new(Echo(host.clone()))))
-            .await
+        let routes = Routes::new(PeerServer::new(Echo(host.clone())));
+        tonic_transport::serve(listener, &host.options, routes).await
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {
         let mut clients = Vec::new();
         for _ in 0..CONNECTIONS {
-            clients
-                .push(tonic_transport::channels(connect).await?.into_iter().map(PeerClient::new).collect());
+            let channels = tonic_transport::channels(connect).await?;
+            clients.push(channels.into_iter().map(PeerClient::new).collect());
         }
         Ok(Self { clients, calls: AtomicUsize::new(0) })
     }
@@ -57,9 +57,10 @@ impl<const CONNECTIONS: usize> Contender for Tonic<CONNECTIONS> {
         let clients = &self.clients[self.calls.fetch_add(1, Relaxed) % CONNECTIONS];
         let nodes = if job.call.is_to_one() { &clients[..1] } else { &clients[..] };
         let calls = nodes.iter().map(|client| {
-            let (mut client, request) = (client.clone(), job.request.clone());
+            let mut client = client.clone();
+            let request = job.request.clone();
             async move { client.echo(request).await.map(|reply| reply.into_inner().payload) }
         });
-        enough(job.needed, calls, job).await
+        wait_for_quorum(job.needed, calls, job).await
     }
 }

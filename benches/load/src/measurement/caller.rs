@@ -35,32 +35,32 @@ impl Window {
 
 impl<C: Contender> Caller<C> {
     /// Starts each call as soon as the previous one has finished: a *closed loop*.
-    pub(super) async fn call_all_the_time(self) {
+    pub(super) async fn run_closed_loop(self) {
         while self.recorder.phase() != Phase::Stop {
             let start = Instant::now();
             let result = self.client.call(&self.job).await;
-            self.ended(start, result).await;
+            self.record_result(start, result).await;
         }
     }
 
     /// Keeps `pipeline` calls in flight, always waiting for the oldest one.
-    pub(super) async fn call_ahead(self, pipeline: usize) {
+    pub(super) async fn run_pipelined(self, pipeline: usize) {
         let mut open = VecDeque::with_capacity(pipeline);
         while self.recorder.phase() != Phase::Stop {
             while open.len() < pipeline {
                 open.push_back((Instant::now(), Box::pin(self.client.call(&self.job))));
             }
             if let Some((start, call)) = open.pop_front() {
-                self.ended(start, call.await).await;
+                self.record_result(start, call.await).await;
             }
         }
     }
 
     /// Starts each call at its scheduled time, or as soon as a caller is free: an *open loop*.
-    pub(super) async fn call_at_pace(self, pace: Arc<Pace>, window: Window) {
+    pub(super) async fn run_open_loop(self, pace: Arc<Pace>, window: Window) {
         while let Some(intended) = pace.next().await {
-            let counts = window.contains(intended);
-            let _timed = PacedCall { recorder: &self.recorder, index: self.index, intended, counts };
+            let is_measured = window.contains(intended);
+            let _timed = PacedCall { recorder: &self.recorder, index: self.index, intended, is_measured };
             match self.client.call(&self.job).await {
                 // Throughput counts the calls that finish during the window. Under overload, they were
                 // scheduled long before it.
@@ -75,7 +75,7 @@ impl<C: Contender> Caller<C> {
         }
     }
 
-    async fn ended(&self, start: Instant, result: anyhow::Result<()>) {
+    async fn record_result(&self, start: Instant, result: anyhow::Result<()>) {
         match result {
             Ok(()) if self.recorder.phase() == Phase::Measure => {
                 self.recorder.succeeded(self.index, start.elapsed());
@@ -96,12 +96,12 @@ struct PacedCall<'a> {
     recorder: &'a Recorder,
     index: usize,
     intended: Instant,
-    counts: bool,
+    is_measured: bool,
 }
 
 impl Drop for PacedCall<'_> {
     fn drop(&mut self) {
-        if self.counts {
+        if self.is_measured {
             let latency = self.intended.elapsed();
             self.recorder.latency(self.index, latency);
             if latency > SLOW_CALL {

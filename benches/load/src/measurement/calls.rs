@@ -9,7 +9,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::Measurement;
 use super::caller::{Caller, Window};
-use super::marks::Marks;
+use super::marks::Snapshot;
 use crate::contender::Contender;
 use crate::pace::Pacer;
 use crate::recorder::{Phase, Recorder};
@@ -30,7 +30,7 @@ impl Measurement {
         }
 
         if self.setup.scenario == Scenario::Calls {
-            self.try_once(&*clients[0]).await?;
+            self.trial_call(&*clients[0]).await?;
         }
 
         let recorder = Arc::new(Recorder::new());
@@ -44,7 +44,7 @@ impl Measurement {
 
     /// Makes one trial call, so that a setup in which every call fails is reported as an error instead of
     /// being measured.
-    async fn try_once<C: Contender>(&self, client: &C) -> Result<()> {
+    async fn trial_call<C: Contender>(&self, client: &C) -> Result<()> {
         let job = self.job();
         let result = timeout(PATIENCE, client.call(&job)).await;
         result
@@ -72,13 +72,13 @@ impl Measurement {
             if let Some((pacer, recorder)) = &spike {
                 let caller =
                     Caller { client: client.clone(), job: job.clone(), recorder: recorder.clone(), index };
-                callers.spawn(caller.call_at_pace(pacer.pace(), window));
+                callers.spawn(caller.run_open_loop(pacer.pace(), window));
             }
             let caller = Caller { client, job: job.clone(), recorder: recorder.clone(), index };
             match &pacer {
-                Some(pacer) => callers.spawn(caller.call_at_pace(pacer.pace(), window)),
-                None if self.setup.pipeline > 1 => callers.spawn(caller.call_ahead(self.setup.pipeline)),
-                None => callers.spawn(caller.call_all_the_time()),
+                Some(pacer) => callers.spawn(caller.run_open_loop(pacer.pace(), window)),
+                None if self.setup.pipeline > 1 => callers.spawn(caller.run_pipelined(self.setup.pipeline)),
+                None => callers.spawn(caller.run_closed_loop()),
             };
         }
 
@@ -87,18 +87,19 @@ impl Measurement {
             pacer.pace().stop();
         }
 
-        let before = Marks::take(servers).await?;
+        let before = Snapshot::take(servers).await?;
         recorder.enter(Phase::Measure);
         let seconds = self.watch(recorder).await;
 
         // On a busy machine, a short measurement may end before any call does. Wait for one, so that there
         // are results.
-        let late = Instant::now() + PATIENCE;
-        while recorder.done() + recorder.errors() == 0 && Instant::now() < late {
+        let deadline = Instant::now() + PATIENCE;
+        while recorder.done() + recorder.errors() == 0 && Instant::now() < deadline {
             sleep(Duration::from_millis(10)).await;
         }
 
-        let (done, after) = (recorder.done(), Marks::take(servers).await?);
+        let done = recorder.done();
+        let after = Snapshot::take(servers).await?;
         recorder.enter(Phase::Stop);
         if let Some(pacer) = &pacer {
             pacer.pace().stop();
@@ -135,7 +136,8 @@ impl Measurement {
             return seconds;
         }
 
-        let (start, mut before) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut before = 0;
         while start.elapsed() < self.timing.duration {
             sleep(Duration::from_secs(1).min(self.timing.duration)).await;
             let done = recorder.done();

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use tokio::time::{sleep, timeout};
 
 use super::Measurement;
-use super::marks::Marks;
+use super::marks::Snapshot;
 use crate::contender::Contender;
 use crate::recorder::Recorder;
 use crate::sample::{Latency, Sample};
@@ -15,14 +15,14 @@ use crate::servers::Servers;
 use crate::usage::Usage;
 
 /// Limits the number of clients per measurement, so that the machine does not run out of ports.
-const MOST_CONNECTS: u64 = 500;
+const MAX_CONNECTS: u64 = 500;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Measurement {
     /// Measures the memory of connections that have been used once.
     pub(super) async fn idle<C: Contender>(&self) -> Result<Sample> {
         // Connect one client first, so that the process's one-time costs are not counted.
-        let _some = self.connected::<C>().await?;
+        let _warm_up_client = self.connected::<C>().await?;
         let before = Usage::resident_kib();
 
         let mut clients = Vec::new();
@@ -51,13 +51,17 @@ impl Measurement {
     /// Measures how long it takes to connect and get a reply from every node, one client at a time.
     pub(super) async fn connects<C: Contender>(&self) -> Result<Sample> {
         let mut servers = Servers::start::<C>(&self.setup, &self.environment).await?;
-        let (recorder, job) = (Recorder::new(), self.job());
-        let mut before = Marks::take(&mut servers).await?;
+        let recorder = Recorder::new();
+        let job = self.job();
+
+        let mut before = Snapshot::take(&mut servers).await?;
         let mut start = Instant::now();
         let mut warm = false;
-        while recorder.done() < MOST_CONNECTS && (!warm || start.elapsed() < self.timing.duration) {
+        while recorder.done() < MAX_CONNECTS && (!warm || start.elapsed() < self.timing.duration) {
             if !warm && start.elapsed() >= self.timing.warm_up {
-                (before, start, warm) = (Marks::take(&mut servers).await?, Instant::now(), true);
+                before = Snapshot::take(&mut servers).await?;
+                start = Instant::now();
+                warm = true;
             }
 
             let connecting = Instant::now();
@@ -69,7 +73,7 @@ impl Measurement {
             let _ = timeout(PATIENCE, client.close()).await;
         }
 
-        let mut sample = Marks::take(&mut servers).await?.since(&before, &self.setup, recorder.done());
+        let mut sample = Snapshot::take(&mut servers).await?.since(&before, &self.setup, recorder.done());
         sample.latency = Latency::of(&recorder.latencies());
         Ok(sample)
     }

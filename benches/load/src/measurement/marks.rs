@@ -12,17 +12,17 @@ use crate::statistics::ServerUsage;
 use crate::usage::Usage;
 
 /// The resource usage and request counts at one point in time.
-pub(super) struct Marks {
+pub(super) struct Snapshot {
     at: Instant,
     usage: Usage,
     requests: Vec<u64>,
     servers: Vec<ServerUsage>,
 }
 
-impl Marks {
+impl Snapshot {
     pub(super) async fn take(servers: &mut Servers) -> Result<Self> {
-        let told = servers.usage().await?;
-        Ok(Self { at: Instant::now(), usage: Usage::now(), requests: servers.requests(), servers: told })
+        let remote = servers.usage().await?;
+        Ok(Self { at: Instant::now(), usage: Usage::now(), requests: servers.requests(), servers: remote })
     }
 
     /// Returns the usage since `earlier`, averaged over `calls`. For one-way call types, the number of
@@ -72,7 +72,8 @@ impl Marks {
         mut requests: Vec<u64>,
         per_call: impl Fn(u64) -> f64,
     ) -> Option<ServerFigures> {
-        let (now, then) = (by_process(&self.servers), by_process(&earlier.servers));
+        let now = by_process(&self.servers);
+        let then = by_process(&earlier.servers);
         if now.is_empty() {
             return None;
         }
@@ -97,8 +98,9 @@ impl Marks {
 
 /// Returns how many one-way messages have reached all of their recipients.
 fn arrived(setup: &Setup, requests: &[u64]) -> u64 {
-    if setup.call.is_to_one() { requests.iter().copied().max() } else { requests.iter().copied().min() }
-        .unwrap_or(0)
+    let counts = requests.iter().copied();
+    let delivered = if setup.call.is_to_one() { counts.max() } else { counts.min() };
+    delivered.unwrap_or(0)
 }
 
 /// Picks one server per process, because servers that share a process report the same CPU and memory usage.

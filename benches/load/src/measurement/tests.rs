@@ -100,32 +100,33 @@ fn measurement(rate: Option<u64>) -> Measurement {
 }
 
 /// A latency of at least this many microseconds indicates that a call was delayed by the stall.
-const SHOWS: f64 = 100_000.0;
+const STALLED_US: f64 = 100_000.0;
 
 /// Half of the calls are scheduled to start during the stall, and each one's latency includes its wait.
 #[test]
-fn a_stall_shows_in_the_latencies_of_calls_at_a_rate() {
+fn open_loop_latencies_reflect_a_stall() {
     let sample = measurement(Some(1_000)).run_as::<StallingAfterSetup>().unwrap();
 
-    assert!(sample.latency.p90 >= SHOWS, "{:?}", sample.latency);
+    assert!(sample.latency.p90 >= STALLED_US, "{:?}", sample.latency);
     assert!(sample.latency.max >= 200_000.0, "{:?}", sample.latency);
     assert_eq!(sample.errors, 0);
 }
 
 /// In a closed loop, a stall delays only one call per caller, so the percentiles hide it.
 #[tokio::test]
-async fn a_stall_is_hidden_where_callers_wait_for_it() {
+async fn closed_loop_percentiles_hide_a_stall() {
     // To delay a tenth of this many calls by 100 ms, a busy machine would have to freeze for 10 s.
     const CALLS: u64 = 4_000;
 
     let client = Arc::new(StallingByCount { calls: AtomicUsize::new(0), stall: STALL });
-    let (job, recorder) = (Arc::new(measurement(None).job()), Arc::new(Recorder::new()));
+    let job = Arc::new(measurement(None).job());
+    let recorder = Arc::new(Recorder::new());
 
     recorder.enter(Phase::Measure);
     let mut callers = JoinSet::new();
     for index in 0..CALLERS {
         let caller = Caller { client: client.clone(), job: job.clone(), recorder: recorder.clone(), index };
-        callers.spawn(caller.call_all_the_time());
+        callers.spawn(caller.run_closed_loop());
     }
     let measured = async {
         while recorder.done() < CALLS {
@@ -137,17 +138,17 @@ async fn a_stall_is_hidden_where_callers_wait_for_it() {
     callers.join_all().await;
 
     let latency = Latency::of(&recorder.latencies());
-    assert!(latency.p90 < SHOWS, "{latency:?}");
-    assert!(latency.max >= SHOWS, "{latency:?}");
+    assert!(latency.p90 < STALLED_US, "{latency:?}");
+    assert!(latency.max >= STALLED_US, "{latency:?}");
 }
 
 #[test]
-fn calls_that_could_not_even_start_are_not_forgotten() {
+fn calls_that_never_start_are_counted_as_missed() {
     let sample = measurement(Some(1_000)).run_as::<StallingByCount>().unwrap();
 
     // The stall begins a tenth of the way into the run, and never ends.
     assert!(sample.missed >= 300, "{}", sample.missed);
-    assert!(sample.latency.p50 >= SHOWS, "{:?}", sample.latency);
+    assert!(sample.latency.p50 >= STALLED_US, "{:?}", sample.latency);
     assert!(sample.calls < 200, "{}", sample.calls);
 }
 
@@ -156,7 +157,8 @@ fn recovery_from_a_spike_lasts_until_the_last_slow_call() {
     let mut measurement = measurement(Some(100));
     measurement.setup.in_flight = 100;
 
-    assert!(measurement.run_as::<StallingAfterSetup>().unwrap().recovery_s <= 0.0, "there was no spike");
+    let without_spike = measurement.run_as::<StallingAfterSetup>().unwrap();
+    assert!(without_spike.recovery_s <= 0.0, "recovery time should be zero without a spike");
 
     measurement.setup.conditions.spike = Some(10_000);
     let sample = measurement.run_as::<StallingAfterSetup>().unwrap();
@@ -186,7 +188,7 @@ async fn requests_per_node<C: Contender>(contender: Kind, batches: &[usize]) -> 
 }
 
 #[tokio::test]
-async fn staged_contenders_do_not_ask_every_node() {
+async fn staged_contenders_do_not_call_every_node() {
     for contender in [Kind::GorumsBalanced, Kind::GorumsAdaptive] {
         let requests = requests_per_node::<Gorums>(contender, &[1; 10]).await;
 

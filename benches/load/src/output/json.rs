@@ -14,6 +14,6 @@ pub(crate) struct Document {
 }
 
 pub(super) fn json(rows: &[Row]) -> Result<String> {
-    let document = Document { machine: Machine::this(), rows: rows.to_vec() };
+    let document = Document { machine: Machine::current(), rows: rows.to_vec() };
     Ok(serde_json::to_string_pretty(&document)?)
 }

@@ -155,10 +155,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_easy_to_read() {
-        let shown = [(0.0, 2), (12.345, 1), (999.9, 1), (1_234.5, 1), (1_234_567.0, 0), (-1_234.0, 0)];
-        let shown = shown.map(|(value, digits)| number(value, digits));
-        assert_eq!(shown, ["0.00", "12.3", "999.9", "1,234", "1,234,567", "-1,234"]);
+    fn formats_numbers_and_ratios() {
+        let cases = [(0.0, 2), (12.345, 1), (999.9, 1), (1_234.5, 1), (1_234_567.0, 0), (-1_234.0, 0)];
+        let formatted = cases.map(|(value, digits)| number(value, digits));
+        assert_eq!(formatted, ["0.00", "12.3", "999.9", "1,234", "1,234,567", "-1,234"]);
         assert_eq!([ratio(1.0, 0.0), ratio(3.0, 2.0), ratio(99.0, 2.0)], ["", "1.50", "50"]);
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
     };
 
     let mut groups: Vec<Group> = Vec::new();
-    let mut first = None;
+    let mut previous = None;
     for row in rows {
         let base = base(rows, row, baseline).filter(|_| is_compared);
         let rate = row.sample.calls_per_s;
@@ -60,7 +60,8 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
         let bar = match base {
             Some(base) => {
                 let ratio = rate / base.sample.calls_per_s;
-                let (label, text) = (row.setup.contender.to_string(), format!("{ratio:.2} ({text}/s)"));
+                let label = row.setup.contender.to_string();
+                let text = format!("{ratio:.2} ({text}/s)");
                 Bar { label, colour: colour_of_kind(row.setup.contender), value: ratio, text }
             }
             None => Bar {
@@ -71,15 +72,16 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
             },
         };
 
-        let is_same = !is_compared || first.is_some_and(|first: &Row| first.setup.is_same_cell(&row.setup));
+        let is_same_group =
+            !is_compared || previous.is_some_and(|previous: &Row| previous.setup.is_same_cell(&row.setup));
         match groups.last_mut() {
-            Some(group) if is_same => group.bars.push(bar),
+            Some(group) if is_same_group => group.bars.push(bar),
             _ => {
                 let label = if is_compared { differences(row, rows).join(", ") } else { String::new() };
                 groups.push(Group { label, bars: vec![bar] });
             }
         }
-        first = Some(row);
+        previous = Some(row);
     }
 
     Bars { title, groups }.draw()
@@ -97,10 +99,10 @@ impl Bars {
     fn draw(&self) -> Result<String> {
         let heading = |group: &Group| if group.label.is_empty() { 0 } else { BAR + GAP };
         let height = |group: &Group| heading(group) + group.bars.len() as i32 * (BAR + GAP) + BETWEEN_GROUPS;
-        let whole = TOP + self.groups.iter().map(height).sum::<i32>();
+        let total_height = TOP + self.groups.iter().map(height).sum::<i32>();
 
         let mut svg = String::new();
-        let area = SVGBackend::with_string(&mut svg, (SIZE.0, whole as u32)).into_drawing_area();
+        let area = SVGBackend::with_string(&mut svg, (SIZE.0, total_height as u32)).into_drawing_area();
         area.fill(&WHITE)?;
         area.draw(&Text::new(self.title.clone(), (16, 16), text(TITLE)))?;
 

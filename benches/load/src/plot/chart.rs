@@ -73,13 +73,14 @@ impl Chart<'_> {
 
         // Draw in reverse order, so that the first line is on top where lines overlap.
         for line in self.lines.iter().rev() {
-            let points: Vec<_> = line.points.iter().map(|&(x, y)| (self.right(x), self.up(y))).collect();
+            let points: Vec<_> =
+                line.points.iter().map(|&(x, y)| (self.pixel_x(x), self.pixel_y(y))).collect();
             area.draw(&PathElement::new(points.clone(), line.colour.stroke_width(2)))?;
             for &point in points.iter().filter(|_| line.has_dots) {
                 area.draw(&Circle::new(point, 3, line.colour.filled()))?;
             }
         }
-        self.names(&area)?;
+        self.labels(&area)?;
 
         area.present()?;
         drop(area);
@@ -91,12 +92,12 @@ impl Chart<'_> {
 
         let anchored = |horizontal, vertical| text(TEXT).pos(Pos::new(horizontal, vertical));
         for (at, label) in &self.x.ticks {
-            let x = self.right(*at);
+            let x = self.pixel_x(*at);
             area.draw(&PathElement::new([(x, TOP), (x, BOTTOM)], GRID))?;
             area.draw(&Text::new(label.clone(), (x, BOTTOM + 8), anchored(HPos::Center, VPos::Top)))?;
         }
         for (at, label) in &self.y.ticks {
-            let y = self.up(*at);
+            let y = self.pixel_y(*at);
             area.draw(&PathElement::new([(LEFT, y), (RIGHT, y)], GRID))?;
             area.draw(&Text::new(label.clone(), (LEFT - 8, y), anchored(HPos::Right, VPos::Center)))?;
         }
@@ -110,27 +111,27 @@ impl Chart<'_> {
     }
 
     /// Draws each line's label at its right end, moving labels down where they would overlap.
-    fn names(&self, area: &Area<'_>) -> Result<()> {
-        let end = |line: &&Line| line.points.last().map_or(BOTTOM, |&(_, y)| self.up(y));
+    fn labels(&self, area: &Area<'_>) -> Result<()> {
+        let end = |line: &&Line| line.points.last().map_or(BOTTOM, |&(_, y)| self.pixel_y(y));
         let mut lines: Vec<_> = self.lines.iter().filter(|line| !line.points.is_empty()).collect();
         lines.sort_by_key(end);
 
-        let mut free = i32::MIN;
+        let mut next_free_y = i32::MIN;
         for line in lines {
-            let y = end(&line).max(free);
-            free = y + TEXT as i32 + 4;
+            let y = end(&line).max(next_free_y);
+            next_free_y = y + TEXT as i32 + 4;
             let style = (FONT, TEXT).into_font().color(&line.colour).pos(Pos::new(HPos::Left, VPos::Center));
             area.draw(&Text::new(line.label.clone(), (RIGHT + 10, y), style))?;
         }
         Ok(())
     }
 
-    fn right(&self, x: f64) -> i32 {
+    fn pixel_x(&self, x: f64) -> i32 {
         let part = (x - self.x.from) / (self.x.to - self.x.from).max(f64::MIN_POSITIVE);
         LEFT + (part * f64::from(RIGHT - LEFT)).round() as i32
     }
 
-    fn up(&self, y: f64) -> i32 {
+    fn pixel_y(&self, y: f64) -> i32 {
         let Scale { from, to, is_logarithmic, .. } = self.y;
         let part = if is_logarithmic { (y / from).ln() / (to / from).ln() } else { (y - from) / (to - from) };
         BOTTOM - (part * f64::from(BOTTOM - TOP)).round() as i32

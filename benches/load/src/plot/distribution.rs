@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_shown_as_percents() {
+    fn formats_quantiles_as_percentages() {
         assert_eq!(
             [0.0, 0.5, 0.9, 0.999, 0.999_99].map(percent),
             ["0 %", "50 %", "90 %", "99.9 %", "99.999 %"]

@@ -66,19 +66,19 @@ pub(crate) fn sweep(figure: Figure, axis: Axis, rows: &[Row]) -> Result<String> 
     let ticks =
         values.iter().enumerate().map(|(index, value)| (index as f64, axis.display(*value))).collect();
 
-    let is_useful_work = figure == Figure::Rate && rows.iter().all(|row| row.setup.rate.is_some());
+    let is_goodput = figure == Figure::Rate && rows.iter().all(|row| row.setup.rate.is_some());
     let mut lines = lines(figure, axis, &values, rows);
     for line in &mut lines {
-        line.points.retain(|point| is_useful_work || point.1 > 0.0);
+        line.points.retain(|point| is_goodput || point.1 > 0.0);
     }
 
     let display = |value| figure.display(value);
     let points = lines.iter().flat_map(|line| line.points.iter().map(|point| point.1));
     let chart = Chart {
-        title: if is_useful_work { "Successful calls per second" } else { figure.title() },
+        title: if is_goodput { "Successful calls per second" } else { figure.title() },
         x_title: axis.title(),
         x: Scale { from: -0.15, to: last + 0.15, is_logarithmic: false, ticks },
-        y: if is_useful_work { Scale::linear(points, display) } else { Scale::logarithmic(points, display) },
+        y: if is_goodput { Scale::linear(points, display) } else { Scale::logarithmic(points, display) },
         lines,
     };
     chart.svg()
@@ -88,7 +88,8 @@ fn lines(figure: Figure, axis: Axis, values: &[usize], rows: &[Row]) -> Vec<Line
     let mut lines: Vec<Line> = Vec::new();
     for row in rows {
         let Ok(index) = values.binary_search(&axis.of(&row.setup)) else { continue };
-        let (label, point) = (label(row, rows, Some(axis)), (index as f64, figure.of(&row.sample)));
+        let label = label(row, rows, Some(axis));
+        let point = (index as f64, figure.of(&row.sample));
         match lines.iter_mut().find(|line| line.label == label) {
             Some(line) => line.points.push(point),
             None => lines.push(Line {

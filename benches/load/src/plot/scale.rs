@@ -2,15 +2,18 @@
 
 /// Returns a range that covers all positive `values`, and whose bounds are 1, 2 or 5 times a power of ten.
 pub(super) fn decades(values: impl Iterator<Item = f64>) -> (f64, f64) {
-    let (mut low, mut high) = (f64::INFINITY, 0.0_f64);
+    let mut low = f64::INFINITY;
+    let mut high = 0.0_f64;
     for value in values.filter(|value| *value > 0.0) {
-        (low, high) = (low.min(value), high.max(value));
+        low = low.min(value);
+        high = high.max(value);
     }
     if low > high {
         return (1.0, 10.0);
     }
 
-    let (low, high) = (below(low), above(high));
+    let low = round_down(low);
+    let high = round_up(high);
     if low < high { (low, high) } else { (low, high * 2.0) }
 }
 
@@ -23,12 +26,12 @@ pub(super) fn ticks(low: f64, high: f64) -> Vec<f64> {
     all.filter(|tick| (low * 0.999..=high * 1.001).contains(tick)).collect()
 }
 
-fn below(value: f64) -> f64 {
+fn round_down(value: f64) -> f64 {
     let decade = 10_f64.powi(value.log10().floor() as i32);
     [5.0, 2.0].into_iter().map(|step| step * decade).find(|edge| *edge <= value).unwrap_or(decade)
 }
 
-fn above(value: f64) -> f64 {
+fn round_up(value: f64) -> f64 {
     let decade = 10_f64.powi(value.log10().floor() as i32);
     [1.0, 2.0, 5.0].into_iter().map(|step| step * decade).find(|edge| *edge >= value).unwrap_or(10.0 * decade)
 }
@@ -67,23 +70,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_have_all_values() {
+    fn range_covers_all_values() {
         assert_eq!(decades([3.0, 170.0, 0.0].into_iter()), (2.0, 200.0));
         assert_eq!(decades([10.0].into_iter()), (10.0, 20.0));
         assert_eq!(decades([].into_iter()), (1.0, 10.0));
 
         let (low, high) = decades([0.7, 0.71].into_iter());
-        assert!((0.49..=0.7).contains(&low) && (0.71..=1.01).contains(&high), "{low} {high}");
+        assert!((0.49..=0.7).contains(&low), "{low} {high}");
+        assert!((0.71..=1.01).contains(&high), "{low} {high}");
     }
 
     #[test]
-    fn ticks_are_round() {
+    fn ticks_are_round_numbers() {
         assert_eq!(ticks(2.0, 200.0), [2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0]);
         assert_eq!(ticks(1.0, 10_000.0), [1.0, 10.0, 100.0, 1_000.0, 10_000.0]);
     }
 
     #[test]
-    fn numbers_are_short() {
+    fn formats_counts_and_times_compactly() {
         assert_eq!([12.0, 1_500.0, 20_000.0, 2_500_000.0].map(count), ["12", "1.5 k", "20 k", "2.5 M"]);
         assert_eq!([0.5, 24.34, 1_200.0, 3e6].map(time), ["0.5 µs", "24.3 µs", "1.2 ms", "3 s"]);
     }

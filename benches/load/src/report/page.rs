@@ -15,16 +15,16 @@ const END: &str = "<!-- end -->";
 pub(super) fn replace<'a>(page: &Path, fragments: Vec<Fragment<'a>>) -> Result<Vec<Fragment<'a>>> {
     let mut text = fs::read_to_string(page).with_context(|| format!("cannot read {}", page.display()))?;
 
-    let mut left = Vec::new();
+    let mut unplaced = Vec::new();
     for (name, fragment) in fragments {
         match replaced(&text, name, &fragment).with_context(|| format!("in {}", page.display()))? {
-            Some(with) => text = with,
-            None => left.push((name, fragment)),
+            Some(updated) => text = updated,
+            None => unplaced.push((name, fragment)),
         }
     }
 
     fs::write(page, text).with_context(|| format!("cannot write {}", page.display()))?;
-    Ok(left)
+    Ok(unplaced)
 }
 
 /// Returns `page` with `fragment` inserted, or `None` if the page has no markers for `name`.
@@ -40,13 +40,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_between_the_marks_is_replaced() {
+    fn replaces_only_text_between_markers() {
         let page = "a\n<!-- figures: x -->\nold\n<!-- end -->\nb\n<!-- figures: y -->\n<!-- end -->\nc\n";
 
         let once = replaced(page, "x", "new\n").unwrap().unwrap();
         assert_eq!(once, page.replace("old", "new"));
-        assert_eq!(replaced(&once, "x", "new").unwrap(), Some(once), "again");
-        assert_eq!(replaced(page, "z", "new").unwrap(), None, "no marks");
-        assert!(replaced("<!-- figures: x -->", "x", "new").is_err(), "no end");
+        assert_eq!(replaced(&once, "x", "new").unwrap(), Some(once), "replacing should be idempotent");
+        assert_eq!(replaced(page, "z", "new").unwrap(), None, "the page has no markers for `z`");
+        assert!(replaced("<!-- figures: x -->", "x", "new").is_err(), "the end marker is missing");
     }
 }

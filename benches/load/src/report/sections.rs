@@ -1,7 +1,7 @@
 //! The sections of the performance report.
 
 use super::summary::{
-    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, NODE_MIB, RATE, REACHED, RECOVERY, Shown, TAIL_MS,
+    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, Metric, NODE_MIB, RATE, REACHED, RECOVERY, TAIL_MS,
     TAIL_US,
 };
 use crate::args::Axis;
@@ -19,7 +19,7 @@ pub(super) struct Section {
 #[derive(Clone, Copy)]
 pub(super) enum Table {
     /// The given figures, with one column per contender.
-    Summary(&'static [Shown]),
+    Summary(&'static [Metric]),
     /// Each condition's throughput relative to the defaults, for loads whose absolute throughput is in
     /// another section.
     Ratios,
@@ -336,9 +336,9 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn the_page_has_a_place_for_each_section_and_one_figure_for_each_load() {
-        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md"))
-            .unwrap();
+    fn page_has_markers_for_each_section_and_repeats_no_load() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md");
+        let page = std::fs::read_to_string(path).unwrap();
 
         let mut loads = Vec::new();
         for section in PAGE {
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_understood_and_every_plot_has_a_file_of_its_own() {
+    fn commands_parse_and_plot_file_names_are_unique() {
         let mut files = HashSet::new();
         for section in Section::all() {
             for command in [true, false].into_iter().flat_map(|is_quick| section.commands(is_quick)) {
@@ -365,11 +365,9 @@ mod tests {
                 assert!(measuring.plan.measurements() > 0, "{command}");
             }
 
-            assert!(
-                section.drawings.iter().all(|drawing| files.insert(drawing.file(section))),
-                "{}",
-                section.name
-            );
+            for drawing in section.drawings {
+                assert!(files.insert(drawing.file(section)), "{}", section.name);
+            }
         }
     }
 }

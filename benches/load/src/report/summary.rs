@@ -12,26 +12,27 @@ use crate::setup::Setup;
 /// A figure to show in a table: its name, its number of decimal places, and a function that computes its
 /// value.
 #[derive(Clone, Copy)]
-pub(super) struct Shown(&'static str, usize, fn(&Sample) -> f64);
+pub(super) struct Metric(&'static str, usize, fn(&Sample) -> f64);
 
-pub(super) const RATE: Shown = Shown("calls/s", 0, |sample| sample.calls_per_s);
-pub(super) const CPU: Shown = Shown("CPU µs/call", 1, Sample::cpu_us_per_call);
-pub(super) const MEDIAN_US: Shown = Shown("median, µs", 0, |sample| sample.latency.p50);
-pub(super) const TAIL_US: Shown = Shown("p99, µs", 0, |sample| sample.latency.p99);
-pub(super) const MEDIAN_MS: Shown = Shown("median, ms", 0, |sample| sample.latency.p50 / 1e3);
-pub(super) const TAIL_MS: Shown = Shown("p99, ms", 0, |sample| sample.latency.p99 / 1e3);
-pub(super) const LONGEST_MS: Shown = Shown("longest call, ms", 0, |sample| sample.latency.max / 1e3);
-pub(super) const ERRORS: Shown = Shown("failed calls", 0, |sample| sample.errors as f64);
-pub(super) const REACHED: Shown = Shown("% that reach all nodes", 0, |sample| 100.0 * sample.least_share);
-pub(super) const RECOVERY: Shown = Shown("recovery, s", 1, |sample| sample.recovery_s);
-pub(super) const NODE_MIB: Shown = Shown("memory per node, MiB", 0, |sample| {
+pub(super) const RATE: Metric = Metric("calls/s", 0, |sample| sample.calls_per_s);
+pub(super) const CPU: Metric = Metric("CPU µs/call", 1, Sample::cpu_us_per_call);
+pub(super) const MEDIAN_US: Metric = Metric("median, µs", 0, |sample| sample.latency.p50);
+pub(super) const TAIL_US: Metric = Metric("p99, µs", 0, |sample| sample.latency.p99);
+pub(super) const MEDIAN_MS: Metric = Metric("median, ms", 0, |sample| sample.latency.p50 / 1e3);
+pub(super) const TAIL_MS: Metric = Metric("p99, ms", 0, |sample| sample.latency.p99 / 1e3);
+pub(super) const LONGEST_MS: Metric = Metric("longest call, ms", 0, |sample| sample.latency.max / 1e3);
+pub(super) const ERRORS: Metric = Metric("failed calls", 0, |sample| sample.errors as f64);
+pub(super) const REACHED: Metric = Metric("% that reach all nodes", 0, |sample| 100.0 * sample.least_share);
+pub(super) const RECOVERY: Metric = Metric("recovery, s", 1, |sample| sample.recovery_s);
+pub(super) const NODE_MIB: Metric = Metric("memory per node, MiB", 0, |sample| {
     sample.servers.as_ref().map_or(0.0, |servers| servers.resident_kib / 1024.0 / servers.processes as f64)
 });
-pub(super) const IDLE: Shown = Shown("KiB per node", 0, |sample| sample.kib_per_node);
+pub(super) const IDLE: Metric = Metric("KiB per node", 0, |sample| sample.kib_per_node);
 
 /// Formats the summary table as Markdown.
-pub(super) fn summary(rows: &[Row], figures: &[Shown]) -> String {
-    let (mut contenders, mut cells) = (Vec::new(), Vec::<&Row>::new());
+pub(super) fn summary(rows: &[Row], figures: &[Metric]) -> String {
+    let mut contenders = Vec::new();
+    let mut cells = Vec::<&Row>::new();
     for row in rows {
         if !contenders.contains(&row.setup.contender) {
             contenders.push(row.setup.contender);
@@ -41,22 +42,23 @@ pub(super) fn summary(rows: &[Row], figures: &[Shown]) -> String {
         }
     }
 
-    let mut table = format!("| {} |", if let [only] = figures { only.0 } else { "" });
+    let heading = if let [Metric(name, ..)] = figures { *name } else { "" };
+    let mut table = format!("| {heading} |");
     for contender in &contenders {
         let _ = write!(table, " {contender} |");
     }
     let _ = write!(table, "\n|---|{}", "--:|".repeat(contenders.len()));
 
     for cell in cells {
-        for Shown(name, digits, value) in figures {
+        for Metric(name, digits, value) in figures {
             let mut label = differences(cell, rows);
             label.extend((figures.len() > 1).then(|| (*name).to_owned()));
             let _ = write!(table, "\n| {} |", label.join(", "));
 
             for contender in &contenders {
-                let is_it =
+                let is_match =
                     |row: &&Row| row.setup.contender == *contender && row.setup.is_same_cell(&cell.setup);
-                let text = rows.iter().find(is_it).map(|row| number(value(&row.sample), *digits));
+                let text = rows.iter().find(is_match).map(|row| number(value(&row.sample), *digits));
                 let _ = write!(table, " {} |", text.unwrap_or_default());
             }
         }

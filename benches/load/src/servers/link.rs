@@ -30,10 +30,11 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn start(listener: TcpListener, node: SocketAddr, round_trip: Duration) -> io::Result<Self> {
-        let (address, mut relay) = (listener.local_addr()?, JoinSet::new());
+        let address = listener.local_addr()?;
         let direction = || Direction { delay: round_trip / 2, busy_until: Mutex::new(Instant::now()) };
         let directions = Arc::new([direction(), direction()]);
 
+        let mut relay = JoinSet::new();
         relay.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
@@ -49,7 +50,8 @@ async fn connect(mut client: TcpStream, node: SocketAddr, directions: Arc<[Direc
     client.set_nodelay(true)?;
     node.set_nodelay(true)?;
 
-    let ((from_client, to_client), (from_node, to_node)) = (client.split(), node.split());
+    let (from_client, to_client) = client.split();
+    let (from_node, to_node) = node.split();
     tokio::try_join!(directions[0].carry(from_client, to_node), directions[1].carry(from_node, to_client))?;
     Ok(())
 }
@@ -64,7 +66,7 @@ impl Direction {
     async fn carry(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
         // With full-size reads, the channel holds half a second of data at the full rate. It bounds memory
         // usage if the receiver hangs.
-        let (sender, mut on_the_way) = mpsc::channel::<(Instant, Bytes)>(4 << 10);
+        let (sender, mut in_transit) = mpsc::channel::<(Instant, Bytes)>(4 << 10);
 
         let read = async move {
             let mut buffer = BytesMut::with_capacity(READ_SIZE);
@@ -78,7 +80,7 @@ impl Direction {
         };
 
         let write = async {
-            while let Some((due, bytes)) = on_the_way.recv().await {
+            while let Some((due, bytes)) = in_transit.recv().await {
                 wait_until(due).await;
                 to.write_all(&bytes).await?;
             }

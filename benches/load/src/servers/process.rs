@@ -37,7 +37,8 @@ impl NodeProcess {
         let (input, output) = child.stdin.take().zip(child.stdout.take()).context("a node has no pipes")?;
         let mut node = Self { input, output: BufReader::new(output).lines(), _child: child };
 
-        let address = node.ask(&serde_json::to_string(&(setup.contender, setup.workers, options))?).await?;
+        let settings = serde_json::to_string(&(setup.contender, setup.workers, options))?;
+        let address = node.ask(&settings).await?;
         Ok((node, address))
     }
 
@@ -47,7 +48,8 @@ impl NodeProcess {
 
     async fn ask<T: DeserializeOwned>(&mut self, line: &str) -> Result<T> {
         self.input.write_all(format!("{line}\n").as_bytes()).await.context("a node has ended")?;
-        Ok(serde_json::from_str(&self.output.next_line().await?.context("a node has ended")?)?)
+        let response = self.output.next_line().await?.context("a node has ended")?;
+        Ok(serde_json::from_str(&response)?)
     }
 }
 
@@ -57,7 +59,8 @@ pub(crate) fn run() -> Result<()> {
     stdin().read_line(&mut line)?;
     let (contender, workers, options): (Kind, usize, HostOptions) = serde_json::from_str(&line)?;
 
-    let (runtime, host) = (serve::runtime(Some(workers))?, Host::new(options));
+    let runtime = serve::runtime(Some(workers))?;
+    let host = Host::new(options);
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
     stdout::print(&serde_json::to_string(&listener.local_addr()?)?)?;
 

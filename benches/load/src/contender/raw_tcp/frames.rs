@@ -72,7 +72,7 @@ impl<R: AsyncReadExt + Unpin> FrameReader<R> {
     /// Returns the next frame, or `None` at the end of the stream.
     pub(super) async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
-            if let Some(frame) = self.cut()? {
+            if let Some(frame) = self.take_frame()? {
                 return Ok(Some(frame));
             }
 
@@ -86,7 +86,7 @@ impl<R: AsyncReadExt + Unpin> FrameReader<R> {
     }
 
     /// Removes the first frame from the buffer, or returns `None` if the frame is incomplete.
-    fn cut(&mut self) -> io::Result<Option<Frame>> {
+    fn take_frame(&mut self) -> io::Result<Option<Frame>> {
         let Some(mut head) = self.buffer.get(..HEAD) else { return Ok(None) };
         let len = head.get_u32() as usize;
         if !(HEAD - LENGTH..=2 * MAX_REPLY).contains(&len) {
@@ -96,7 +96,8 @@ impl<R: AsyncReadExt + Unpin> FrameReader<R> {
             return Ok(None);
         }
 
-        let (id, reply_bytes) = (head.get_u64(), head.get_u32());
+        let id = head.get_u64();
+        let reply_bytes = head.get_u32();
         let mut payload = self.buffer.split_to(LENGTH + len).freeze();
         payload.advance(HEAD);
         Ok(Some(Frame { id, reply_bytes, payload }))
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_come_out_as_they_went_in() {
+    async fn frames_round_trip() {
         let frames = [0, 1, 16, 200_000].map(|len| Frame {
             id: len as u64,
             reply_bytes: 7,
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_impossible_length_is_an_error() {
+    async fn rejects_invalid_frame_lengths() {
         for len in [0_u32, 11, u32::MAX] {
             let mut bytes = len.to_be_bytes().to_vec();
             bytes.extend([0; 12]);
