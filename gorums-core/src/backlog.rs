@@ -1,10 +1,13 @@
-//! The work that successful calls leave with a slow node, and the rule by which that node is left behind (G2).
+//! Tracks the work that successful calls leave queued for a slow node, and decides when to leave that node
+//! behind (G2).
 //!
-//! Queued requests, uploads and the functions of `each` are three kinds of [`Work`]. A node has a [`Backlog`] for each of them.
-//! A call that has succeeded *detaches* its unfinished work, which then goes on without it. If the backlog is full, the call is
-//! *blocked*: it waits in line until there is room, or until the node has used up its [budget] and *lags*.
+//! There are three kinds of [`Work`]: queued requests, uploads, and `each` functions. A node has one
+//! [`Backlog`] for each kind. A successful call *detaches* its unfinished work, which then continues in the
+//! background. If the backlog is full, the call is *blocked*: it waits in line until there is room, or until
+//! the node has used up its [budget] and *lags*.
 //!
-//! Blocked calls do not poll. They are woken when they are let in or sent away, and the backlog's one [timer] watches the time.
+//! Blocked calls do not poll. They are woken when their work is accepted or dropped, and the backlog's
+//! [timer] handles all timeouts.
 
 pub(crate) mod budget;
 pub(crate) mod functions;
@@ -37,33 +40,36 @@ pub struct LeftBehind {
     pub waited: Duration,
 }
 
-/// The unfinished work of one kind at one node. It keeps running totals, so that no method has to look at all of it.
+/// One kind of unfinished work for one node. Implementations keep running totals, so that no method has to
+/// scan all of the work.
 pub(crate) trait Work {
-    /// Identifies the work of one call. Blocked calls get room in the order of their keys.
+    /// Identifies one call's work. Blocked calls are admitted in key order.
     type Key: SortKey;
-    /// What the log calls this work.
+    /// The name of this kind of work in log messages.
     const NAME: &'static str;
 
-    /// The size of the backlog. It has blocked calls only if *running* calls are stalled, which happens to uploads.
+    /// Returns the size of the backlog. `has_blocked_calls` is set only if *running* calls are stalled, which
+    /// can happen to uploads.
     fn load(&self) -> Load;
 
-    /// Takes work over from its call. Returns false if there is no room for it, and true also if it is gone.
+    /// Detaches the work from its call. Returns `false` if there is no room, and `true` if the work was
+    /// detached or no longer exists.
     fn try_detach(&mut self, key: Self::Key) -> bool;
 
-    /// The number of queued requests. It is zero for other kinds of work.
+    /// Returns the number of queued requests, or zero for other kinds of work.
     fn request_count(&self) -> usize {
         0
     }
 
-    /// The earliest time at which some work may expire.
+    /// Returns the earliest time at which any work may expire.
     fn next_expiry(&self) -> Option<Instant> {
         None
     }
 
-    /// Removes expired work, if the backlog is [shared](timer::SharedBacklog).
+    /// Removes expired work. Only a [shared](timer::SharedBacklog) backlog calls this.
     fn expire(&mut self, _now: Instant) {}
 
-    /// Ends the stalls of running calls, and adds their wakers to `woken`.
+    /// Unblocks running calls that are stalled, and adds their wakers to `woken`.
     fn release_stalled_calls(&mut self, _woken: &mut Vec<Waker>) {}
 }
 
@@ -72,33 +78,33 @@ pub(crate) trait Work {
 pub(crate) enum Waits {
     /// The call needs the node.
     Always,
-    /// The call has its quorum, so the node pays for the wait from its budget.
+    /// The call already has its quorum, so the wait is charged to the node's budget.
     UnlessLagging,
     Never,
 }
 
-/// What happens to the unfinished work of a call that wants to return.
+/// What happens to a call's unfinished work when the call is ready to return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Detach {
-    /// The work goes on without its call.
+    /// The work continues in the background.
     Accepted,
     /// The backlog is full. The call is woken when it should try again.
     Blocked,
-    /// The node misses the work, because it lags or is gone.
+    /// The work is dropped, because the node is lagging or gone.
     Dropped,
 }
 
-/// One kind of work at one node, the calls that wait for room in it, and the node's budget.
+/// Holds one kind of work for one node, along with the calls that are waiting for room and the node's budget.
 ///
-/// Its owner keeps it behind a lock, and calls [`settle`](Self::settle) after each change.
+/// The owner keeps the backlog behind a lock, and calls [`settle`](Self::settle) after each change.
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Backlog<W: Work> {
     pub(crate) work: W,
-    /// False if `settle` has nothing to do, which keeps it cheap for a healthy node.
+    /// Whether `settle` may have anything to do. This flag keeps `settle` cheap for a healthy node.
     needs_settling: bool,
     pub(crate) budget: WaitBudget,
-    /// Only uploads have patience, and not with the setting `short_pauses`.
+    /// Set only for uploads, and only if the `short_pauses` setting is off.
     pub(crate) patience: Option<Patience>,
     blocked_calls: OrderedMap<W::Key, (Waits, Waker)>,
     /// How many of the blocked calls do not need the node.
@@ -112,13 +118,14 @@ pub(crate) struct Backlog<W: Work> {
 }
 
 impl<W: Work> Backlog<W> {
-    /// Names the node for the log, and updates its round-trip time.
+    /// Sets the node id to use in log messages, and updates the round-trip time.
     pub(crate) fn set_node(&mut self, node: NodeId, round_trip: Duration) {
         self.node = Some(node);
         self.budget.set_round_trip(round_trip);
     }
 
-    /// Lets work outlive its call if it fits, and no other call is blocked. Unless the work is dropped, `event` is recorded.
+    /// Lets work outlive its call, provided that there is room and no other call is blocked. Records `event`
+    /// unless the work is dropped.
     pub(crate) fn detach(
         &mut self,
         key: W::Key,
@@ -129,12 +136,14 @@ impl<W: Work> Backlog<W> {
     ) -> Detach {
         let is_left_behind =
             waits != Waits::Always && self.budget.is_lagging() && !self.budget.try_end_lag(now);
+
         if (!is_left_behind || self.has_patience())
             && self.blocked_calls.is_empty()
             && self.work.try_detach(key)
         {
             let load = self.load();
-            // Too many requests cost the node its budget as if the call were blocked, but the call goes on.
+            // Exceeding the request limit is charged to the node's budget like a blocked call, but this call
+            // does not wait.
             if self.work.request_count() > self.budget.max_requests()
                 && waits == Waits::UnlessLagging
                 && load.is_backlog_long()
@@ -145,10 +154,12 @@ impl<W: Work> Backlog<W> {
             }
             return Detach::Accepted;
         }
+
         if is_left_behind || waits == Waits::Never {
             self.stop_waiting(key);
             return Detach::Dropped;
         }
+
         if self.blocked_calls.insert(key, (waits, caller.clone())).is_none() {
             self.optional_waits += usize::from(waits == Waits::UnlessLagging);
         }
@@ -156,7 +167,8 @@ impl<W: Work> Backlog<W> {
         Detach::Blocked
     }
 
-    /// Records that a running call is stalled by the node. Returns whether it should go on without the node.
+    /// Records that the node is stalling a running call. Returns whether the call should continue without the
+    /// node.
     pub(crate) fn record_stall(&mut self, now: Instant) -> bool {
         self.record_blocked_call(Event::Other, self.load(), now);
         self.budget.is_lagging() && !self.has_patience()
@@ -169,7 +181,7 @@ impl<W: Work> Backlog<W> {
         self.needs_settling = true;
     }
 
-    /// Takes a call out of the line, because its work is gone, and wakes it.
+    /// Unblocks and wakes a call that no longer needs to wait for room.
     pub(crate) fn stop_waiting(&mut self, key: W::Key) {
         if let Some((waits, caller)) = self.blocked_calls.remove(&key) {
             self.optional_waits -= usize::from(waits == Waits::UnlessLagging);
@@ -177,7 +189,7 @@ impl<W: Work> Backlog<W> {
         }
     }
 
-    /// Takes the calls that do not need the node out of the line, and wakes them, so that they try again.
+    /// Unblocks and wakes the calls that do not need the node, so that they try again.
     pub(crate) fn release_optional_waits(&mut self) {
         if mem::take(&mut self.optional_waits) > 0 {
             self.blocked_calls.retain(|_, (waits, caller)| {
@@ -187,13 +199,13 @@ impl<W: Work> Backlog<W> {
         }
     }
 
-    /// Adds a task to those that [`settle`](Self::settle) returns.
+    /// Adds a waker to the list that [`settle`](Self::settle) returns.
     pub(crate) fn wake_later(&mut self, task: Option<Waker>) {
         self.needs_settling |= task.is_some();
         self.woken.extend(task);
     }
 
-    /// Records an event in the budget, together with the load that results from it.
+    /// Updates the budget with an event and the resulting load.
     pub(crate) fn update(&mut self, event: Event, now: Instant) {
         self.update_with_load(event, self.load(), now);
     }
@@ -205,13 +217,15 @@ impl<W: Work> Backlog<W> {
         if matches!(event, Event::Added { .. }) {
             self.last_added_at = Some(now);
         }
+
         self.budget.update(event, Load { is_paid_by_patience: self.is_paid_by_patience(load), ..load }, now);
         if self.budget.is_lagging() {
             self.budget.try_end_lag(now);
         }
     }
 
-    /// Lets in the blocked calls that now fit, in order. Returns the tasks to [wake](wake_all) once the lock is released.
+    /// Admits the blocked calls that now fit, in order. Returns the tasks to [wake](wake_all) once the lock
+    /// is released.
     pub(crate) fn settle(&mut self, now: impl FnOnce() -> Instant) -> Vec<Waker> {
         if !self.needs_settling {
             return Vec::new();
@@ -226,6 +240,7 @@ impl<W: Work> Backlog<W> {
         {
             self.stop_waiting(key);
         }
+
         self.update(Event::Other, now);
         self.adjust_timer(now);
         mem::take(&mut self.woken)
@@ -236,7 +251,7 @@ impl<W: Work> Backlog<W> {
         Load { has_blocked_calls: load.has_blocked_calls || self.optional_waits > 0, ..load }
     }
 
-    /// Whether calls are blocked, and all of them need the node.
+    /// Returns whether there are blocked calls and all of them need the node.
     pub(crate) fn has_only_needed_waits(&self) -> bool {
         !self.blocked_calls.is_empty() && self.optional_waits == 0
     }
@@ -245,7 +260,7 @@ impl<W: Work> Backlog<W> {
         self.patience.as_ref().is_some_and(|patience| !patience.time_left().is_zero())
     }
 
-    /// Whether only running uploads wait for the node, and have patience left.
+    /// Returns whether only running uploads are waiting for the node, and their patience has not run out.
     fn is_paid_by_patience(&self, load: Load) -> bool {
         load.has_blocked_calls && self.optional_waits == 0 && self.has_patience()
     }
@@ -269,7 +284,7 @@ impl<W: Work + Default> Default for Backlog<W> {
     }
 }
 
-/// Wakes the tasks that [`Backlog::settle`] has returned. Call it with no lock held.
+/// Wakes the tasks returned by [`Backlog::settle`]. The caller must not hold a lock.
 pub(crate) fn wake_all(tasks: &[Waker]) {
     tasks.iter().for_each(Waker::wake_by_ref);
 }

@@ -1,3 +1,4 @@
-//! What callers do about overloaded nodes: they measure the wait, and refuse the surplus. Nodes report it in `server::overload`.
+//! Client-side overload control: callers estimate the queueing delay and reject excess calls. See
+//! `server::overload` for how nodes report their delay.
 
 pub(crate) mod admission;

@@ -1,17 +1,22 @@
-//! The rule for a slow minority (G2): how long calls that have their quorum may wait for another node.
+//! The slow-minority rule (G2), which limits how long calls that already have their quorum wait for another
+//! node.
 //!
-//! Work that a node has yet to take is its *backlog*: queued requests, chunks of uploads, or functions of `each`. When the
-//! backlog is at its limit, calls are *blocked* until there is room. The node pays for that time from a budget:
+//! A node's *backlog* is the work that it has not consumed yet: queued requests, upload chunks, or `each`
+//! functions. When the backlog is full, calls are *blocked* until there is room. That time is charged to the
+//! node's budget:
 //!
-//! - While its backlog is long, the node spends the time that passes.
-//! - For work that it takes, it earns the time that this work would need at the slowest speed that its [`Tolerance`] allows.
+//! - While the backlog is long, elapsed time is deducted from the budget.
+//! - When the node consumes work, it earns the time that the work would take at the lowest speed that its
+//!   [`Tolerance`] allows.
 //!
-//! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
-//! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
+//! As a result, a node that nearly keeps up never exhausts its budget. A node that does exhaust it *lags*:
+//! calls continue without the node until it has drained its backlog. Because spending starts while the
+//! backlog is still growing, a slow node is usually detected before any call has to wait.
 //!
-//! After a lag, the node is [on probation](Tolerance::on_probation) for [`MIN_PROBATION`], and until its budget is full again.
+//! After a lag, the node stays [on probation](Tolerance::on_probation) for at least [`MIN_PROBATION`], and
+//! until its budget is full again.
 //!
-//! Pure: no lock and no clock.
+//! This module is pure: it takes no locks and never reads the clock.
 
 mod pace;
 mod patience;
@@ -28,12 +33,14 @@ pub(crate) use self::tolerance::Tolerance;
 /// How long calls may wait for a slow node, before allowances for distance and load. It covers bursts, and pauses of a
 /// scheduler or garbage collector.
 const BASE_BUDGET: Duration = Duration::from_millis(150);
-/// Round trips that are added to the budget, because the windows of a distant node need that long to grow.
+/// The number of round trips to add to the budget. A distant node's flow-control windows need that long to
+/// grow.
 const BUDGET_ROUND_TRIPS: u32 = 6;
 /// Nodes consume their backlog in batches. The budget tolerates the pause between two batches of size `limit /
 /// BATCHES_PER_LIMIT`.
 const BATCHES_PER_LIMIT: usize = 4;
-/// A node is assumed to buffer up to `limit / NODE_BUFFER_DIVISOR` of work. It needs no savings beyond the time for that.
+/// A node is assumed to buffer up to `limit / NODE_BUFFER_DIVISOR` of work. Its savings are capped at the
+/// time that callers need to produce that much.
 const NODE_BUFFER_DIVISOR: usize = 2;
 /// A backlog counts as long above `limit / LONG_BACKLOG_DIVISOR`. Healthy nodes often have a shorter one.
 const LONG_BACKLOG_DIVISOR: usize = 8;
@@ -42,10 +49,12 @@ const LONG_BACKLOG_DIVISOR: usize = 8;
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node stays marked as lagging, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
-/// The shortest probation, which is the time in which an empty budget refills. A node cannot shorten it by taking work: when a
-/// slow node discards expired requests, it takes many new ones at once.
+/// The minimum length of a probation, which equals the time an empty budget takes to refill. A node cannot
+/// shorten its probation by consuming work, because a slow node that discards expired requests consumes many
+/// new ones in a burst.
 const MIN_PROBATION: Duration = BASE_BUDGET.saturating_mul(REFILL_DIVISOR);
-/// The budget is checked in multiples of this time, and when it runs out. It is also the least time that calls wait before a node lags.
+/// The budget is checked at multiples of this interval, and when it runs out. This is also the minimum time
+/// that calls wait before a node lags.
 pub(crate) const MIN_CHECK_DELAY: Duration = Duration::from_millis(20);
 
 /// The current state of a backlog. Sizes are in any one unit, such as bytes.
@@ -56,7 +65,8 @@ pub(crate) struct Load {
     /// Whether a call that does not need this node is waiting for room in this backlog. A call that has just exceeded
     /// [`max_requests`](WaitBudget::max_requests) counts as such a call.
     pub(crate) has_blocked_calls: bool,
-    /// Whether the node's [`Patience`] pays for the time beyond the budget, so that the node does not lag.
+    /// Whether time beyond the budget is charged to the node's [`Patience`], in which case the node does not
+    /// lag.
     pub(crate) is_paid_by_patience: bool,
 }
 
@@ -66,24 +76,26 @@ impl Load {
     }
 }
 
-/// Why the budget is updated.
+/// The reason for a budget update.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
-    /// A caller has added `work`, which it began at `started`.
+    /// A call that began at `started` added `work` to the backlog.
     Added { work: usize, started: Instant },
-    /// The node has consumed this amount of its backlog.
+    /// The node consumed this much of its backlog.
     Taken(usize),
-    /// Time has passed, or work was removed that the node did not take.
+    /// Time has passed, or work was removed before the node consumed it.
     Other,
 }
 
-/// Tracks how much longer calls that have their quorum may wait for a slow node, before it is marked as lagging.
+/// Tracks how much longer calls that already have their quorum may wait for a slow node before it is marked
+/// as lagging.
 #[derive(Debug, Default)]
 pub(crate) struct WaitBudget {
     tolerance: Tolerance,
     spent: Duration,
-    /// Time that the node has earned while its budget was full, up to one more budget. It evens out the progress of a node that
-    /// takes work into its buffers early, and less later. It is paid out only when the node takes work.
+    /// Time that the node earned while its budget was full, capped at one extra budget. Savings smooth out
+    /// the progress of a node that fills its buffers quickly and then slows down. They are applied only when
+    /// the node consumes work.
     savings: Duration,
     load: Load,
     updated_at: Option<Instant>,
@@ -91,11 +103,12 @@ pub(crate) struct WaitBudget {
     /// short.
     throttled_since: Option<Instant>,
     caller_pace: Pace,
-    /// The size of the work that was added last.
+    /// The size of the most recently added work.
     last_added_work: usize,
     round_trip: Duration,
     lag: Option<Lag>,
-    /// The earliest end of the node's probation. It is set from the start of a lag until the probation has ended.
+    /// The earliest time at which the node's probation can end. This is `Some` from the start of a lag until
+    /// the probation ends.
     probation_until: Option<Instant>,
 }
 
@@ -117,7 +130,7 @@ impl WaitBudget {
         self.tolerance = tolerance;
     }
 
-    /// Forgets how the node has done so far.
+    /// Clears the node's history, keeping only the tolerance.
     pub(crate) fn reset(&mut self) {
         *self = Self { tolerance: self.tolerance, ..Self::default() };
     }
@@ -126,12 +139,12 @@ impl WaitBudget {
         self.lag.is_some()
     }
 
-    /// The tolerance that applies now.
+    /// Returns the current tolerance, which is stricter during probation.
     fn tolerance(&self) -> Tolerance {
         if self.probation_until.is_some() { self.tolerance.on_probation() } else { self.tolerance }
     }
 
-    /// The number of requests beyond which a long queue costs the node its budget as if it were full.
+    /// Returns the number of requests above which a long queue is charged to the budget as if it were full.
     pub(crate) fn max_requests(&self) -> usize {
         self.tolerance().max_requests
     }
@@ -140,7 +153,7 @@ impl WaitBudget {
         self.round_trip = round_trip;
     }
 
-    /// Records an event, and the load that results from it.
+    /// Records an event and the resulting load.
     pub(crate) fn update(&mut self, event: Event, load: Load, now: Instant) {
         let is_idle = !load.is_backlog_long() && !self.load.is_backlog_long() && self.spent.is_zero();
         if !is_idle || matches!(event, Event::Added { .. }) {
@@ -151,6 +164,7 @@ impl WaitBudget {
     fn apply_event(&mut self, event: Event, load: Load, now: Instant) {
         let elapsed = self.updated_at.map_or(Duration::ZERO, |updated| now - updated);
         self.updated_at = self.updated_at.max(Some(now));
+
         if let Some(lag) = &mut self.lag {
             if let Event::Taken(work) = event {
                 lag.work_to_catch_up = lag.work_to_catch_up.saturating_sub(work);
@@ -158,6 +172,7 @@ impl WaitBudget {
             self.load = load;
             return;
         }
+
         self.spend_or_refill(elapsed);
         match event {
             Event::Added { work, started } => {
@@ -178,11 +193,12 @@ impl WaitBudget {
             Event::Taken(_) if !self.tolerance().trusts_short_backlog && !self.load.is_backlog_long() => {}
             Event::Taken(work) => self.earn(work),
         }
+
         self.probation_until.take_if(|until| self.spent.is_zero() && now >= *until);
         self.set_load(load);
     }
 
-    /// How long the slowest node that still keeps up needs for `work`.
+    /// Returns the time that a node may take to consume `work` and still count as keeping up.
     #[expect(clippy::cast_precision_loss, reason = "a pace is an estimate")]
     pub(crate) fn time_allowed_for(&self, work: usize) -> Duration {
         let share_of_backlog = (work as f64 / self.load.backlog_limit.max(1) as f64).min(1.0);
@@ -190,7 +206,7 @@ impl WaitBudget {
         by_pace.max(self.tolerance.sufficient_drain_time.mul_f64(share_of_backlog))
     }
 
-    /// Credits the node with the time that `work` is worth, and with its savings.
+    /// Credits the node with the time allowed for `work`, plus its savings.
     fn earn(&mut self, work: usize) {
         let earned = self.time_allowed_for(work) + self.savings;
         let buffered = self.caller_pace.time_to_produce(self.load.backlog_limit / NODE_BUFFER_DIVISOR);
@@ -226,13 +242,13 @@ impl WaitBudget {
             } else {
                 self.total_budget()
             };
-            // A larger budget is full again in the same time.
+            // Scale the refill so that a larger budget takes the same time to fill up.
             let share = (elapsed / REFILL_DIVISOR).div_duration_f64(self.load_independent_budget()).min(1.0);
             self.spent.min(limit.saturating_sub(self.min_wait())).saturating_sub(limit.mul_f64(share))
         };
     }
 
-    /// The part of the budget that is kept until calls are blocked.
+    /// Returns the part of the budget that is held in reserve until calls are blocked.
     fn min_wait(&self) -> Duration {
         self.tolerance().min_wait + self.tolerance().min_wait_round_trips * self.round_trip
     }
@@ -241,19 +257,20 @@ impl WaitBudget {
         self.total_budget().saturating_sub(self.spent)
     }
 
-    /// The total time for which calls may wait for the node, including the part that is already spent.
+    /// Returns the total time that calls may wait for the node, including the time already spent.
     fn total_budget(&self) -> Duration {
         let batch = (self.load.backlog_limit / BATCHES_PER_LIMIT)
             .max(self.tolerance.messages_in_budget * self.last_added_work);
         self.load_independent_budget() + self.caller_pace.time_to_produce(batch)
     }
 
-    /// The part of the budget that does not depend on the load.
+    /// Returns the part of the budget that does not depend on the load.
     fn load_independent_budget(&self) -> Duration {
         BASE_BUDGET + BUDGET_ROUND_TRIPS * self.round_trip
     }
 
-    /// When a lag may begin or end, if nothing but time passes after the update at `now`.
+    /// Returns the next time at which a lag could begin or end, assuming no further events after the update
+    /// at `now`.
     pub(crate) fn next_check(&self, now: Instant) -> Option<Instant> {
         match &self.lag {
             Some(lag) => lag.is_caught_up(self.load).then_some(lag.since + MIN_LAG_DURATION),
@@ -263,7 +280,7 @@ impl WaitBudget {
         }
     }
 
-    /// Makes the node lag if calls are blocked and the budget is used up.
+    /// Marks the node as lagging if calls are blocked and the budget is exhausted.
     pub(crate) fn try_begin_lag(&mut self, now: Instant) {
         if self.lag.is_none() && self.next_check(now) == Some(now) {
             self.lag = Some(Lag { since: now, work_to_catch_up: self.load.backlog });
@@ -271,7 +288,7 @@ impl WaitBudget {
         }
     }
 
-    /// Ends the lag if the node has worked off its backlog. Returns whether the lag has just ended.
+    /// Ends the lag if the node has drained its backlog. Returns whether the lag ended.
     ///
     /// The budget stays spent, so a node that is still too slow lags again as soon as a call is blocked.
     pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
@@ -288,15 +305,16 @@ impl WaitBudget {
     }
 }
 
-/// When to check a budget of which `time_left` is being spent: after half of it, so that a pause of this process can be
-/// [noticed](without_own_pause) before it has used up the rest. Never later than the budget runs out.
+/// Returns the delay until the next check of a budget that has `time_left` remaining. The delay is about half
+/// of that time, so that a pause of this process can be [detected](without_own_pause) before it exhausts the
+/// budget. It never exceeds `time_left`.
 pub(crate) fn check_delay(time_left: Duration) -> Duration {
     let steps = (time_left / 2).as_millis() / MIN_CHECK_DELAY.as_millis();
     (MIN_CHECK_DELAY * u32::try_from(steps).unwrap_or(u32::MAX).max(1)).min(time_left)
 }
 
-/// The part of the time since the last update for which a node has blocked calls. If that update is later than its check was
-/// due, this process was paused, which is not the node's fault.
+/// Returns how much of `elapsed` to charge to a node that was blocking calls. If the scheduled check is
+/// overdue, this process must have been paused, which is not the node's fault.
 fn without_own_pause(elapsed: Duration, time_left: Duration) -> Duration {
     elapsed.min(check_delay(time_left) + MIN_CHECK_DELAY)
 }
@@ -308,13 +326,14 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const LIMIT: usize = 10_000;
 
-    /// One caller that needs a millisecond for each 100 units of work, and a node.
+    /// Simulates a node and a single caller that produces 100 units of work per millisecond.
     struct Model {
         budget: WaitBudget,
         now: Instant,
         backlog: usize,
     }
 
+    /// How many calls were made during a run, and how many of them the node missed.
     impl Model {
         fn new() -> Self {
             Self::with(Tolerance::SHORT_PAUSES)
@@ -334,24 +353,29 @@ mod tests {
             self.budget.update(event, load, self.now);
         }
 
-        /// Runs for `millis`, in each of which the node takes `taken`. Returns how many calls were made, and how many it missed.
+        /// Runs for `millis` milliseconds, with the node consuming up to `taken` units of work per
+        /// millisecond.
         fn run(&mut self, millis: usize, taken: usize) -> (usize, usize) {
             let (mut calls, mut missed) = (0, 0);
             for _ in 0..millis {
                 let started = self.now;
                 self.now += MS;
+
                 if self.budget.is_lagging() {
                     (calls, missed) = (calls + 1, missed + 1);
                 } else if self.backlog <= LIMIT {
                     (calls, self.backlog) = (calls + 1, self.backlog + 100);
                     self.update(Event::Added { work: 100, started });
                 }
+
                 let taken = taken.min(self.backlog);
                 self.backlog -= taken;
                 self.update(Event::Taken(taken));
+
                 self.budget.try_begin_lag(self.now);
                 self.budget.try_end_lag(self.now);
             }
+
             (calls, missed)
         }
     }
@@ -372,6 +396,7 @@ mod tests {
         for taken in 0..=110 {
             let (calls, missed) = Model::new().run(10_000, taken);
             assert!(taken < 78 || missed == 0, "{taken}: {missed} missed");
+
             assert!(calls >= if taken < 50 { 9_000 } else { 7_000 }, "{taken}: {calls} calls");
         }
     }
@@ -381,6 +406,8 @@ mod tests {
         let mut model = Model::new();
         assert_eq!(model.run(5_000, 90).1, 0);
         assert!(model.run(5_000, 30).0 > 4_500);
+
+        // The node recovers.
         model.run(1_000, 90);
         assert_eq!(model.run(5_000, 90).1, 0);
     }
@@ -389,9 +416,12 @@ mod tests {
     fn filling_its_buffers_after_a_lag_earns_a_node_no_new_budget() {
         let mut model = Model::new();
         assert!(model.run(1_000, 0).1 > 0);
-        // The node works off its backlog, and takes all work for 300 ms. Then it hangs, with a backlog that is full at once.
+
+        // The node drains its backlog and accepts all work for 300 ms.
         model.run(1, 2 * LIMIT);
         assert_eq!(model.run(300, 100), (300, 0));
+
+        // Then the node hangs, and its backlog fills up immediately.
         model.backlog = LIMIT;
         let (calls, _) = model.run(200, 0);
         assert!(calls >= 179, "{calls}");
@@ -402,10 +432,13 @@ mod tests {
         for (healthy_millis, waited) in [(0, 0..=25), (1_300, 100..=200)] {
             let mut model = Model::with(Tolerance::REQUESTS);
             assert!(model.run(1_000, 0).1 > 0);
-            // The node discards its backlog, and then another one that is nearly full.
+
+            // The node discards its backlog, lets it nearly fill up, and discards it again.
             model.run(1, 2 * LIMIT);
             assert_eq!(model.run(90, 0), (90, 0));
             model.run(1, 2 * LIMIT);
+
+            // The node keeps up for `healthy_millis`, and then hangs.
             model.run(healthy_millis, 100);
             let (calls, _) = model.run(1_000, 0);
             assert!(waited.contains(&(1_000 - calls)), "{healthy_millis}: {calls}");
@@ -419,17 +452,19 @@ mod tests {
             model.budget.set_round_trip(round_trip * MS);
             model.backlog = LIMIT + 1;
             model.update(Event::Other);
+
             let blocked_at = model.now;
             while let Some(due) = model.budget.next_check(model.now).filter(|_| !model.budget.is_lagging()) {
                 model.now = due;
                 model.update(Event::Other);
                 model.budget.try_begin_lag(due);
             }
+
             assert_eq!(model.now - blocked_at, (150 + 6 * round_trip) * MS);
         }
     }
 
-    /// The patience of uploads is checked with the same delays.
+    /// Upload patience is checked with the same delays as the budget.
     #[test]
     fn checks_end_exactly_when_the_time_is_up() {
         for total in [1, 19, 21, 150, 1_999] {
@@ -447,6 +482,7 @@ mod tests {
         model.run(5_000, 90);
         model.backlog = LIMIT + 1;
         model.update(Event::Other);
+
         model.now += 10_000 * MS;
         assert_eq!(model.run(1_000, 90).1, 0);
     }

@@ -1,4 +1,5 @@
-//! The functions of [`each`](crate::Each) that keep running for one node after their calls have succeeded.
+//! A node's backlog of [`each`](crate::Each) functions that are still running after their calls have
+//! succeeded.
 
 use std::task::Waker;
 
@@ -11,7 +12,7 @@ use crate::util::ordered::{OrderedSet, sort_key};
 
 pub(crate) type EachStragglers = SharedBacklog<Functions>;
 
-/// Identifies one function at a node.
+/// Identifies one function in a node's backlog.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FunctionId(u64);
 
@@ -19,17 +20,18 @@ sort_key!(FunctionId, 64, |id| id.0);
 
 #[derive(Default)]
 pub(crate) struct Functions {
-    /// How many functions are detached, and still running.
+    /// The number of detached functions that are still running.
     detached: usize,
-    /// The `max_stragglers` of the latest call.
+    /// The most recent call's `max_stragglers` setting.
     limit: usize,
-    /// The functions that have had no room yet.
+    /// The functions that are still waiting for room in the backlog.
     without_room: OrderedSet<FunctionId>,
     last_id: FunctionId,
 }
 
 impl Backlog<Functions> {
-    /// Adds a function whose call allows `limit` stragglers, and began at `started`.
+    /// Adds a function to the backlog. `limit` is the call's `max_stragglers`, and `started` is the call's
+    /// start time.
     pub(crate) fn add(&mut self, limit: usize, started: Instant, now: Instant) -> (FunctionId, Detach) {
         let id = FunctionId(self.work.last_id.0 + 1);
         (self.work.last_id, self.work.limit) = (id, limit);
@@ -41,7 +43,8 @@ impl Backlog<Functions> {
         (id, outcome)
     }
 
-    /// Asks again for room for a function that was blocked. If there is still none, `caller` is woken when there is.
+    /// Tries again to detach a blocked function. If the backlog is still full, `caller` is woken once there
+    /// is room.
     pub(crate) fn retry(&mut self, id: FunctionId, caller: &Waker, now: Instant) -> Detach {
         if !self.work.without_room.contains_key(&id) {
             return Detach::Accepted;
@@ -49,7 +52,8 @@ impl Backlog<Functions> {
         self.detach(id, Waits::UnlessLagging, caller, Event::Other, now)
     }
 
-    /// Removes a function that has ended or was dropped. Its place goes to the first call in line, whatever limit that call has.
+    /// Removes a function that has finished or was dropped. The first blocked call takes over its slot,
+    /// regardless of that call's own limit.
     pub(crate) fn remove(&mut self, id: FunctionId) {
         if self.work.without_room.remove(&id).is_some() {
             self.stop_waiting(id);

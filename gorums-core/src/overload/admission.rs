@@ -1,36 +1,44 @@
-//! Admission of whole calls: under overload, a call is refused before any node has its request.
+//! Admission control for whole calls. Under overload, a call is rejected before its request is sent to any
+//! node.
 //!
-//! Nodes that shed requests by themselves each drop other ones, so that few calls reach a quorum and replicas drift apart.
-//! The caller decides once instead, by how long the call would wait. It has two sources for that, and believes the longer wait:
+//! If nodes shed requests independently, each would drop different ones, so few calls would reach a quorum
+//! and replicas would diverge. Instead, the caller makes a single decision, based on how long the call would
+//! wait. It uses the longer of two estimates:
 //!
-//! - The nodes [report](crate::wire::LoadReport) their waits. They see the requests of all their clients.
-//! - A [meter] for each method and set of channels measures the caller's own calls. It also sees a full link, and works with
-//!   nodes that report nothing.
+//! - The nodes [report](crate::wire::LoadReport) their queueing delays, which reflect requests from all of
+//!   their clients.
+//! - A [meter] for each method and set of channels measures the caller's own calls. The meter also detects a
+//!   saturated link, and works with nodes that do not report.
 //!
-//! Of the nodes' reports, the longest wait counts, so that even the slowest replica keeps up. But one very slow node must not stop all
-//! calls, so that wait is capped at twice the wait of the fastest quorum. For example, three nodes report 0.1, 0.2 and 3 s. A majority
-//! then takes 0.2 s, so the expected wait is 0.4 s. The closer the expected wait is to the call's timeout, the likelier a refusal is.
+//! The caller uses the longest reported delay, so that even the slowest replica keeps up. To prevent one very
+//! slow node from stopping all calls, that delay is capped at twice the delay of the fastest quorum. For
+//! example, if three nodes report 0.1, 0.2 and 3 s, a majority takes 0.2 s, so the expected wait is 0.4 s.
+//! The closer the expected wait is to the call's timeout, the more likely the call is to be rejected.
 //!
 //! # Bounds
 //!
-//! `tests/load/shapes.rs` draws mixes of clients, methods, order keys, costs, timeouts, stalls and retries, and checks these bounds:
+//! `tests/load/shapes.rs` generates random mixes of clients, methods, order keys, costs, timeouts, stalls and
+//! retries, and checks these bounds:
 //!
-//! - If all calls of a mix succeed without admission control, at least 99 % of them succeed with it.
-//! - In nine of ten overloads, the goodput is at least 80 % of the nodes' capacity.
-//! - If a stall causes a storm of retries, the storm ends at most five timeouts after the stall.
+//! - If all calls in a mix succeed without admission control, at least 99% of them succeed with it.
+//! - In nine out of ten overloads, goodput is at least 80% of the nodes' capacity.
+//! - If a stall causes a retry storm, the storm ends at most five timeouts after the stall.
 //!
 //! # Blind spots
 //!
-//! The guide's page "Overload and network latency" has those that users can work around. The others are:
+//! See "Overload and network latency" in the guide for the blind spots that users can work around. The others
+//! are:
 //!
-//! - The first calls of `each` with a new function overlook the waits in handlers, because the methods that the function calls are
-//!   not known yet.
-//! - The wait is hard to predict if the handlers of several methods wait for the same workers, if calls have an `attempt_timeout`,
-//!   or if the durations of requests vary widely and a node answers fewer than 100 of them in a timeout.
-//! - If every request that has queued for its turn has waited for over 70 % of its timeout, the node cannot tell overloaded handlers
-//!   from hung ones. It reports nothing, and calls fail at their deadlines.
-//! - The caller assumes that one reply is enough, and so may expect too short a wait, unless the call only counts its successes. That
-//!   concerns rules such as `matching(n)`, and calls with retries, stages, a grace period or an interceptor of replies.
+//! - The first `each` calls with a new function ignore queueing in handlers, because the methods that the
+//!   function calls are not known yet.
+//! - The wait is hard to predict if the handlers of several methods wait for the same workers, if calls have
+//!   an `attempt_timeout`, or if request durations vary widely and a node answers fewer than 100 requests per
+//!   timeout.
+//! - If every request that queued for its turn has waited for more than 70% of its timeout, the node cannot
+//!   distinguish overloaded handlers from hung ones. It reports nothing, and calls fail at their deadlines.
+//! - Unless a call simply counts successful replies, the caller assumes that one reply is enough, and may
+//!   underestimate the wait. This affects rules such as `matching(n)`, and calls with retries, stages, a
+//!   grace period or a reply interceptor.
 
 pub(crate) mod meter;
 
@@ -48,34 +56,35 @@ use crate::util::sync::Mutex;
 
 /// Unused admission gates are removed once a pool has more gates than this.
 const GATES_BEFORE_PRUNING: usize = 1024;
-/// The chance of a refusal rises from 0 to 1 as the expected wait, divided by the call's timeout, goes through this
-/// range. A sharp limit would make all clients stop and start together. The range ends below 1 as a margin for stale
-/// reports.
+/// The probability of rejection rises from 0 to 1 over this range of the expected wait, expressed as a
+/// fraction of the call's timeout. A hard threshold would make all clients stop and start together. The range
+/// ends below 1 to leave a margin for stale reports.
 const REFUSAL_RAMP: Range<f64> = 0.7..0.9;
-/// Under overload, one retry is allowed for this many calls, as by gRPC's customary ratio of 0.1.
+/// Under overload, one retry is allowed for this many calls, which matches gRPC's customary ratio of 0.1.
 const CALLS_PER_RETRY: u32 = 10;
 /// The capacity of the retry budget: the most retries that are allowed in a burst under overload.
 const MAX_RETRY_BURST: u32 = 10;
-/// A refused call fails only after its timeout divided by this number, so that callers that retry at once do not spin.
+/// A rejected call's error is delayed by its timeout divided by this number, so that callers that retry
+/// immediately do not spin.
 const TIMEOUT_TO_REFUSAL_DELAY_RATIO: u32 = 50;
 const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-/// The state of a gate, which admits or refuses the calls of one method on one set of channels.
+/// The state of a gate, which admits or rejects calls to one method on one set of channels.
 #[derive(Debug, Default)]
 struct AdmissionGateState {
     calls_in_flight: usize,
     meter: Meter,
-    /// Calls that have to be admitted before the budget for retries is full again.
+    /// The number of calls that must be admitted before the retry budget is full again.
     calls_until_retry_budget_full: u32,
-    /// How many random admission decisions were made so far. The count is part of the seed for the next one.
+    /// The number of random admission decisions so far. It is part of the seed for the next decision.
     random_draw_count: u64,
-    /// For the gate of an `each`: a method that the user's function calls, and that was found to be overloaded.
+    /// If this gate belongs to an `each` call, a method that the user's function called and found overloaded.
     overloaded_nested_method: Option<&'static str>,
 }
 
 type Gate = Arc<Mutex<AdmissionGateState>>;
 
-/// The gates of a pool, by method and by the sorted ordinals of the channels.
+/// A pool's gates, keyed by method and sorted channel ordinals.
 #[derive(Default)]
 pub(crate) struct Gates(Mutex<HashMap<(&'static str, Vec<u32>), Gate>>);
 
@@ -89,14 +98,14 @@ impl Gates {
     }
 }
 
-/// The facts about a new call from which admission control decides whether to refuse it.
+/// The information that admission control needs to admit or reject a new call.
 pub(crate) struct Candidate {
     pub(crate) method: &'static str,
     pub(crate) now: Instant,
     pub(crate) deadline: Instant,
-    /// How long the call would wait for its quorum, according to the load reports of the nodes.
+    /// How long the call would wait for its quorum, according to the nodes' load reports.
     pub(crate) reported_queue_delay: Duration,
-    /// Whether the call is exempt from refusal. Its latency is still measured.
+    /// Whether the call is exempt from rejection. Its latency is still measured.
     pub(crate) is_essential: bool,
 }
 
@@ -105,7 +114,7 @@ pub(crate) struct Candidate {
 pub(crate) struct GateCache(MethodCache<Gate>);
 
 impl GateCache {
-    /// Admits or refuses a call.
+    /// Admits or rejects a call.
     #[inline]
     pub(crate) fn admit_or_refuse(
         &self,
@@ -114,6 +123,7 @@ impl GateCache {
         call: &Candidate,
     ) -> Ticket {
         let gate = self.get_or_insert(gates, call.method, ordinals).clone();
+
         let mut state = gate.lock();
         let is_calm = !state.meter.is_overloaded() && call.reported_queue_delay.is_zero();
         let ahead = (is_calm || state.decide_admission(call)).then_some(state.calls_in_flight);
@@ -122,11 +132,12 @@ impl GateCache {
             state.calls_until_retry_budget_full = state.calls_until_retry_budget_full.saturating_sub(1);
         }
         drop(state);
+
         Ticket { gate, started: call.now, calls_ahead: ahead }
     }
 
-    /// Returns the method that this user function of `each` last called while that method was overloaded. The
-    /// method's reported queueing delay helps to decide whether the next such `each` is admitted.
+    /// Returns the overloaded method that the given `each` function called most recently. That method's
+    /// reported queueing delay helps decide whether to admit the next `each` call with the same function.
     pub(crate) fn overloaded_nested_method(
         &self,
         gates: &Gates,
@@ -142,24 +153,29 @@ impl GateCache {
 }
 
 impl AdmissionGateState {
-    /// Returns whether to admit a call under load. The closer the expected wait is to the call's timeout, the likelier
-    /// a refusal is.
+    /// Decides whether to admit a call under load. The closer the expected wait is to the call's timeout, the
+    /// more likely the call is to be rejected.
     #[cold]
     fn decide_admission(&mut self, call: &Candidate) -> bool {
         let Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential } = *call;
-        // This caller's estimate counts only if it shows more than the nodes report, such as a queue on the link. Each
-        // caller corrects its estimate by a factor of its own, so the one with the highest would get no share of the nodes.
+
+        // Use the local estimate only if it exceeds what the nodes report, for example because of a queue on
+        // the link. Each caller applies its own correction factor, so otherwise the caller with the highest
+        // factor would be starved.
         let estimate = self.meter.estimate(self.calls_in_flight, now);
         let measured =
             estimate.filter(|own| own.queue_delay > reported_wait).map(|own| own.wait_for_admission);
         let wait = reported_wait.max(measured.unwrap_or_default());
+
         let time = deadline - now;
         let chance =
             (wait.div_duration_f64(time) - REFUSAL_RAMP.start) / (REFUSAL_RAMP.end - REFUSAL_RAMP.start);
+
         // Seed the random draw from the wait and a counter, so that tests on a paused clock stay reproducible.
         self.random_draw_count += 1;
         let draw =
             fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.random_draw_count).f64();
+
         let is_refused = draw < chance && !is_essential && !essential::overrules_refusal(method);
         if is_refused {
             tracing::debug!(method, ?reported_wait, ?measured, ?time, "refused a call as overloaded");
@@ -168,23 +184,23 @@ impl AdmissionGateState {
     }
 }
 
-/// The decision of admission control on one call. An admitted call counts as in flight until [`end`](Self::end) is
+/// The admission decision for one call. An admitted call counts as in flight until [`end`](Self::end) is
 /// called.
 pub(crate) struct Ticket {
     gate: Gate,
     started: Instant,
-    /// How many other calls were in flight when this call was admitted; `None` if it was refused.
+    /// The number of other calls in flight when this call was admitted, or `None` if it was rejected.
     calls_ahead: Option<usize>,
 }
 
-/// How a call ended, as far as that matters for measuring overload.
+/// How a call ended, for the purpose of measuring overload.
 #[derive(Clone, Copy)]
 pub(crate) enum CallEnding {
     /// The reply that decided the call arrived at this time.
     Answered(Instant),
     /// The call expired or was cancelled at this time.
     Unanswered(Instant),
-    /// The call failed for a reason that says nothing about the load.
+    /// The call failed for a reason unrelated to load.
     Unrelated,
 }
 
@@ -193,7 +209,7 @@ impl Ticket {
         self.calls_ahead.is_none()
     }
 
-    /// How long to delay the error of a refused call, so that callers which retry at once do not spin.
+    /// Returns how long to delay a rejected call's error, so that callers that retry immediately do not spin.
     pub(crate) fn refusal_delay(timeout: Duration) -> Duration {
         (timeout / TIMEOUT_TO_REFUSAL_DELAY_RATIO).min(MAX_REFUSAL_DELAY)
     }
@@ -205,6 +221,7 @@ impl Ticket {
         if !node_reports_wait && !state.meter.is_overloaded() {
             return true;
         }
+
         let is_allowed =
             state.calls_until_retry_budget_full + CALLS_PER_RETRY <= MAX_RETRY_BURST * CALLS_PER_RETRY;
         if is_allowed {
@@ -215,7 +232,7 @@ impl Ticket {
         is_allowed
     }
 
-    /// Returns a function that records an overloaded method which the function of an `each` calls.
+    /// Returns a callback that records an overloaded method called by an `each` function.
     pub(crate) fn nested_method_recorder(&self) -> impl Fn(&'static str) + Send + use<> {
         let gate = self.gate.clone();
         move |method| gate.lock().overloaded_nested_method = Some(method)
@@ -226,9 +243,11 @@ impl Ticket {
         if self.is_refused() {
             return;
         }
+
         let state = &mut *self.gate.lock();
         debug_assert!(state.calls_in_flight > 0, "more calls have ended than were admitted");
         state.calls_in_flight -= 1;
+
         let (ended, outcome) = match ending {
             CallEnding::Answered(ended) => (ended, Outcome::InTime),
             CallEnding::Unanswered(ended) => (ended, Outcome::Missed),

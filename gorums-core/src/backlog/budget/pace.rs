@@ -1,25 +1,31 @@
-//! Measures how fast callers would add work to a backlog if they never had to wait for its node.
+//! Estimates the offered load: how fast callers would add work to a backlog if they never had to wait for its
+//! node.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Old measurements lose weight once the measured work exceeds this many full backlogs. Concurrent uploads can end
-/// together and bring half a backlog at once, which must be a small part of what is measured.
+/// Old measurements lose weight once the measured work exceeds this many full backlogs. Concurrent uploads
+/// can finish together and add half a backlog in one burst, which must stay a small fraction of the measured
+/// work.
 const MIN_MEASURED_BACKLOGS: f64 = 4.0;
 /// Old measurements keep their weight for at least this many call latencies, because calls may complete in waves.
 const MIN_MEASURED_LATENCIES: f64 = 4.0;
 
-/// Old measurements keep their weight for at least this many calls, so that a few large calls do not decide the pace.
+/// Old measurements keep their weight for at least this many calls, so that a few large calls do not dominate
+/// the estimate.
 const MIN_MEASURED_CALLS: f64 = 32.0;
-/// While the backlog is short, each call keeps this share of the earlier samples, so that about eight calls count.
+/// While the backlog is short, each call scales the earlier samples by this factor, so the estimate covers
+/// about eight calls.
 const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 
-/// Throttled calls replace the estimate only if they are faster by this factor. Otherwise, the estimate would keep the
-/// highest of many noisy measurements. The estimate may thus be 3/4 of the true pace, for which G2 leaves room.
+/// Throttled calls replace the estimate only if they are faster by this factor. Otherwise, the estimate would
+/// stick at the highest of many noisy measurements. The estimate can therefore be as low as 3/4 of the true
+/// rate, which G2 allows for.
 const MIN_SPEEDUP: f64 = 4.0 / 3.0;
-/// The longest estimate. No caller waits so long, and sums of such times cannot overflow.
+/// The upper bound on time estimates. It is longer than any caller waits, and small enough that sums cannot
+/// overflow.
 const MAX_TIME_TO_PRODUCE: Duration = Duration::from_secs(3_600);
 
 /// Estimates the rate at which callers produce work. While a slow node blocks calls, that rate cannot be measured
@@ -27,8 +33,8 @@ const MAX_TIME_TO_PRODUCE: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     current_estimate: WorkOverTime,
-    /// The pace of the calls that started after the backlog began to block calls. It counts only their time until the
-    /// quorum.
+    /// The rate of the calls that started after the backlog began to block calls. Only their time to reach a
+    /// quorum counts.
     throttled_estimate: WorkOverTime,
     last_call_end: Option<Instant>,
     /// When the first call of the current [round](Self::begins_round) ended.
@@ -44,12 +50,14 @@ struct WorkOverTime {
 
 #[expect(clippy::cast_precision_loss, reason = "a pace is an estimate")]
 impl Pace {
-    /// Records the `work` of a call while the backlog is short. `call` lasts from its start to its quorum.
+    /// Records a call's `work` while the backlog is short. `call` spans the time from the call's start until
+    /// its quorum.
     ///
-    /// Only recent calls count, and no idle time, so that a light load does not hide the pace of a heavy one that follows.
+    /// Only recent calls count, and idle time is excluded, so that a light load does not mask a heavy load
+    /// that follows it.
     pub(super) fn record_call_without_idle_time(&mut self, work: usize, call: Range<Instant>) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        // The first chunks of an upload bring only time. Their work is recorded later.
+        // An upload's first chunks contribute only time. Their work is recorded later.
         if work > 0 {
             self.current_estimate.scale(SHORT_BACKLOG_DECAY);
         }
@@ -71,11 +79,12 @@ impl Pace {
         self.current_estimate.add(work as f64, call.end - since);
     }
 
-    /// Records a call that started after the node had begun to block calls.
+    /// Records a call that started after the node began to block calls.
     pub(super) fn record_throttled_call(&mut self, work: usize, call: Range<Instant>, backlog_limit: usize) {
         let since = self.replace_last_call_end(&call).max(call.start);
         let (throttled, current) = (self.throttled_estimate, self.current_estimate);
         let is_faster = MIN_SPEEDUP * throttled.seconds * current.work < current.seconds * throttled.work;
+
         if self.begins_round(&call)
             && self.throttled_estimate.decay_if_enough_samples(backlog_limit as f64, call.end - call.start)
             && is_faster
@@ -85,10 +94,11 @@ impl Pace {
         self.throttled_estimate.add(work as f64, call.end - since);
     }
 
-    /// Whether this call is the first that started after the current round began; it then begins the next round.
+    /// Begins a new round if this is the first call that started after the current round began. Returns
+    /// whether a new round began.
     ///
-    /// Measurements decay only between rounds. If calls complete in waves, the first call brings the time of the whole wave,
-    /// so a decay within the wave would keep more of its work than of its time.
+    /// Measurements decay only between rounds. When calls complete in waves, the first call accounts for the
+    /// whole wave's time, so decaying in the middle of a wave would retain more of its work than of its time.
     fn begins_round(&mut self, call: &Range<Instant>) -> bool {
         let begins = self.round_began.is_none_or(|began| call.start >= began);
         if begins {
@@ -97,7 +107,8 @@ impl Pace {
         begins
     }
 
-    /// Leaves the time since the last call out of the pace, because the calls of that time were not recorded.
+    /// Excludes the time since the last call from the estimate, because calls made during that time were not
+    /// recorded.
     pub(super) fn ignore_time_since_last_call(&mut self) {
         self.last_call_end = None;
     }
@@ -107,7 +118,7 @@ impl Pace {
         self.last_call_end.replace(call.end).unwrap_or(call.start)
     }
 
-    /// How long the callers need to add this much work; zero before the first sample.
+    /// Returns how long callers need to produce `work`, or zero before the first sample.
     pub(super) fn time_to_produce(&self, work: usize) -> Duration {
         let WorkOverTime { work: measured, seconds, .. } = self.current_estimate;
         Duration::try_from_secs_f64(seconds * work as f64 / measured)
@@ -129,7 +140,8 @@ impl WorkOverTime {
         self.seconds *= factor;
     }
 
-    /// Halves the weight of the old measurements once there are enough, so that the pace follows changes. Returns whether it did.
+    /// Halves the weight of the old measurements once there are enough of them, so that the estimate adapts
+    /// to changes. Returns whether they were halved.
     fn decay_if_enough_samples(&mut self, backlog_limit: f64, latency: Duration) -> bool {
         let is_full = self.calls >= MIN_MEASURED_CALLS
             && self.work >= MIN_MEASURED_BACKLOGS * backlog_limit
@@ -149,10 +161,12 @@ mod tests {
     fn many_pushes_without_work_do_not_erase_the_measured_work() {
         let (mut pace, start) = (Pace::default(), Instant::now());
         let at = |millis| start + Duration::from_millis(millis);
+
         pace.record_call_without_idle_time(1_000, start..start);
         for millis in 0..100 {
             pace.record_call_without_idle_time(0, at(millis)..at(millis + 1));
         }
+
         assert_eq!(pace.time_to_produce(1_000), Duration::from_millis(100));
     }
 }

@@ -1,9 +1,11 @@
-//! The time for which running uploads wait for a node beyond its budget, such as for a sync of its disk.
+//! Patience: the extra time that running uploads wait for a node that has used up its budget, for example
+//! while it syncs its disk.
 //!
-//! A node that is dropped from an upload loses all of it, so a long wait is worth it. But it must not repeat for a node that stays
-//! slow or hung. So idle time restores no patience; only work that the node takes at the callers' pace does.
+//! A node that is dropped from an upload loses the whole upload, so a long wait is worthwhile. However,
+//! uploads must not wait repeatedly for a node that stays slow or hung. Idle time therefore does not restore
+//! patience; the node has to keep up with the offered load to earn it back.
 //!
-//! Pure: no lock and no clock.
+//! This module is pure: it takes no locks and never reads the clock.
 
 use std::time::Duration;
 
@@ -13,20 +15,24 @@ use super::{Load, WaitBudget, without_own_pause};
 
 /// How long running uploads wait for a node that has kept up.
 pub(crate) const UPLOAD_PATIENCE: Duration = Duration::from_secs(2);
-/// A node that takes `limit / TRIAL_DIVISOR` at the callers' pace has kept up, but it has to be at least [`MIN_TRIAL_BYTES`].
+/// A node passes a trial by consuming `limit / TRIAL_DIVISOR` bytes, but at least [`MIN_TRIAL_BYTES`], fast
+/// enough to keep up.
 const TRIAL_DIVISOR: usize = 4;
-/// This is more than a node buffers of one upload, and less than it has to work off after it has blocked one.
+/// The minimum size of a trial. This is more than a node buffers for one upload, but less than the backlog it
+/// must drain after blocking an upload.
 const MIN_TRIAL_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Patience {
-    /// How long the node has blocked quorums since it last passed a trial.
+    /// How long the node has blocked calls that already had their quorum, since it last passed a trial.
     used: Duration,
-    /// Set when the node is dropped from an upload, until it has kept up with one to its end.
+    /// Set when the node is dropped from an upload, and cleared once it keeps up with an upload to the end.
     is_forfeited: bool,
-    /// The bytes that the node has taken in the current *trial*, a test of whether it keeps the callers' pace.
+    /// The bytes that the node has consumed in the current *trial*, which tests whether it keeps up with the
+    /// offered load.
     pub(crate) trial_bytes: usize,
-    /// Only time in which the backlog is long counts for a trial. Otherwise, the node may have had nothing to take.
+    /// The duration of the current trial. Only time with a long backlog counts, because otherwise the node
+    /// may have been idle.
     trial_time: Duration,
     has_passed_last_trial: bool,
     last_update: Option<(Instant, Load)>,
@@ -41,7 +47,8 @@ impl Patience {
         *self = Self { is_forfeited: true, last_update: self.last_update, ..Self::default() };
     }
 
-    /// Accounts for the time since the last update. Ends the trial if the node has taken enough, or too long.
+    /// Accounts for the time since the last update. Ends the trial if the node has consumed enough bytes or
+    /// has run out of time.
     pub(crate) fn update(&mut self, load: Load, now: Instant, budget: &WaitBudget) {
         let (since, before) = self.last_update.replace((now, load)).unwrap_or((now, load));
         if before.has_blocked_calls {
@@ -50,6 +57,7 @@ impl Patience {
         if before.is_backlog_long() {
             self.trial_time += now - since;
         }
+
         let goal = MIN_TRIAL_BYTES.max(load.backlog_limit / TRIAL_DIVISOR);
         let is_in_time = self.trial_time <= budget.time_allowed_for(goal);
         if !is_in_time || self.trial_bytes >= goal {
@@ -60,7 +68,7 @@ impl Patience {
         }
     }
 
-    /// Records that the node has taken the last chunk of an upload.
+    /// Records that the node has consumed the last chunk of an upload.
     pub(crate) fn record_whole_upload(&mut self) {
         self.is_forfeited &= !self.has_passed_last_trial;
     }

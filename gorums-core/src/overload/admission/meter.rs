@@ -1,12 +1,14 @@
-//! Measures how long requests wait in a queue that cannot be seen directly. Pure: the time is passed in.
+//! Estimates how long requests wait in a queue that cannot be observed directly. This module is pure: callers
+//! pass in the time.
 //!
-//! 1. **The wait** follows from Little's law: the unanswered requests divided by the rate of answers, less the *service time*
-//!    that a request takes alone.
-//! 2. **An overload begins** when many requests miss their deadlines while the answers are slow, too, or when the wait grows
-//!    to two timeouts. Until then there is no estimate, because a long wait may still fit its deadline.
-//! 3. **A factor corrects the wait** for whatever the law gets wrong. Missed deadlines raise it, and answers with time to spare
-//!    lower it.
-//! 4. **The overload ends** when the wait has stayed too short for refusals.
+//! 1. **The wait** follows from Little's law: it is the number of unanswered requests divided by the answer
+//!    rate, minus the *service time* (a request's latency without queueing).
+//! 2. **An overload begins** when many requests miss their deadlines and answers are also slow, or when the
+//!    wait grows to two timeouts. Until then there is no estimate, because a request may meet its deadline
+//!    despite a long wait.
+//! 3. **A correction factor** compensates for errors in the estimate. Missed deadlines raise the factor, and
+//!    answers with time to spare lower it.
+//! 4. **The overload ends** once the wait has stayed too short to cause rejections.
 
 use std::time::Duration;
 
@@ -24,8 +26,8 @@ const RATE_AVERAGING_FACTOR: f64 = 2.0;
 /// The service time (the latency without queueing) is the median of this many samples. A stall distorts at most two of
 /// them.
 const SERVICE_SAMPLES: usize = 5;
-/// A latency below this fraction of the timeout is negligible. A request that is cancelled so early is no sign of
-/// overload: another node may have answered its caller.
+/// A latency below this fraction of the timeout is negligible. A cancellation this early does not indicate
+/// overload, because another node may have answered the caller.
 const SHORT_WAIT_SHARE: f64 = 1.0 / 8.0;
 /// The fraction of requests that must miss their deadlines for misses to signal overload; a long backlog can signal
 /// it too. Normal variation in handler time rarely causes so many misses.
@@ -36,18 +38,20 @@ pub(crate) const SLOW_ANSWER_SHARE: f64 = 0.7;
 /// With an estimated wait of this many timeouts, requests would miss their deadlines even if the node became twice as
 /// fast.
 const OVERLOAD_WAIT_IN_TIMEOUTS: f64 = 2.0;
-/// The latency to aim for under overload, as a fraction of the time that callers are willing to wait. It is just above
-/// the fraction at which refusals begin.
+/// The target latency under overload, as a fraction of the time that callers are willing to wait. It is just
+/// above the fraction at which rejections begin.
 const TARGET_LATENCY_SHARE: f64 = 0.75;
-/// The latency, in timeouts, that a missed deadline counts as when the wait correction is adjusted. This penalty raises
-/// the correction until few requests miss.
+/// When the wait correction is adjusted, a missed deadline counts as a latency of this many timeouts. This
+/// penalty raises the correction until few requests miss their deadlines.
 const MISS_PENALTY_IN_TIMEOUTS: f64 = 3.0;
-/// How strongly the correction factor of the estimated wait is adjusted per full queue of requests. An adjustment shows
-/// only after the queue has turned over, so a higher value would oscillate.
+/// How strongly the wait correction is adjusted per full queue of requests. An adjustment takes effect only
+/// after the queue has turned over, so a higher value would cause oscillation.
 const WAIT_CORRECTION_RATE: f64 = 0.5;
-/// The factor on the estimated wait at the start of an overload. It is above 1, to err on the side of a short queue.
+/// The wait correction factor at the start of an overload. It is above 1 to err on the side of a short queue.
 const INITIAL_WAIT_CORRECTION: f64 = 1.25;
-/// The lowest factor on the estimated wait. Below it, callers would admit calls whose measured wait exceeds their
+/// The lowest wait correction factor. With a lower one, callers would admit calls whose measured wait exceeds
+/// their timeout.
+/// Caps the recovery time for long timeouts, to meet the bound in G12. Recovery still takes at least one
 /// timeout.
 const MIN_WAIT_CORRECTION: f64 = 0.9;
 /// The highest factor on the estimated wait. It still allows a queue of a fifth of the timeout, so that the node stays
@@ -59,9 +63,9 @@ const NO_REFUSAL_WAIT_SHARE: f64 = 0.35;
 /// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this many timeouts. Refusals alone can keep a
 /// queue empty for up to one timeout.
 const RECOVERY_TIME_IN_TIMEOUTS: f64 = 3.0;
-/// With long timeouts, it ends after this time instead, though never before one timeout. That keeps the bound of G12.
 const MAX_RECOVERY_SECONDS: f64 = 15.0;
-/// Quick requests that run one at a time are measured only this often. Measuring each would add 6 % to a call within a process.
+/// The sampling interval for fast requests that run one at a time. Measuring every request would add 6% to
+/// the cost of an in-process call.
 const LONE_REQUEST_SAMPLING_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How a request ended.
@@ -96,7 +100,7 @@ pub(crate) struct Estimate {
     pub(crate) effective_timeout: Duration,
 }
 
-/// Detects overload and estimates the queueing delay from the requests that have ended. Times of type `f64` are in
+/// Detects overload and estimates the queueing delay from finished requests. Times of type `f64` are in
 /// seconds.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
@@ -108,7 +112,8 @@ pub(crate) struct Meter {
     /// The number of recent answers. With `recent_busy_seconds`, it gives the answer rate. Both decay exponentially.
     recent_answers: f64,
     recent_busy_seconds: f64,
-    /// The number of recent requests, of which `recent_misses` got no answer in time. Both decay exponentially.
+    /// The number of recent requests, of which `recent_misses` were not answered in time. Both decay
+    /// exponentially.
     recent_requests: f64,
     recent_misses: f64,
     /// The moving average of the latency of answered requests, in seconds.
@@ -116,13 +121,13 @@ pub(crate) struct Meter {
     /// The timeout of the latest request, in seconds. Under overload, only requests that miss their deadline or take
     /// longer than this value update it.
     timeout: f64,
-    /// The share of their timeout that callers leave unused when they give up.
+    /// The fraction of the timeout that is still left when callers give up.
     unused_timeout_share: f64,
     /// A ring buffer with the latencies of recent requests that did not have to queue. `service_sample_count` counts all
     /// samples so far.
     service_times: [f64; SERVICE_SAMPLES],
     service_sample_count: usize,
-    /// Since when the fraction of missed deadlines has been at least `OVERLOAD_MISS_SHARE`.
+    /// When the fraction of missed deadlines reached `OVERLOAD_MISS_SHARE`, or `None` while it is lower.
     many_misses_since: Option<Instant>,
     /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is below the
     /// timeout.
@@ -134,7 +139,7 @@ pub(crate) struct Meter {
 struct Overload {
     began: Instant,
     wait_correction_factor: f64,
-    /// When the estimated queueing delay was last long enough that calls might be refused.
+    /// The last time that the estimated queueing delay was long enough to cause rejections.
     last_long_wait_at: Instant,
 }
 
@@ -143,11 +148,11 @@ impl Meter {
         self.overload.is_some()
     }
 
-    /// Records a request that has ended while `unanswered` others remain.
+    /// Records a finished request. `unanswered` is the number of requests that are still outstanding.
     #[inline]
     pub(crate) fn record(&mut self, sample: &Sample, unanswered: usize) {
-        // Fast path: replies of one batch share their arrival time. If the first was quick, only count the others, and
-        // skip the costly update of the averages.
+        // Fast path: replies in the same batch share an arrival time. If the first one was quick, just count
+        // the others and skip the costly update of the averages.
         if sample.outcome == Outcome::InTime && self.last_quick_answer_at == Some(sample.ended) {
             (self.recent_answers, self.recent_requests) =
                 (self.recent_answers + 1.0, self.recent_requests + 1.0);
@@ -156,7 +161,8 @@ impl Meter {
         }
     }
 
-    /// Whether a request was alone, and was answered just after another quick answer. It then tells nothing new.
+    /// Returns whether a sample adds no information, because its request ran alone and was answered just
+    /// after another quick answer.
     fn is_redundant(&self, sample: &Sample, unanswered: usize) -> bool {
         sample.outcome == Outcome::InTime
             && (sample.requests_ahead, unanswered) == (Some(0), 0)
@@ -166,12 +172,13 @@ impl Meter {
                 .is_some_and(|last| sample.ended < last + LONE_REQUEST_SAMPLING_INTERVAL)
     }
 
-    /// Estimates how long a new request would wait behind `unanswered` others. Returns `None` if there is no overload, or if
-    /// it ends now.
+    /// Estimates how long a new request would wait behind `unanswered` others. Returns `None` if there is no
+    /// overload, or if the overload has just ended.
     pub(crate) fn estimate(&mut self, unanswered: usize, now: Instant) -> Option<Estimate> {
         let wait = self.is_overloaded().then(|| self.queue_delay_seconds(unanswered))?;
         let overload = self.overload.as_mut()?;
         let corrected = overload.wait_correction_factor * wait / (1.0 - self.unused_timeout_share);
+
         let recovery_time =
             (RECOVERY_TIME_IN_TIMEOUTS * self.timeout).min(MAX_RECOVERY_SECONDS).max(self.timeout);
         if corrected > NO_REFUSAL_WAIT_SHARE * self.timeout {
@@ -181,6 +188,7 @@ impl Meter {
             (self.overload, self.many_misses_since, self.latency_before_backlog) = (None, None, None);
             return None;
         }
+
         let [wait, corrected, timeout] = [wait, corrected, self.effective_timeout()]
             .map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
         Some(Estimate { queue_delay: wait, wait_for_admission: corrected, effective_timeout: timeout })
@@ -193,14 +201,17 @@ impl Meter {
         let used_share = (latency / timeout).min(1.0);
         let is_quick = used_share < SHORT_WAIT_SHARE;
         let is_early_cancellation = is_miss && is_quick;
+
         self.last_quick_answer_at = (is_quick && !is_miss && !self.is_overloaded()).then_some(ended);
         if !self.is_overloaded() || is_miss && !is_early_cancellation || latency > self.timeout {
             self.timeout = timeout;
         }
+
         let seconds_since = |time: Option<Instant>| time.map_or(latency, |time| (ended - time).as_secs_f64());
         let elapsed = seconds_since(self.last_request_end);
         if outcome != Outcome::Missed {
-            // The last request was usually answered, which saves a costly subtraction of instants.
+            // The previous request was usually answered, so reuse `elapsed` and avoid a costly `Instant`
+            // subtraction.
             let was_answered = self.last_answer_at == self.last_request_end;
             let since_answer = if was_answered { elapsed } else { seconds_since(self.last_answer_at) };
             self.record_answer(sample, latency, since_answer);
@@ -208,16 +219,19 @@ impl Meter {
         if is_early_cancellation {
             return;
         }
-        // An early miss shows that callers give up sooner than assumed, and a late success that they wait longer. A late
-        // miss shows nothing, because its handler may have ignored the cancellation.
+
+        // An early miss shows that callers give up sooner than assumed, and a late success shows that they
+        // wait longer. A late miss is inconclusive, because the handler may have ignored the cancellation.
         let is_later_than_assumed = used_share > 1.0 - self.unused_timeout_share;
         if is_miss != is_later_than_assumed {
             self.unused_timeout_share += (1.0 - used_share - self.unused_timeout_share) / MIN_SAMPLES;
         }
+
         self.last_request_end = Some(ended);
         let kept = 1.0 - self.sample_weight(elapsed, latency);
         (self.recent_requests, self.recent_misses) =
             (kept * self.recent_requests + 1.0, kept * self.recent_misses + f64::from(is_miss));
+
         if self.is_overloaded() {
             self.adjust_wait_correction(sample, latency, unanswered);
         } else if self.detect_overload_from_backlog(sample, latency, unanswered)
@@ -245,6 +259,7 @@ impl Meter {
         seconds_since_last_answer: f64,
     ) {
         self.last_answer_at = Some(ended);
+
         // Count only time in which the queue was busy: leave out the time before this request arrived, and cap a stall
         // at one timeout.
         let busy_time = seconds_since_last_answer.min(latency).min(self.timeout);
@@ -253,6 +268,7 @@ impl Meter {
         (self.recent_answers, self.recent_busy_seconds) =
             (kept * self.recent_answers + 1.0, kept * self.recent_busy_seconds + busy_time);
         self.latency += weight.max(1.0 / self.recent_answers) * (latency - self.latency);
+
         if ahead.is_some_and(|ahead| self.is_service_time_sample(ahead, arrived)) {
             self.service_times[self.service_sample_count % SERVICE_SAMPLES] = latency;
             self.service_sample_count = self.service_sample_count.wrapping_add(1);
@@ -265,8 +281,9 @@ impl Meter {
         }
     }
 
-    /// Whether the latency of a request with `requests_ahead` others before it is a sample of the service time. That holds for a
-    /// nearly empty queue, for the first few answers, and for the shortest queue that refusals can achieve.
+    /// Returns whether the latency of a request that arrived behind `requests_ahead` others approximates the
+    /// service time. This is assumed for a nearly empty queue, for the first few answers, and for the
+    /// shortest queue that rejections can achieve.
     fn is_service_time_sample(&self, requests_ahead: usize, arrived: Instant) -> bool {
         let is_throttled = self.overload.as_ref().is_some_and(|overload| arrived >= overload.began);
         requests_ahead <= 1
@@ -275,24 +292,25 @@ impl Meter {
                 && MAX_WAIT_CORRECTION * self.seconds_to_answer(requests_ahead) < self.effective_timeout()
     }
 
-    /// The weight of a new sample in the moving averages. `elapsed` is the time since the previous sample, in seconds.
+    /// Returns the weight of a new sample in the moving averages. `elapsed` is the time since the previous
+    /// sample, in seconds.
     fn sample_weight(&self, elapsed: f64, latency: f64) -> f64 {
         (elapsed / (MIN_AVERAGING_SPAN_IN_LATENCIES * self.latency.max(latency))).min(1.0 / MIN_SAMPLES)
     }
 
-    /// How long callers wait before they give up.
+    /// Returns how long callers wait before they give up.
     fn effective_timeout(&self) -> f64 {
         self.timeout * (1.0 - self.unused_timeout_share)
     }
 
     fn service_time_seconds(&self) -> f64 {
         let mut sorted = self.service_times;
-        // No time is negative, so the times sort as their bits do.
+        // Non-negative floats have the same order as their bit patterns.
         sort_by_key(&mut sorted, |seconds| seconds.to_bits());
         sorted[SERVICE_SAMPLES / 2].min(self.latency)
     }
 
-    /// The time that `requests` take at the current rate of answers.
+    /// Returns the time needed to answer `requests` requests at the current answer rate.
     fn seconds_to_answer(&self, requests: usize) -> f64 {
         count_as_f64(requests) * self.recent_busy_seconds / self.recent_answers.max(1.0)
     }
@@ -301,7 +319,7 @@ impl Meter {
         (self.seconds_to_answer(unanswered) - self.service_time_seconds()).max(0.0)
     }
 
-    /// Whether the average latency exceeds the baseline by a noticeable share of the timeout.
+    /// Returns whether the average latency exceeds the baseline by a significant fraction of the timeout.
     fn is_latency_well_above(&self, baseline_seconds: f64) -> bool {
         self.latency - baseline_seconds > SHORT_WAIT_SHARE * self.timeout
     }
@@ -317,12 +335,14 @@ impl Meter {
             self.many_misses_since = None;
             return false;
         }
+
         let lasted = (sample.ended - *self.many_misses_since.get_or_insert(sample.ended)).as_secs_f64();
         let answer_latency = match sample.outcome {
             Outcome::InTime => return false,
             Outcome::Late => latency,
             Outcome::Missed => self.latency,
         };
+
         // Require the high miss rate to persist, because calls that are cancelled together cause a brief spike.
         lasted > SHORT_WAIT_SHARE * self.effective_timeout()
             && answer_latency > SLOW_ANSWER_SHARE * self.effective_timeout()
@@ -337,6 +357,7 @@ impl Meter {
             self.latency_before_backlog = None;
             return false;
         }
+
         let before = *self.latency_before_backlog.get_or_insert(self.latency.max(latency));
         sample.outcome == Outcome::InTime
             && wait > OVERLOAD_WAIT_IN_TIMEOUTS * self.timeout
@@ -345,15 +366,18 @@ impl Meter {
 
     fn adjust_wait_correction(&mut self, sample: &Sample, latency: f64, unanswered: usize) {
         let (patience, wait) = (self.effective_timeout(), self.queue_delay_seconds(unanswered));
+
         // Ignore requests that arrived before the overload began, because the wait correction had no effect on their
         // admission.
         let Some(overload) = self.overload.as_mut().filter(|overload| sample.arrived >= overload.began)
         else {
             return;
         };
+
         let latency_share =
             if sample.outcome == Outcome::InTime { latency / patience } else { MISS_PENALTY_IN_TIMEOUTS };
         let error = latency_share - TARGET_LATENCY_SHARE;
+
         // A slow answer always raises the wait correction. A fast answer lowers it only if the request had to queue and
         // was predicted to be slow.
         if error > 0.0

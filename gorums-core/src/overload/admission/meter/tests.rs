@@ -3,6 +3,7 @@ use super::*;
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Feeds simulated samples to a meter.
 struct Feed {
     meter: Meter,
     now: Instant,
@@ -15,7 +16,8 @@ impl Feed {
         feed
     }
 
-    /// Ends `count` requests, 200 a second. `end` gives the latency of each in milliseconds, and its outcome.
+    /// Records `count` finished requests, at 200 per second. `end` returns each request's latency in
+    /// milliseconds and its outcome.
     fn run(&mut self, count: u32, unanswered: usize, end: impl Fn(u32) -> (u32, Outcome)) {
         for number in 0..count {
             self.now += 5 * MS;
@@ -55,8 +57,12 @@ fn a_long_wait_that_fits_is_no_overload() {
 #[test]
 fn stalls_and_long_polls_are_no_overload() {
     let mut feed = Feed::new();
+
+    // During a stall, every request times out.
     feed.run(1000, 200, |_| (1000, Outcome::Missed));
     assert!(!feed.meter.is_overloaded());
+
+    // One in five long polls is answered, and the others time out.
     feed.run(5000, 200, |number| {
         if number % 5 > 0 { (1000, Outcome::Missed) } else { (number * 77 % 1000, Outcome::InTime) }
     });
@@ -80,6 +86,8 @@ fn callers_that_give_up_early_make_the_wait_count_for_more() {
     let mut feed = Feed::new();
     feed.run(100, 50, |number| (20 + 2 * number, Outcome::InTime));
     feed.run(60, 50, |_| (250, Outcome::Missed));
+
+    // Callers give up after a quarter of their timeout, so the wait is multiplied by four.
     let Estimate { queue_delay: wait, wait_for_admission: corrected, .. } =
         feed.meter.estimate(50, feed.now).unwrap();
     assert!(
@@ -107,8 +115,11 @@ fn the_wait_follows_littles_law() {
 #[test]
 fn the_gain_follows_the_misses_and_the_overload_ends() {
     let mut feed = Feed::overloaded();
-    // Only requests that have arrived since the overload began count.
+
+    // Skip the requests that arrived before the overload began, which do not affect the correction.
     feed.run(120, 200, |_| (1010, Outcome::Late));
+
+    // Missed deadlines raise the correction. These 100 requests make up half of the queue.
     let before = feed.wait_correction();
     feed.run(100, 200, |_| (1010, Outcome::Late));
     let raised = feed.wait_correction();
@@ -118,10 +129,16 @@ fn the_gain_follows_the_misses_and_the_overload_ends() {
         raised > 1.5 * before && (raised / before - for_half_a_queue).abs() < 0.001,
         "{before} to {raised}"
     );
+
+    // Answers at the target latency leave the correction unchanged.
     feed.run(400, 170, |_| (750, Outcome::InTime));
     assert!((feed.wait_correction() - raised).abs() < 0.01);
+
+    // Faster answers lower the correction.
     feed.run(1000, 100, |_| (500, Outcome::InTime));
     assert!(feed.wait_correction() < 0.8 * raised);
+
+    // A short queue ends the overload.
     feed.run(700, 4, |_| (20, Outcome::InTime));
     assert!(!feed.meter.is_overloaded());
 }
@@ -131,6 +148,7 @@ fn long_timeouts_delay_the_end_of_an_overload_by_no_more_than_one_of_them() {
     for (timeout, recovery_seconds) in [(1.0, 3), (5.0, 15), (10.0, 15), (20.0, 20), (60.0, 60)] {
         let Feed { mut meter, .. } = Feed::overloaded();
         meter.timeout = timeout;
+
         let end = meter.overload.as_ref().unwrap().last_long_wait_at + Duration::from_secs(recovery_seconds);
         assert!(meter.estimate(0, end - MS).is_some(), "{timeout}");
         assert!(meter.estimate(0, end + MS).is_none(), "{timeout}");
