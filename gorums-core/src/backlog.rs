@@ -193,8 +193,11 @@ impl<W: Work> Backlog<W> {
     pub(crate) fn release_optional_waits(&mut self) {
         if mem::take(&mut self.optional_waits) > 0 {
             self.blocked_calls.retain(|_, (waits, caller)| {
-                self.woken.extend((*waits != Waits::Always).then(|| caller.clone()));
-                *waits == Waits::Always
+                let needs_node = *waits == Waits::Always;
+                if !needs_node {
+                    self.woken.push(caller.clone());
+                }
+                needs_node
             });
         }
     }
@@ -218,7 +221,8 @@ impl<W: Work> Backlog<W> {
             self.last_added_at = Some(now);
         }
 
-        self.budget.update(event, Load { is_paid_by_patience: self.is_paid_by_patience(load), ..load }, now);
+        let is_paid_by_patience = self.is_paid_by_patience(load);
+        self.budget.update(event, Load { is_paid_by_patience, ..load }, now);
         if self.budget.is_lagging() {
             self.budget.try_end_lag(now);
         }

@@ -284,7 +284,8 @@ impl WaitBudget {
     pub(crate) fn try_begin_lag(&mut self, now: Instant) {
         if self.lag.is_none() && self.next_check(now) == Some(now) {
             self.lag = Some(Lag { since: now, work_to_catch_up: self.load.backlog });
-            (self.probation_until, self.savings) = (Some(now), Duration::ZERO);
+            self.probation_until = Some(now);
+            self.savings = Duration::ZERO;
         }
     }
 
@@ -293,15 +294,18 @@ impl WaitBudget {
     /// The budget stays spent, so a node that is still too slow lags again as soon as a call is blocked.
     pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
         let is_short = !self.load.is_backlog_long();
-        let ends = self.lag.take_if(|lag| now >= lag.since + MIN_LAG_DURATION && lag.is_caught_up(self.load));
-        if let Some(lag) = &ends {
+        let ended_lag =
+            self.lag.take_if(|lag| now >= lag.since + MIN_LAG_DURATION && lag.is_caught_up(self.load));
+
+        if let Some(lag) = &ended_lag {
             // If the backlog has been short since the last update, that time refills the budget.
             let ended = if is_short { lag.since + MIN_LAG_DURATION } else { now };
-            (self.updated_at, self.throttled_since) = (self.updated_at.max(Some(ended)), None);
+            self.updated_at = self.updated_at.max(Some(ended));
+            self.throttled_since = None;
             self.probation_until = self.updated_at.map(|ended| ended + MIN_PROBATION);
             self.caller_pace.ignore_time_since_last_call();
         }
-        ends.is_some()
+        ended_lag.is_some()
     }
 }
 
@@ -334,6 +338,11 @@ mod tests {
     }
 
     /// How many calls were made during a run, and how many of them the node missed.
+    #[derive(Debug, PartialEq)]
+    struct Counts {
+        calls: usize,
+        missed: usize,
+    }
     impl Model {
         fn new() -> Self {
             Self::with(Tolerance::SHORT_PAUSES)
@@ -348,23 +357,30 @@ mod tests {
         }
 
         fn update(&mut self, event: Event) {
-            let (backlog, has_blocked_calls) = (self.backlog, self.backlog > LIMIT);
-            let load = Load { backlog, backlog_limit: LIMIT, has_blocked_calls, is_paid_by_patience: false };
+            let load = Load {
+                backlog: self.backlog,
+                backlog_limit: LIMIT,
+                has_blocked_calls: self.backlog > LIMIT,
+                is_paid_by_patience: false,
+            };
             self.budget.update(event, load, self.now);
         }
 
         /// Runs for `millis` milliseconds, with the node consuming up to `taken` units of work per
         /// millisecond.
-        fn run(&mut self, millis: usize, taken: usize) -> (usize, usize) {
-            let (mut calls, mut missed) = (0, 0);
+        fn run(&mut self, millis: usize, taken: usize) -> Counts {
+            let mut calls = 0;
+            let mut missed = 0;
             for _ in 0..millis {
                 let started = self.now;
                 self.now += MS;
 
                 if self.budget.is_lagging() {
-                    (calls, missed) = (calls + 1, missed + 1);
+                    calls += 1;
+                    missed += 1;
                 } else if self.backlog <= LIMIT {
-                    (calls, self.backlog) = (calls + 1, self.backlog + 100);
+                    calls += 1;
+                    self.backlog += 100;
                     self.update(Event::Added { work: 100, started });
                 }
 
@@ -376,15 +392,15 @@ mod tests {
                 self.budget.try_end_lag(self.now);
             }
 
-            (calls, missed)
+            Counts { calls, missed }
         }
     }
 
     #[test]
-    fn by_default_a_node_is_kept_at_half_the_pace_or_if_it_drains_its_queue_quickly() {
+    fn default_tolerance_keeps_node_that_runs_at_half_speed_or_drains_quickly() {
         for (tolerance, kept_from) in [(Tolerance::FUNCTIONS, 50), (Tolerance::REQUESTS, 25)] {
             for taken in 0..=110 {
-                let (calls, missed) = Model::with(tolerance).run(10_000, taken);
+                let Counts { calls, missed } = Model::with(tolerance).run(10_000, taken);
                 assert!(taken < kept_from || missed == 0, "{taken}: {missed} missed");
                 assert!(3 * taken > 2 * kept_from || calls >= 8_000, "{taken}: {calls} calls");
             }
@@ -392,61 +408,64 @@ mod tests {
     }
 
     #[test]
-    fn with_short_pauses_a_node_is_kept_above_three_quarters_of_the_pace_and_costs_little_below() {
+    fn short_pauses_keeps_node_above_three_quarters_speed_and_limits_cost_of_slower_node() {
         for taken in 0..=110 {
-            let (calls, missed) = Model::new().run(10_000, taken);
+            let Counts { calls, missed } = Model::new().run(10_000, taken);
             assert!(taken < 78 || missed == 0, "{taken}: {missed} missed");
 
-            assert!(calls >= if taken < 50 { 9_000 } else { 7_000 }, "{taken}: {calls} calls");
+            let min_calls = if taken < 50 { 9_000 } else { 7_000 };
+            assert!(calls >= min_calls, "{taken}: {calls} calls");
         }
     }
 
     #[test]
-    fn a_node_that_has_set_the_pace_lags_when_it_slows_down_and_is_kept_when_it_recovers() {
+    fn bottleneck_node_lags_when_it_slows_down_and_rejoins_when_it_recovers() {
         let mut model = Model::new();
-        assert_eq!(model.run(5_000, 90).1, 0);
-        assert!(model.run(5_000, 30).0 > 4_500);
+        assert_eq!(model.run(5_000, 90).missed, 0);
+
+        // The node slows down, and the caller continues without it.
+        assert!(model.run(5_000, 30).calls > 4_500);
 
         // The node recovers.
         model.run(1_000, 90);
-        assert_eq!(model.run(5_000, 90).1, 0);
+        assert_eq!(model.run(5_000, 90).missed, 0);
     }
 
     #[test]
-    fn filling_its_buffers_after_a_lag_earns_a_node_no_new_budget() {
+    fn filling_buffers_after_lag_does_not_restore_budget() {
         let mut model = Model::new();
-        assert!(model.run(1_000, 0).1 > 0);
+        assert!(model.run(1_000, 0).missed > 0);
 
         // The node drains its backlog and accepts all work for 300 ms.
         model.run(1, 2 * LIMIT);
-        assert_eq!(model.run(300, 100), (300, 0));
+        assert_eq!(model.run(300, 100), Counts { calls: 300, missed: 0 });
 
         // Then the node hangs, and its backlog fills up immediately.
         model.backlog = LIMIT;
-        let (calls, _) = model.run(200, 0);
+        let calls = model.run(200, 0).calls;
         assert!(calls >= 179, "{calls}");
     }
 
     #[test]
-    fn taking_one_large_batch_does_not_end_a_probation() {
+    fn consuming_one_large_batch_does_not_end_probation() {
         for (healthy_millis, waited) in [(0, 0..=25), (1_300, 100..=200)] {
             let mut model = Model::with(Tolerance::REQUESTS);
-            assert!(model.run(1_000, 0).1 > 0);
+            assert!(model.run(1_000, 0).missed > 0);
 
             // The node discards its backlog, lets it nearly fill up, and discards it again.
             model.run(1, 2 * LIMIT);
-            assert_eq!(model.run(90, 0), (90, 0));
+            assert_eq!(model.run(90, 0), Counts { calls: 90, missed: 0 });
             model.run(1, 2 * LIMIT);
 
             // The node keeps up for `healthy_millis`, and then hangs.
             model.run(healthy_millis, 100);
-            let (calls, _) = model.run(1_000, 0);
+            let calls = model.run(1_000, 0).calls;
             assert!(waited.contains(&(1_000 - calls)), "{healthy_millis}: {calls}");
         }
     }
 
     #[test]
-    fn a_hung_node_lags_as_soon_as_its_budget_is_spent() {
+    fn hung_node_lags_as_soon_as_budget_is_spent() {
         for round_trip in 0..20 {
             let mut model = Model::new();
             model.budget.set_round_trip(round_trip * MS);
@@ -466,7 +485,7 @@ mod tests {
 
     /// Upload patience is checked with the same delays as the budget.
     #[test]
-    fn checks_end_exactly_when_the_time_is_up() {
+    fn check_delays_add_up_to_exactly_the_time_left() {
         for total in [1, 19, 21, 150, 1_999] {
             let mut waited = Duration::ZERO;
             while let Some(left) = (total * MS).checked_sub(waited).filter(|left| !left.is_zero()) {
@@ -477,13 +496,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_this_process_is_not_charged_to_the_node() {
+    fn local_process_pause_is_not_charged_to_node() {
         let mut model = Model::new();
         model.run(5_000, 90);
         model.backlog = LIMIT + 1;
         model.update(Event::Other);
 
         model.now += 10_000 * MS;
-        assert_eq!(model.run(1_000, 90).1, 0);
+        assert_eq!(model.run(1_000, 90).missed, 0);
     }
 }

@@ -34,9 +34,11 @@ impl Backlog<Functions> {
     /// start time.
     pub(crate) fn add(&mut self, limit: usize, started: Instant, now: Instant) -> (FunctionId, Detach) {
         let id = FunctionId(self.work.last_id.0 + 1);
-        (self.work.last_id, self.work.limit) = (id, limit);
-        let outcome =
-            self.detach(id, Waits::UnlessLagging, Waker::noop(), Event::Added { work: 1, started }, now);
+        self.work.last_id = id;
+        self.work.limit = limit;
+
+        let event = Event::Added { work: 1, started };
+        let outcome = self.detach(id, Waits::UnlessLagging, Waker::noop(), event, now);
         if outcome == Detach::Blocked {
             self.work.without_room.insert(id, ());
         }

@@ -80,7 +80,8 @@ impl<W: Work> Backlog<W> {
 
         let check = self.check(now);
         if let Some(timer) = self.timers.of_this_task() {
-            (timer.due, timer.waker) = (check.next_at, Some(waker.clone()));
+            timer.due = check.next_at;
+            timer.waker = Some(waker.clone());
         }
         check
     }
@@ -98,8 +99,8 @@ impl<W: Work> Backlog<W> {
             }
         }
 
-        let lag_change =
-            (mem::replace(&mut self.is_lag_reported, is_lagging) != is_lagging).then_some(is_lagging);
+        let was_lagging = mem::replace(&mut self.is_lag_reported, is_lagging);
+        let lag_change = (was_lagging != is_lagging).then_some(is_lagging);
         woken.extend(self.admit_blocked_calls(now));
         Check { lag_change, woken, address_and_missed: None, node: self.node, next_at: self.next_check(now) }
     }
@@ -111,7 +112,8 @@ impl<W: Work> Backlog<W> {
 
     /// Stops the timers if they have nothing left to do, and wakes any timer that would fire too late.
     pub(super) fn adjust_timer(&mut self, now: Instant) {
-        let (due, is_eventful) = (self.next_check(now), self.is_eventful());
+        let due = self.next_check(now);
+        let is_eventful = self.is_eventful();
         match due {
             Some(due) => self.timers.wake_if_later(due, &mut self.woken),
             None if !is_eventful => self.timers.0.clear(),
@@ -127,7 +129,8 @@ impl<W: Work> Backlog<W> {
 
     /// Returns when the timer must next check the backlog, assuming no further events.
     fn next_check(&self, now: Instant) -> Option<Instant> {
-        let (load, is_lagging) = (self.load(), self.budget.is_lagging());
+        let load = self.load();
+        let is_lagging = self.budget.is_lagging();
         let must_release = is_lagging && load.has_blocked_calls && !self.is_paid_by_patience(load);
         if must_release || is_lagging != self.is_lag_reported {
             return Some(now);
@@ -171,12 +174,14 @@ impl Timers {
 
 /// Runs a timer task until the backlog aborts it or is dropped.
 async fn run(owner: Weak<dyn Owner>, work: &'static str) {
-    let (mut alarm, mut missed_before) = (Alarm::default(), None);
+    let mut alarm = Alarm::default();
+    let mut missed_before = None;
     poll_fn(|cx| {
         while let Some(owner) = owner.upgrade() {
             let Check { lag_change, woken, address_and_missed, node, next_at } = owner.check(cx.waker());
             let (address, missed) = address_and_missed.unzip();
-            let (node, address) = (node.map(NodeId::get), address.map(tracing::field::display));
+            let node = node.map(NodeId::get);
+            let address = address.map(tracing::field::display);
             if lag_change == Some(true) {
                 missed_before = missed;
                 tracing::warn!(
@@ -221,7 +226,8 @@ impl<W: Work<Key: Send> + Send + 'static> SharedBacklog<W> {
     }
 
     fn lock_and_expire(backlog: &Mutex<Backlog<W>>) -> (MutexGuard<'_, Backlog<W>>, Instant) {
-        let (mut backlog, now) = (backlog.lock(), Instant::now());
+        let mut backlog = backlog.lock();
+        let now = Instant::now();
         backlog.work.expire(now);
         (backlog, now)
     }

@@ -173,8 +173,8 @@ impl AdmissionGateState {
 
         // Seed the random draw from the wait and a counter, so that tests on a paused clock stay reproducible.
         self.random_draw_count += 1;
-        let draw =
-            fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.random_draw_count).f64();
+        let seed = u64::from(wait.subsec_nanos()) << 32 ^ self.random_draw_count;
+        let draw = fastrand::Rng::with_seed(seed).f64();
 
         let is_refused = draw < chance && !is_essential && !essential::overrules_refusal(method);
         if is_refused {

@@ -82,7 +82,8 @@ impl Pace {
     /// Records a call that started after the node began to block calls.
     pub(super) fn record_throttled_call(&mut self, work: usize, call: Range<Instant>, backlog_limit: usize) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        let (throttled, current) = (self.throttled_estimate, self.current_estimate);
+        let throttled = self.throttled_estimate;
+        let current = self.current_estimate;
         let is_faster = MIN_SPEEDUP * throttled.seconds * current.work < current.seconds * throttled.work;
 
         if self.begins_round(&call)
@@ -158,8 +159,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_pushes_without_work_do_not_erase_the_measured_work() {
-        let (mut pace, start) = (Pace::default(), Instant::now());
+    fn calls_without_work_do_not_decay_the_estimate() {
+        let mut pace = Pace::default();
+        let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
 
         pace.record_call_without_idle_time(1_000, start..start);

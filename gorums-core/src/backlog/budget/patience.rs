@@ -61,7 +61,9 @@ impl Patience {
         let goal = MIN_TRIAL_BYTES.max(load.backlog_limit / TRIAL_DIVISOR);
         let is_in_time = self.trial_time <= budget.time_allowed_for(goal);
         if !is_in_time || self.trial_bytes >= goal {
-            (self.trial_bytes, self.trial_time, self.has_passed_last_trial) = (0, Duration::ZERO, is_in_time);
+            self.trial_bytes = 0;
+            self.trial_time = Duration::ZERO;
+            self.has_passed_last_trial = is_in_time;
             if is_in_time {
                 self.used = Duration::ZERO;
             }

@@ -51,18 +51,18 @@ const WAIT_CORRECTION_RATE: f64 = 0.5;
 const INITIAL_WAIT_CORRECTION: f64 = 1.25;
 /// The lowest wait correction factor. With a lower one, callers would admit calls whose measured wait exceeds
 /// their timeout.
+const MIN_WAIT_CORRECTION: f64 = 0.9;
+/// The highest wait correction factor. It still allows a queueing delay of one fifth of the timeout, which
+/// keeps the node busy even if requests continue to miss their deadlines.
+const MAX_WAIT_CORRECTION: f64 = 4.0;
+/// An estimated wait below this fraction of the timeout counts as short. A call is never rejected if the wait
+/// for its quorum is this short.
+const NO_REFUSAL_WAIT_SHARE: f64 = 0.35;
+/// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this many timeouts. Rejections
+/// alone can keep a queue empty for up to one timeout.
+const RECOVERY_TIME_IN_TIMEOUTS: f64 = 3.0;
 /// Caps the recovery time for long timeouts, to meet the bound in G12. Recovery still takes at least one
 /// timeout.
-const MIN_WAIT_CORRECTION: f64 = 0.9;
-/// The highest factor on the estimated wait. It still allows a queue of a fifth of the timeout, so that the node stays
-/// busy even if deadlines keep being missed.
-const MAX_WAIT_CORRECTION: f64 = 4.0;
-/// An estimated wait below this fraction of the timeout counts as short. A call whose quorum has such a short wait is
-/// never refused.
-const NO_REFUSAL_WAIT_SHARE: f64 = 0.35;
-/// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this many timeouts. Refusals alone can keep a
-/// queue empty for up to one timeout.
-const RECOVERY_TIME_IN_TIMEOUTS: f64 = 3.0;
 const MAX_RECOVERY_SECONDS: f64 = 15.0;
 /// The sampling interval for fast requests that run one at a time. Measuring every request would add 6% to
 /// the cost of an in-process call.
@@ -154,8 +154,8 @@ impl Meter {
         // Fast path: replies in the same batch share an arrival time. If the first one was quick, just count
         // the others and skip the costly update of the averages.
         if sample.outcome == Outcome::InTime && self.last_quick_answer_at == Some(sample.ended) {
-            (self.recent_answers, self.recent_requests) =
-                (self.recent_answers + 1.0, self.recent_requests + 1.0);
+            self.recent_answers += 1.0;
+            self.recent_requests += 1.0;
         } else if !self.is_redundant(sample, unanswered) {
             self.update_averages_and_overload(sample, unanswered);
         }
@@ -165,7 +165,8 @@ impl Meter {
     /// after another quick answer.
     fn is_redundant(&self, sample: &Sample, unanswered: usize) -> bool {
         sample.outcome == Outcome::InTime
-            && (sample.requests_ahead, unanswered) == (Some(0), 0)
+            && sample.requests_ahead == Some(0)
+            && unanswered == 0
             && self.service_sample_count >= SERVICE_SAMPLES
             && self
                 .last_quick_answer_at
@@ -185,18 +186,24 @@ impl Meter {
             overload.last_long_wait_at = now;
         } else if (now - overload.last_long_wait_at).as_secs_f64() > recovery_time {
             tracing::debug!(wait, self.timeout, "an overload is over");
-            (self.overload, self.many_misses_since, self.latency_before_backlog) = (None, None, None);
+            self.overload = None;
+            self.many_misses_since = None;
+            self.latency_before_backlog = None;
             return None;
         }
 
-        let [wait, corrected, timeout] = [wait, corrected, self.effective_timeout()]
-            .map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
-        Some(Estimate { queue_delay: wait, wait_for_admission: corrected, effective_timeout: timeout })
+        let to_duration = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        Some(Estimate {
+            queue_delay: to_duration(wait),
+            wait_for_admission: to_duration(corrected),
+            effective_timeout: to_duration(self.effective_timeout()),
+        })
     }
 
     fn update_averages_and_overload(&mut self, sample: &Sample, unanswered: usize) {
         let Sample { arrived, ended, deadline, outcome, .. } = *sample;
-        let (latency, is_miss) = ((ended - arrived).as_secs_f64(), outcome != Outcome::InTime);
+        let latency = (ended - arrived).as_secs_f64();
+        let is_miss = outcome != Outcome::InTime;
         let timeout = (deadline - arrived).as_secs_f64().max(f64::EPSILON);
         let used_share = (latency / timeout).min(1.0);
         let is_quick = used_share < SHORT_WAIT_SHARE;
@@ -229,8 +236,8 @@ impl Meter {
 
         self.last_request_end = Some(ended);
         let kept = 1.0 - self.sample_weight(elapsed, latency);
-        (self.recent_requests, self.recent_misses) =
-            (kept * self.recent_requests + 1.0, kept * self.recent_misses + f64::from(is_miss));
+        self.recent_requests = kept * self.recent_requests + 1.0;
+        self.recent_misses = kept * self.recent_misses + f64::from(is_miss);
 
         if self.is_overloaded() {
             self.adjust_wait_correction(sample, latency, unanswered);
@@ -265,8 +272,8 @@ impl Meter {
         let busy_time = seconds_since_last_answer.min(latency).min(self.timeout);
         let weight = self.sample_weight(busy_time, latency);
         let kept = 1.0 - weight / RATE_AVERAGING_FACTOR;
-        (self.recent_answers, self.recent_busy_seconds) =
-            (kept * self.recent_answers + 1.0, kept * self.recent_busy_seconds + busy_time);
+        self.recent_answers = kept * self.recent_answers + 1.0;
+        self.recent_busy_seconds = kept * self.recent_busy_seconds + busy_time;
         self.latency += weight.max(1.0 / self.recent_answers) * (latency - self.latency);
 
         if ahead.is_some_and(|ahead| self.is_service_time_sample(ahead, arrived)) {
@@ -336,7 +343,8 @@ impl Meter {
             return false;
         }
 
-        let lasted = (sample.ended - *self.many_misses_since.get_or_insert(sample.ended)).as_secs_f64();
+        let misses_since = *self.many_misses_since.get_or_insert(sample.ended);
+        let lasted = (sample.ended - misses_since).as_secs_f64();
         let answer_latency = match sample.outcome {
             Outcome::InTime => return false,
             Outcome::Late => latency,
@@ -365,7 +373,8 @@ impl Meter {
     }
 
     fn adjust_wait_correction(&mut self, sample: &Sample, latency: f64, unanswered: usize) {
-        let (patience, wait) = (self.effective_timeout(), self.queue_delay_seconds(unanswered));
+        let patience = self.effective_timeout();
+        let wait = self.queue_delay_seconds(unanswered);
 
         // Ignore requests that arrived before the overload began, because the wait correction had no effect on their
         // admission.
@@ -385,9 +394,9 @@ impl Meter {
                 && overload.wait_correction_factor * wait > SLOW_ANSWER_SHARE * patience
         {
             let queue_len = count_as_f64(unanswered.max(sample.requests_ahead.unwrap_or(0))).max(MIN_SAMPLES);
-            overload.wait_correction_factor = (overload.wait_correction_factor
-                * (WAIT_CORRECTION_RATE * error / queue_len).exp())
-            .clamp(MIN_WAIT_CORRECTION, MAX_WAIT_CORRECTION);
+            let adjustment = (WAIT_CORRECTION_RATE * error / queue_len).exp();
+            overload.wait_correction_factor = (overload.wait_correction_factor * adjustment)
+                .clamp(MIN_WAIT_CORRECTION, MAX_WAIT_CORRECTION);
         }
     }
 }

@@ -22,7 +22,8 @@ impl Feed {
         for number in 0..count {
             self.now += 5 * MS;
             let (millis, outcome) = end(number);
-            let (ended, arrived) = (self.now, self.now - millis * MS);
+            let ended = self.now;
+            let arrived = ended - millis * MS;
             let sample = Sample {
                 arrived,
                 ended,
@@ -48,14 +49,14 @@ impl Feed {
 }
 
 #[test]
-fn a_long_wait_that_fits_is_no_overload() {
+fn long_wait_within_timeout_is_not_overload() {
     let mut feed = Feed::new();
     feed.run(2000, 198, |number| ((20 + 4 * number).min(990), Outcome::InTime));
     assert!(!feed.meter.is_overloaded());
 }
 
 #[test]
-fn stalls_and_long_polls_are_no_overload() {
+fn stalls_and_long_polls_are_not_overload() {
     let mut feed = Feed::new();
 
     // During a stall, every request times out.
@@ -71,7 +72,7 @@ fn stalls_and_long_polls_are_no_overload() {
 
 /// Each caller takes the first of three answers, and cancels the others.
 #[test]
-fn requests_that_another_node_has_answered_are_no_overload() {
+fn cancellations_after_another_node_answers_are_not_overload() {
     for millis in [20, 300] {
         let mut feed = Feed { meter: Meter::default(), ..Feed::new() };
         feed.run(3000, 60, |number| {
@@ -82,7 +83,7 @@ fn requests_that_another_node_has_answered_are_no_overload() {
 }
 
 #[test]
-fn callers_that_give_up_early_make_the_wait_count_for_more() {
+fn early_cancellations_increase_corrected_wait() {
     let mut feed = Feed::new();
     feed.run(100, 50, |number| (20 + 2 * number, Outcome::InTime));
     feed.run(60, 50, |_| (250, Outcome::Missed));
@@ -90,21 +91,19 @@ fn callers_that_give_up_early_make_the_wait_count_for_more() {
     // Callers give up after a quarter of their timeout, so the wait is multiplied by four.
     let Estimate { queue_delay: wait, wait_for_admission: corrected, .. } =
         feed.meter.estimate(50, feed.now).unwrap();
-    assert!(
-        (corrected.div_duration_f64(wait) / feed.wait_correction() - 4.0).abs() < 0.1,
-        "{wait:?}, {corrected:?}"
-    );
+    let multiplier = corrected.div_duration_f64(wait) / feed.wait_correction();
+    assert!((multiplier - 4.0).abs() < 0.1, "{wait:?}, {corrected:?}");
 }
 
 #[test]
-fn a_queue_that_is_far_too_long_is_an_overload_before_the_first_miss() {
+fn detects_overload_from_very_long_queue_before_first_miss() {
     let mut feed = Feed::new();
     feed.run(80, 1000, |number| (20 + 5 * number, Outcome::InTime));
     assert!(feed.meter.is_overloaded());
 }
 
 #[test]
-fn the_wait_follows_littles_law() {
+fn estimated_wait_follows_littles_law() {
     let mut feed = Feed::overloaded();
     for (unanswered, millis) in [(104, 500), (204, 1000), (2, 0)] {
         let wait = feed.meter.estimate(unanswered, feed.now).unwrap().queue_delay;
@@ -113,7 +112,7 @@ fn the_wait_follows_littles_law() {
 }
 
 #[test]
-fn the_gain_follows_the_misses_and_the_overload_ends() {
+fn wait_correction_tracks_latency_until_overload_ends() {
     let mut feed = Feed::overloaded();
 
     // Skip the requests that arrived before the overload began, which do not affect the correction.
@@ -123,12 +122,10 @@ fn the_gain_follows_the_misses_and_the_overload_ends() {
     let before = feed.wait_correction();
     feed.run(100, 200, |_| (1010, Outcome::Late));
     let raised = feed.wait_correction();
-    let for_half_a_queue =
+    let expected_ratio =
         (WAIT_CORRECTION_RATE * (MISS_PENALTY_IN_TIMEOUTS - TARGET_LATENCY_SHARE) / 2.0).exp();
-    assert!(
-        raised > 1.5 * before && (raised / before - for_half_a_queue).abs() < 0.001,
-        "{before} to {raised}"
-    );
+    assert!(raised > 1.5 * before, "{before} to {raised}");
+    assert!((raised / before - expected_ratio).abs() < 0.001, "{before} to {raised}");
 
     // Answers at the target latency leave the correction unchanged.
     feed.run(400, 170, |_| (750, Outcome::InTime));
@@ -144,7 +141,7 @@ fn the_gain_follows_the_misses_and_the_overload_ends() {
 }
 
 #[test]
-fn long_timeouts_delay_the_end_of_an_overload_by_no_more_than_one_of_them() {
+fn recovery_time_is_capped_for_long_timeouts() {
     for (timeout, recovery_seconds) in [(1.0, 3), (5.0, 15), (10.0, 15), (20.0, 20), (60.0, 60)] {
         let Feed { mut meter, .. } = Feed::overloaded();
         meter.timeout = timeout;
