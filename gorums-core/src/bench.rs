@@ -1,5 +1,5 @@
-//! Parts of the inside that benches measure by themselves. Only with the feature `bench`, for this project alone, and not
-//! covered by semantic versioning.
+//! Exposes internals so that this project's benchmarks can measure them in isolation. This module requires
+//! the `bench` feature, and is not covered by semantic versioning.
 
 use std::collections::VecDeque;
 use std::task::{Poll, Waker};
@@ -19,22 +19,22 @@ use crate::link::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 use crate::wire::{self, Message, Outline};
 
-/// Appends a message with its prefix: a request with a timeout, or a reply without one.
+/// Appends a message and its prefix to `buf`. Pass a timeout for a request, or `None` for a reply.
 pub fn encode(buf: &mut BytesMut, id: u64, method: &str, timeout: Option<Duration>, payload: &[u8]) {
     let outline = Outline::request(id, method, timeout, None);
     wire::encode(buf, &outline, payload.len(), |buf| buf.extend_from_slice(payload));
 }
 
-/// Finds the parts of a message without its prefix, and gives the length of its payload.
+/// Parses a message whose prefix has been removed, and returns the length of its payload.
 ///
 /// # Errors
 ///
-/// The message is malformed.
+/// Returns an error if the message is malformed.
 pub fn parse(message: &Bytes) -> Result<usize, wire::DecodeError> {
     Message::parse(message).map(|message| message.payload().len())
 }
 
-/// The queue to one node.
+/// The request queue for one node.
 #[derive(Debug)]
 pub struct RequestQueue {
     queue: Queue,
@@ -49,18 +49,19 @@ impl Default for RequestQueue {
 }
 
 impl RequestQueue {
-    /// Offers an encoded request. True if it was taken.
+    /// Pushes an encoded request, and returns whether it was queued.
     pub fn push(&mut self, sequence: u64, message: &[u8]) -> bool {
         let encode = |buf: &mut BytesMut| buf.extend_from_slice(message);
         let id = MessageId::new(Initiator::Client, sequence);
         let request = Outgoing::new(id, Body::encode(message.len(), encode), Awaits::Reply);
         let mut request = Outgoing { deadline: Some(self.now + Duration::from_secs(5)), ..request };
+
         let push = self.queue.push(&mut request, self.now);
         request.body.recycle();
         matches!(push, Push::Queued(_))
     }
 
-    /// Takes what waits, as one batch, and gives the number of its bytes.
+    /// Takes all queued requests as one batch, and returns its size in bytes.
     pub fn take(&mut self) -> usize {
         let batch = self.queue.take(usize::MAX, &mut self.taken, self.now);
         self.taken.clear();
@@ -68,7 +69,7 @@ impl RequestQueue {
     }
 }
 
-/// The table of calls in flight to some nodes.
+/// A table of in-flight calls to a set of nodes.
 #[derive(Debug)]
 pub struct Calls {
     table: PendingTable,
@@ -78,7 +79,7 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// Calls to so many nodes, for which a majority decides.
+    /// Creates a table for majority calls to the given number of nodes.
     pub fn new(nodes: u32) -> Self {
         let members = Node::detached(nodes).members().clone();
         Self {
@@ -89,33 +90,37 @@ impl Calls {
         }
     }
 
-    /// One call from its registration to its removal: each node is sent a request and replies. Gives the number of replies
-    /// that the caller sees; 0 if anything went wrong.
+    /// Runs one call from registration to removal, with a request to and a reply from every node. Returns the
+    /// number of replies that the caller sees, or 0 on failure.
     pub fn run(&self) -> usize {
         let tally = Tally::new(Quorum::Threshold(self.needed), self.targets.len());
         let begin = |entry: &mut Entry| entry.begin(self.targets.roster(), Mode::Counted(tally), self.now);
         let Some(id) = self.table.register(begin) else { return 0 };
+
         let ordinals = || self.targets.iter().map(|node| node.channel().ordinal());
         for ordinal in ordinals() {
             self.table.mark_sent(id, ordinal, Epoch(1));
         }
+
         let _ = self.table.poll_reply(id, Waker::noop());
         for ordinal in ordinals() {
             if self.table.deliver(id, ordinal, || Incoming::Reply(Payload::default()), self.now).is_err() {
                 return 0;
             }
         }
+
         let replies = std::iter::from_fn(|| match self.table.poll_reply(id, Waker::noop()) {
             Poll::Ready(reply) => reply,
             Poll::Pending => None,
         });
         let replies = replies.count();
+
         self.table.end(id, |_| ());
         replies
     }
 }
 
-/// Counts successes of so many nodes until a majority is reached. Gives how many it took.
+/// Counts successes until a majority of `nodes` is reached, and returns how many were needed.
 pub fn tally(nodes: usize) -> usize {
     let mut tally = Tally::new(Quorum::Majority, nodes);
     let mut counted = 0;

@@ -1,4 +1,5 @@
-//! What generated code may name. Not meant to be used by hand. Users check generated code in, so nothing here may go.
+//! The API for generated code, which is not meant to be used directly. Users check generated code in, so
+//! nothing may be removed from this module.
 
 pub use tonic::Status;
 
@@ -26,7 +27,7 @@ pub use crate::server::handler::{Methods, Service};
 #[cfg(feature = "testing")]
 pub use crate::testing::{MockMethod, MockNodes, MockOneWay, MockStream, TestContext};
 
-/// Lets simulations print the messages of a method by their `Debug`, if they have one.
+/// Lets simulations print a method's messages using `Debug`, if their types implement it.
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 #[macro_export]
@@ -37,7 +38,7 @@ macro_rules! __register_printers {
     }};
 }
 
-/// Without the feature `testing`, there are no simulations.
+/// Does nothing, because simulations require the `testing` feature.
 #[cfg(not(feature = "testing"))]
 #[doc(hidden)]
 #[macro_export]

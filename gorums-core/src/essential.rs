@@ -1,6 +1,6 @@
-//! Marks all calls that a future starts as essential, so that admission control refuses none of them.
+//! Marks every call that a future starts as essential, so that admission control never rejects it.
 //!
-//! This is for operations that were admitted as a whole, and whose calls are made by code of the user.
+//! This is for operations that have already been admitted as a whole, but whose calls are made by user code.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -10,16 +10,17 @@ thread_local! {
     static SCOPE: Cell<Scope> = const { Cell::new(Scope::Outside) };
 }
 
-/// Whether this thread polls an essential future.
+/// Whether the current thread is polling an essential future.
 #[derive(Clone, Copy)]
 enum Scope {
     Outside,
     Inside,
-    /// Inside, and a call of this method would otherwise have been refused.
+    /// Inside an essential future that has called this method when the call would otherwise have been
+    /// rejected.
     Overruled(&'static str),
 }
 
-/// Restores the outer scope when dropped, also after a panic.
+/// Restores the outer scope when dropped, even during a panic.
 struct Restore(Scope);
 
 impl Drop for Restore {
@@ -28,7 +29,8 @@ impl Drop for Restore {
     }
 }
 
-/// Runs `run` with its calls marked. `overruled` gets the method of a call that would otherwise have been refused.
+/// Runs `run`, marking its calls as essential. If one of those calls would otherwise have been rejected,
+/// calls `overruled` with its method name.
 pub(crate) fn within<T>(overruled: &impl Fn(&'static str), run: impl FnOnce() -> T) -> T {
     let _restore = Restore(SCOPE.replace(Scope::Inside));
     let output = run();
@@ -38,13 +40,13 @@ pub(crate) fn within<T>(overruled: &impl Fn(&'static str), run: impl FnOnce() ->
     output
 }
 
-/// The same for a future.
+/// Like [`within`], but marks the calls that a future makes.
 pub(crate) async fn scope<F: Future>(overruled: impl Fn(&'static str), future: F) -> F::Output {
     let mut future = pin!(future);
     poll_fn(move |cx| within(&overruled, || future.as_mut().poll(cx))).await
 }
 
-/// Whether a call that is about to be refused is marked, and so has to go on.
+/// Returns whether a call that is about to be rejected is essential, and must therefore be admitted.
 pub(crate) fn overrules_refusal(method: &'static str) -> bool {
     let is_inside = !matches!(SCOPE.get(), Scope::Outside);
     if is_inside {

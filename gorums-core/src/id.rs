@@ -1,4 +1,4 @@
-//! The ids of nodes, and of messages on a stream.
+//! Node ids and message ids.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -209,6 +209,7 @@ mod tests {
     fn the_high_bit_tells_the_initiator() {
         let client = MessageId::new(Initiator::Client, 1);
         let server = MessageId::new(Initiator::Server, 1);
+
         assert_eq!(client.to_wire(), 1);
         assert_eq!(server.to_wire(), 0x8000_0000_0000_0001);
         assert_eq!(client.initiator(), Initiator::Client);

@@ -1,4 +1,4 @@
-//! The facts about a method: its name, its call type, and how its messages are encoded.
+//! Method descriptors, which hold a method's name, call type and message encoding.
 
 pub(crate) mod cache;
 
@@ -57,7 +57,7 @@ pub struct Method<Req: 'static, Resp: 'static> {
     pub(crate) response: Format<Resp>,
 }
 
-/// All of a method but its types.
+/// The parts of a method descriptor that do not depend on the message types.
 #[derive(Clone, Copy)]
 pub(crate) struct MethodFacts {
     pub(crate) name: &'static str,
@@ -106,7 +106,7 @@ impl<Req, Resp> Method<Req, Resp> {
     {
         let mut response = custom::<C, Resp>();
         if call_type.is_one_way() {
-            // No reply arrives, and a codec may refuse to read `()` from no bytes.
+            // A one-way method gets no reply, and a codec might fail to decode `()` from empty input.
             response.open = |_| (custom::<C, Resp>().open)((NOTHING.keep)((), &NOTHING));
         }
         Self::with_codecs(name, call_type, custom::<C, Req>(), response)

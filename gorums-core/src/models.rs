@@ -1,6 +1,7 @@
-//! Models of what tasks share, in which loom explores every interleaving up to a number of preemptions.
+//! Loom models of the state shared between tasks. Loom explores every interleaving, up to a bounded number of
+//! preemptions.
 //!
-//! A wake-up that is lost shows as a deadlock.
+//! A lost wake-up shows up as a deadlock.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -26,14 +27,15 @@ use crate::link::queue::{Awaits, Body, Outgoing, Queue, UnsentRequest};
 use crate::util::parts::{Part, Parts};
 use crate::util::sync::{AtomicUsize, Ordering::SeqCst};
 
-/// Explores every interleaving with up to three preemptions: more have not been found to show more.
+/// Explores every interleaving with up to three preemptions. Higher bounds have not found any additional
+/// bugs.
 fn explore(model: impl Fn() + Send + Sync + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(3);
     builder.check(model);
 }
 
-/// A client of one node that nothing drives: the model does.
+/// A client with a single node and no driver task. Each model plays the driver's role itself.
 #[derive(Clone)]
 struct Client {
     configuration: Configuration,
@@ -55,7 +57,7 @@ impl Client {
         self.configuration.pool()
     }
 
-    /// Runs a task of the same client on another thread.
+    /// Runs `task` on another thread with a clone of this client.
     fn spawn<T: Send + 'static>(&self, task: impl FnOnce(&Self) -> T + Send + 'static) -> JoinHandle<T> {
         let client = self.clone();
         thread::spawn(move || task(&client))
@@ -69,7 +71,7 @@ impl Client {
             .unwrap()
     }
 
-    /// Registers a call and offers its request.
+    /// Registers a call and queues its request.
     fn start(&self) -> MessageId {
         let id = self.register();
         if let Err(fault) = self.channel().offer(&mut request(id), Instant::now()) {
@@ -93,12 +95,12 @@ impl Client {
         pending.fail_sent(&pending.all_calls(), self.channel().ordinal(), stream, &lost);
     }
 
-    /// What a caller does: waits until there is something to take.
+    /// Waits for the call's next reply, as a caller would.
     fn reply(&self, id: MessageId) -> Option<RawReply> {
         block_on(poll_fn(|cx| self.pool().pending().poll_reply(id, cx.waker())))
     }
 
-    /// What a driver does: takes the next request, or waits for one; `None` once the channel is closed.
+    /// Waits for the next queued request, as a driver would. Returns `None` once the channel is closed.
     fn take(&self) -> Option<Outgoing> {
         block_on(poll_fn(|cx| {
             self.channel().with_queue(|queue| match queue.pop() {
@@ -112,14 +114,14 @@ impl Client {
         }))
     }
 
-    /// What a driver does at its end.
+    /// Closes the channel and fails its unsent requests, as a driver does when it shuts down.
     fn end(&self) {
         self.channel().close();
         let failed = self.channel().with_queue(Queue::clear);
         self.channel().fail_unsent(failed, &NodeErrorKind::Closed, None);
     }
 
-    /// What a caller does that fails. Returns whether the request was sent, as far as the caller knows.
+    /// Abandons a call, as its caller does on failure. Returns whether the caller considers the request sent.
     fn give_up(&self, id: MessageId) -> bool {
         let is_withdrawn = self.channel().withdraw(id, None);
         let sent = |entry: &mut Entry| matches!(entry.progress(Target::at(0)), Progress::Sent(_));
@@ -138,32 +140,37 @@ fn request(id: MessageId) -> Outgoing {
     Outgoing::new(id, Body::Shared(Bytes::from_static(b"request")), Awaits::Reply)
 }
 
-/// I1: a reply and a lost connection at once: the call ends once, and its caller is woken.
+/// I1: when a reply races with a lost connection, the call ends exactly once and its caller is woken.
 #[test]
 fn a_call_ends_once_and_its_caller_hears_of_it() {
     explore(|| {
         let client = Client::new();
         let id = client.register();
         assert!(client.sent(id, FIRST_STREAM));
+
         let reader = client.spawn(move |client| client.deliver(id));
         let detaching = client.spawn(|client| client.lose(FIRST_STREAM));
         let reply = client.reply(id).unwrap();
         let delivered = reader.join().unwrap();
         detaching.join().unwrap();
+
         assert_eq!(reply.result.is_ok(), delivered);
         assert!(client.reply(id).is_none());
+
         client.give_up(id);
         assert_eq!(client.pool().pending().calls_in_flight(), 0);
     });
 }
 
-/// I6: at its end a call has taken every reply that was not refused as late: none is lost between two looks.
+/// I6: every reply is either taken by the call or rejected as late. No reply is lost between the last poll
+/// and the end of the call.
 #[test]
 fn a_reply_is_taken_or_late() {
     explore(|| {
         let client = Client::new();
         let id = client.register();
         assert!(client.sent(id, FIRST_STREAM));
+
         let reader = client.spawn(move |client| client.deliver(id));
         let polled = client.pool().pending().poll_reply(id, Waker::noop());
         let looked = usize::from(matches!(polled, Poll::Ready(Some(_))));
@@ -171,36 +178,42 @@ fn a_reply_is_taken_or_late() {
         let (progress, left) = client.pool().pending().end(id, last).unwrap();
         let (settled, taken) = (progress == Progress::Replied, looked + left);
         let delivered = reader.join().unwrap();
+
         assert_eq!((taken, settled), (usize::from(delivered), delivered));
     });
 }
 
-/// G4, I3: a reply to a call that is given up at that moment never reaches the call that gets its slot.
+/// G4, I3: a reply that arrives while its call is being abandoned never reaches the next call in the same
+/// slot.
 #[test]
 fn a_late_reply_never_reaches_the_successor() {
     explore(|| {
         let client = Client::new();
         let old = client.register();
         assert!(client.sent(old, FIRST_STREAM));
+
         let reader = client.spawn(move |client| client.deliver(old));
         client.give_up(old);
         let new = client.register();
         assert!(client.sent(new, FIRST_STREAM));
         reader.join().unwrap();
+
         let open = client.pool().pending().awaits_answer(new, client.channel().ordinal());
         assert!(open, "the reply to {old} has ended {new}");
+
         client.give_up(new);
         assert_eq!(client.pool().pending().calls_in_flight(), 0);
     });
 }
 
-/// I3: what ends with a stream is what was sent on it, whatever calls come and go meanwhile.
+/// I3: a lost stream fails only the requests that were sent on it, even if calls start and end concurrently.
 #[test]
 fn detaching_a_stream_leaves_the_next_one_alone() {
     explore(|| {
         let client = Client::new();
         let old = client.register();
         assert!(client.sent(old, FIRST_STREAM));
+
         let driver = client.spawn(|client| {
             client.lose(FIRST_STREAM);
             let next = client.take().unwrap();
@@ -210,20 +223,23 @@ fn detaching_a_stream_leaves_the_next_one_alone() {
         client.give_up(old);
         let new = client.start();
         driver.join().unwrap();
+
         let progress = client.pool().pending().with_entry(new, |entry| entry.progress(Target::at(0)));
         assert_eq!(progress, Some(Progress::Sent(SECOND_STREAM)));
         client.give_up(new);
     });
 }
 
-/// G5: every request that callers queue reaches the driver, whenever that goes to sleep.
+/// G5: every queued request reaches the driver, no matter when the driver goes to sleep.
 #[test]
 fn the_driver_hears_of_every_request() {
     explore(|| {
         let client = Client::new();
+
         let callers = [(); 2].map(|()| client.spawn(Client::start));
         let mut taken = [(); 2].map(|()| client.take().unwrap().id);
         let mut started = callers.map(|caller| caller.join().unwrap());
+
         taken.sort_by_key(|id| id.to_wire());
         started.sort_by_key(|id| id.to_wire());
         assert_eq!(taken, started);
@@ -231,15 +247,18 @@ fn the_driver_hears_of_every_request() {
     });
 }
 
-/// G4, G6: a request that is given up was sent, and its caller knows, or it is never sent; and it is counted once.
+/// G4, G6: an abandoned request is either sent, in which case its caller knows, or never sent. It is counted
+/// exactly once.
 #[test]
 fn a_request_is_sent_or_withdrawn() {
     explore(|| {
         let client = Client::new();
         let id = client.start();
+
         let caller = client.spawn(move |client| client.give_up(id));
         let taken = client.channel().with_queue(Queue::pop);
         let sent = taken.and_then(|request| client.channel().mark_sent(&request, FIRST_STREAM));
+
         assert_eq!(caller.join().unwrap(), sent.is_some());
         let counts = client.channel().stats().queue;
         assert_eq!((counts.sent, counts.failed), if sent.is_some() { (1, 0) } else { (0, 1) });
@@ -248,14 +267,16 @@ fn a_request_is_sent_or_withdrawn() {
     });
 }
 
-/// G3, I7: a call that starts while its node is closed ends, and nothing stays in the queue.
+/// G3, I7: a call that starts while its node is closing still ends, and leaves nothing in the queue.
 #[test]
 fn a_call_ends_although_its_node_closes() {
     explore(|| {
         let client = Client::new();
+
         let driver = client.spawn(Client::end);
         let id = client.start();
         let reply = client.reply(id).unwrap();
+
         assert!(matches!(reply.result.as_ref().unwrap_err().kind, NodeErrorKind::Closed));
         driver.join().unwrap();
         assert_eq!(client.channel().stats().queue.queued, 0);
@@ -263,7 +284,7 @@ fn a_call_ends_although_its_node_closes() {
     });
 }
 
-/// G6: a call that leaves a request behind at a full queue hears when there is room for it.
+/// G6: a call that is blocked from detaching its request by a full queue is woken once there is room.
 #[test]
 fn who_waits_for_room_hears_of_it() {
     explore(|| {
@@ -272,8 +293,11 @@ fn who_waits_for_room_hears_of_it() {
         let started = Instant::now();
         let unsent =
             |id| UnsentRequest { id, place: None, awaits: Awaits::NoLonger, call_needs_node: true, started };
+
+        // The first request fills the backlog.
         let (first, second) = (client.start(), client.start());
         assert_eq!(client.channel().detach(unsent(first), Waker::noop()), Detach::Accepted);
+
         let driver = client.spawn(move |client| {
             assert_eq!(client.take().unwrap().id, first);
             let admitted = client.channel().with_queue(Queue::unblock_calls);
@@ -287,12 +311,13 @@ fn who_waits_for_room_hears_of_it() {
     });
 }
 
-/// A part of a task that is woken is polled, whatever the others do.
+/// Every part of a task that is woken gets polled, regardless of what the other parts do.
 #[test]
 fn every_part_that_is_woken_is_polled() {
     explore(|| {
         let parts = Arc::new(Parts::<2>::new());
         let woken = Arc::new([(); 2].map(|()| AtomicUsize::new(0)));
+
         let wakers = [0, 1].map(|part| {
             let (parts, woken) = (parts.clone(), woken.clone());
             thread::spawn(move || {
@@ -300,6 +325,7 @@ fn every_part_that_is_woken_is_polled() {
                 parts.wake(part);
             })
         });
+
         let mut seen = [false; 2];
         block_on(poll_fn(|cx| {
             parts.poll(cx, |part, _| {

@@ -1,7 +1,7 @@
-//! What all layers share for observability: the outcomes of calls, metrics, and the context of traces.
+//! Observability support shared by all layers: call outcomes, metrics, and trace context propagation.
 //!
-//! Unused observability costs nothing: a call checks once whether it is observed, and carries no data for it if
-//! it is not.
+//! Observability costs nothing when it is unused: each call checks once whether it is observed, and carries
+//! no extra data otherwise.
 
 #[cfg(feature = "_metrics")]
 pub(crate) mod metrics;

@@ -1,6 +1,7 @@
-//! The points at which tests observe the runtime. Only the feature `testing` has them.
+//! Hooks that let tests observe the runtime. They exist only with the `testing` feature.
 //!
-//! The runtime reports here, and `testing` listens, so the runtime does not depend on `testing`.
+//! The runtime reports to this module and `testing` listens to it, so the runtime does not depend on
+//! `testing`.
 
 mod panics;
 mod printer;
@@ -21,26 +22,26 @@ thread_local! {
     static OBSERVER: RefCell<Option<Arc<dyn Observer>>> = const { RefCell::new(None) };
 }
 
-/// A simulation, as the runtime sees it.
+/// The interface through which the runtime reports to a simulation.
 pub(crate) trait Observer: Any + Send + Sync {
-    /// Starts to observe one end of the stream with this name. Both ends give the same name.
+    /// Starts observing one end of the named stream. Both ends pass the same name.
     fn tap(self: Arc<Self>, stream: &[u8], end: Initiator) -> Box<dyn Tap>;
 
-    /// Sets how to print the requests and the replies of a method.
+    /// Sets the printers for a method's requests and replies.
     fn set_printers(&self, method: &'static str, printers: [Printer; 2]);
 
-    /// Draws a number from the seed.
+    /// Returns a random number derived from the simulation's seed.
     fn random(&self) -> u128;
 }
 
-/// Sees the bytes of the messages that pass one end of a stream.
+/// Observes the message bytes that pass through one end of a stream.
 pub(crate) trait Tap: Send + Sync {
     fn sent(&mut self, pieces: &[Bytes]);
 
     fn received(&mut self, len: usize);
 }
 
-/// Sets the observer of this thread.
+/// Sets the observer for the current thread.
 pub(crate) fn observe(observer: Option<Arc<dyn Observer>>) {
     OBSERVER.set(observer);
 }
@@ -49,17 +50,19 @@ pub(crate) fn observer() -> Option<Arc<dyn Observer>> {
     OBSERVER.try_with(|observer| observer.borrow().clone()).ok().flatten()
 }
 
-/// In a simulation, returns a tap for one end of a stream.
+/// Returns a tap for one end of a stream, or `None` outside a simulation.
 pub(crate) fn tap(stream: &[u8], end: Initiator) -> Option<Box<dyn Tap>> {
     observer().map(|observer| observer.tap(stream, end))
 }
 
-/// Makes a random id that does not change the timing of a test.
+/// Generates a random id whose value does not affect a test's timing.
 ///
-/// In a simulation, it comes from the seed instead of `entropy`. Everywhere, it uses only those hexadecimal digits that
-/// HTTP/2 compresses to six bits (RFC 7541, appendix B), so that headers always take the same time on a narrow link.
+/// In a simulation, the id is derived from the seed instead of `entropy`. In either case, it contains only
+/// the hexadecimal digits that HTTP/2 compresses to six bits (RFC 7541, appendix B), so that headers always
+/// take the same time to cross a slow link.
 pub(crate) fn repeatable_id(entropy: u128) -> u128 {
     const DIGITS: [u128; 10] = [0x3, 0x4, 0x5, 0x6, 0x7, 0x8, 0x9, 0xb, 0xd, 0xf];
+
     let mut rest = observer().map_or(entropy, |observer| observer.random());
     (0..u128::BITS / 4).fold(0, |id, _| {
         let digit = DIGITS[(rest % DIGITS.len() as u128) as usize];

@@ -1,10 +1,10 @@
-//! A value for each method, which every call can look up without a lock.
+//! A per-method cache that calls can read without taking a lock.
 
 use std::sync::OnceLock;
 
-/// A linked list that only grows. A program has few methods, so a search is short.
+/// An append-only linked list. Applications have few methods, so a linear search is fast.
 ///
-/// Names are compared by their addresses. Equal names at different addresses get a value each.
+/// Names are compared by address, so equal names at different addresses get separate entries.
 #[derive(Debug)]
 pub(crate) struct MethodCache<T>(OnceLock<Box<(&'static str, T, Self)>>);
 

@@ -1,7 +1,7 @@
-//! Metrics of calls, nodes, handlers and servers, through the crate `metrics`.
+//! Metrics for calls, nodes, handlers and servers, recorded through the `metrics` crate.
 //!
-//! Events in a call are recorded when they happen, with handles that are looked up once for each method.
-//! Counters that exist anyway, of queues and connections, are published at an interval by a task.
+//! Call events are recorded as they happen, using handles that are looked up once per method. A task
+//! periodically publishes the counters that queues and connections already maintain.
 
 pub(crate) mod facade;
 pub(crate) mod gauges;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use self::facade::for_each_version;
 
-/// Histograms record one of so many durations.
+/// Histograms record one in this many durations.
 static ONE_IN: AtomicU32 = AtomicU32::new(1);
 
 /// Makes gorums histograms record a random sample of one in `n` durations. By default, all are recorded.
@@ -31,20 +31,20 @@ pub fn sample_histograms(n: u32) {
     ONE_IN.store(n, Relaxed);
 }
 
-/// Draws whether a duration is recorded in its histogram.
+/// Randomly decides whether to record a duration in its histogram.
 #[inline]
 pub(crate) fn is_sampled() -> bool {
     let n = ONE_IN.load(Relaxed);
     n <= 1 || fastrand::u32(..n) == 0
 }
 
-/// The time, if the duration of the call or handler that starts now is to be recorded.
+/// Returns the current time if the call or handler that is starting is sampled, and `None` otherwise.
 #[inline]
 pub(crate) fn sampled_start() -> Option<Instant> {
     is_sampled().then(Instant::now)
 }
 
-/// When metrics are published. After a minute, this checks that somebody records them.
+/// The timer for publishing metrics. After one minute, it also checks that a recorder is installed.
 pub(crate) struct Ticks {
     interval: Interval,
     check_at: Option<Instant>,
@@ -65,14 +65,15 @@ impl Ticks {
     }
 }
 
-/// Whether a recorder is installed. Without one, the facade has a recorder of its own, which has no fields.
+/// Returns whether a recorder is installed. This relies on the facade's default no-op recorder being
+/// zero-sized.
 fn is_recorded() -> bool {
     let mut is_recorded = false;
     for_each_version!(metrics => { is_recorded |= metrics::with_recorder(|recorder| size_of_val(recorder) > 0) });
     is_recorded
 }
 
-/// Warns once in a process.
+/// Warns, once per process, that metrics are being discarded.
 fn warn_of_loss() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
@@ -84,7 +85,7 @@ fn warn_of_loss() {
     });
 }
 
-/// Tells the recorder what the metrics mean.
+/// Registers each metric's description with the recorder.
 pub(crate) fn describe() {
     for (name, what) in [
         ("gorums_client_calls_total", "Calls that have ended, by method, type and outcome"),
@@ -110,6 +111,7 @@ pub(crate) fn describe() {
     ] {
         for_each_version!(metrics => { metrics::describe_counter!(name, what) });
     }
+
     for (name, what) in [
         ("gorums_client_pending_calls", "Calls in flight"),
         ("gorums_node_connected", "1 while there is a connection"),
@@ -133,6 +135,7 @@ pub(crate) fn describe() {
     ] {
         for_each_version!(metrics => { metrics::describe_gauge!(name, what) });
     }
+
     for_each_version!(metrics => {
         use metrics::Unit::{Bytes, Seconds};
         use metrics::{describe_gauge, describe_histogram};

@@ -1,4 +1,4 @@
-//! How calls end, and the names for that in spans and metrics.
+//! Call outcomes, and their labels in spans and metrics.
 
 use crate::error::{NodeErrorKind, QuorumErrorKind};
 use crate::method::CallType;
@@ -7,9 +7,9 @@ use crate::method::CallType;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallOutcome {
     Ok,
-    /// The caller has read all replies, and decides itself what they mean.
+    /// The caller read all replies and interprets them itself.
     Ended,
-    /// The caller gave up the call.
+    /// The caller dropped the call.
     Dropped,
     Incomplete,
     DeadlineExceeded,
@@ -26,7 +26,7 @@ pub(crate) enum CallOutcome {
     Encode,
     Overrun,
     Closed,
-    /// The caller left out the only node.
+    /// The caller skipped or filtered out the call's only node.
     LeftOut,
 }
 
@@ -34,7 +34,7 @@ impl CallOutcome {
     #[cfg(feature = "_metrics")]
     pub(crate) const COUNT: usize = Self::LeftOut as usize + 1;
 
-    /// The name in spans and metrics.
+    /// Returns the label used in spans and metrics.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -90,7 +90,7 @@ impl From<&NodeErrorKind> for CallOutcome {
     }
 }
 
-/// The name of a call type in spans and metrics.
+/// Returns the label for a call type in spans and metrics.
 pub(crate) fn type_label(call_type: CallType) -> &'static str {
     match call_type {
         CallType::Rpc => "rpc",

@@ -1,4 +1,4 @@
-//! Traces across processes: the context of a span travels in the metadata of requests.
+//! Distributed tracing: carries a span's context to other processes in request metadata.
 
 use tonic::metadata::MetadataMap;
 use tracing::Span;

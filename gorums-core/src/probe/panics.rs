@@ -1,7 +1,7 @@
-//! The panics of handlers in a test cluster, and who has received the errors that they caused.
+//! Tracks handler panics in a test cluster, and which callers received the resulting errors.
 //!
-//! A panic fails a request. The error goes to the test, or to another handler, whose own request may fail in turn. If that
-//! chain ends at the test, the test has *seen* the panic.
+//! A panic fails a request. The error is returned either to the test or to another handler, whose own request
+//! may fail in turn. If that chain ends at the test, the test has *seen* the panic.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -14,34 +14,34 @@ use tokio::runtime::{Handle, Id};
 
 use crate::id::MessageId;
 
-/// The logs of all test clusters, each with the runtime on which its cluster runs.
+/// The panic logs of all test clusters, each paired with the id of its cluster's runtime.
 static PANIC_LOGS: Mutex<Vec<(Id, Weak<PanicLog>)>> = Mutex::new(Vec::new());
 
-/// Collects the panics of the handlers and interceptors on one runtime.
+/// Collects panics from the handlers and interceptors on one runtime.
 #[derive(Default)]
 pub(crate) struct PanicLog(Mutex<PanicRecords>);
 
 #[derive(Default)]
 struct PanicRecords {
-    /// The request of each panic, with its method and message.
+    /// The request that caused each panic, along with the method name and panic message.
     panics: Vec<(RequestId, String)>,
-    /// The requests whose handler has panicked, or has made a call that a panic has failed.
+    /// The requests whose handler either panicked or made a call that failed because of a panic.
     affected: HashSet<RequestId>,
-    /// Who has received the error of a request.
+    /// The caller that received each request's error.
     callers: HashMap<RequestId, Caller>,
 }
 
-/// The code that has made a call.
+/// The code that made a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// Any code outside of handlers.
+    /// Any code outside a handler.
     Test,
     /// The handler of this request.
     Handler(RequestId),
 }
 
 impl PanicLog {
-    /// Starts to collect on the current runtime, until the log is dropped.
+    /// Starts collecting panics on the current runtime. Collection stops when the log is dropped.
     pub(crate) fn start() -> Arc<Self> {
         let log = Arc::<Self>::default();
         let mut logs = PANIC_LOGS.lock();
@@ -50,19 +50,19 @@ impl PanicLog {
         log
     }
 
-    /// The logs of the clusters on the current runtime.
+    /// Returns the logs of all clusters on the current runtime.
     pub(crate) fn current() -> Vec<Arc<Self>> {
         let Ok(runtime) = Handle::try_current() else { return Vec::new() };
         let logs = PANIC_LOGS.lock();
         logs.iter().filter(|(id, _)| *id == runtime.id()).filter_map(|(_, log)| log.upgrade()).collect()
     }
 
-    /// Removes all panics, and returns their methods and messages.
+    /// Removes all panics, and returns their method names and messages.
     pub(crate) fn take(&self) -> Vec<String> {
         self.0.lock().panics.drain(..).map(|(_, text)| text).collect()
     }
 
-    /// The methods and messages of the panics that have failed no call of the test.
+    /// Returns the method name and message of each panic that did not fail any of the test's calls.
     pub(crate) fn unseen(&self) -> Vec<String> {
         let PanicRecords { panics, callers, .. } = &*self.0.lock();
         let is_seen = |request| {
@@ -70,19 +70,21 @@ impl PanicLog {
                 Caller::Test => None,
                 Caller::Handler(outer) => callers.get(outer),
             });
-            // Handlers that await one another's calls could form a loop.
+            // Limit the search, because handlers that await one another's calls could form a cycle.
             chain.take(callers.len()).any(|caller| *caller == Caller::Test)
         };
+
         panics.iter().filter(|(request, _)| !is_seen(request)).map(|(_, text)| text.clone()).collect()
     }
 
-    /// Whether the handler of one of these requests has panicked, or has made a call that a panic has failed.
+    /// Returns whether the handler for any of these requests panicked, or made a call that failed because of
+    /// a panic.
     pub(crate) fn affects_any(&self, requests: &[RequestId]) -> bool {
         let records = self.0.lock();
         requests.iter().any(|request| records.affected.contains(request))
     }
 
-    /// Records that a panic has failed the call with these requests.
+    /// Records that the call that sent these requests failed because of a panic.
     pub(crate) fn record_failed_call(&self, requests: &[RequestId], caller: Caller) {
         if let Caller::Handler(outer) = caller {
             self.0.lock().affected.insert(outer);
@@ -90,7 +92,7 @@ impl PanicLog {
         self.record_caller(requests, caller);
     }
 
-    /// Records who has received the errors of these requests. Until the first panic, the log stays empty.
+    /// Records which caller received the errors for these requests. Does nothing before the first panic.
     pub(crate) fn record_caller(&self, requests: &[RequestId], caller: Caller) {
         let mut records = self.0.lock();
         if !records.affected.is_empty() {
@@ -99,7 +101,7 @@ impl PanicLog {
     }
 }
 
-/// Reports a panic that the server has turned into an error reply.
+/// Reports a panic that the server turned into an error reply.
 pub(crate) fn handler_panicked(request: RequestId, method: &str, reason: &str) {
     for log in PanicLog::current() {
         let mut records = log.0.lock();
@@ -108,14 +110,15 @@ pub(crate) fn handler_panicked(request: RequestId, method: &str, reason: &str) {
     }
 }
 
-/// Identifies a request within this process. Its caller and its handler arrive at the same value.
+/// Identifies a request within this process. The caller and the handler compute the same id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct RequestId {
     channel: u64,
     message: MessageId,
 }
 
-/// A number that both ends of a channel share. The channel to the own node has one end, and keeps its initial number.
+/// A number shared by both ends of a channel. The channel to the local node has only one end, and keeps its
+/// initial number.
 pub(crate) struct ChannelTag(AtomicU64);
 
 impl ChannelTag {
@@ -124,7 +127,8 @@ impl ChannelTag {
         Self(AtomicU64::new(NEXT.fetch_add(1, Relaxed)))
     }
 
-    /// Derives the number from the client's name in the header [`STREAM`](crate::wire::STREAM), which outlasts reconnects.
+    /// Derives the number from the client's name in the [`STREAM`](crate::wire::STREAM) header. That name
+    /// stays the same across reconnects.
     pub(crate) fn set_from(&self, stream: Option<&HeaderValue>) {
         if let Some((name, _)) = stream.and_then(|stream| stream.to_str().ok()?.rsplit_once('.')) {
             self.0.store(BuildHasherDefault::<DefaultHasher>::new().hash_one(name), Relaxed);

@@ -1,4 +1,4 @@
-//! Lets a simulation print messages by their `Debug`.
+//! Lets a simulation print messages using their `Debug` implementations.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use crate::codec::payload::Payload;
 use crate::codec::{Encoding, Format};
 use crate::method::Method;
 
-/// Decodes a payload and prints it. `None` if it cannot be decoded.
+/// A function that decodes and formats a payload, or returns `None` if decoding fails.
 type DebugPayload = Arc<dyn Fn(&[u8]) -> Option<String> + Send + Sync + RefUnwindSafe + UnwindSafe>;
 
-/// The ways to print the requests or the replies of a method.
+/// Describes how to print a method's requests or replies.
 #[derive(Clone, Default)]
 pub(crate) struct Printer {
     pub(crate) is_protobuf: bool,
@@ -31,19 +31,20 @@ impl Printer {
                 open(Payload::Encoded(Bytes::copy_from_slice(bytes))).ok().as_ref().map(debug)
             })
         });
+
         let is_protobuf = matches!(format.encoding, Encoding::Measured { .. });
         Self { is_protobuf, debug, type_name: std::any::type_name::<T>(), is_one_way }
     }
 }
 
 impl<Req, Resp> Method<Req, Resp> {
-    /// The types of the request and the reply.
+    /// Returns markers for the request and reply types.
     #[doc(hidden)]
     pub fn message_types(&self) -> (Show<Req>, Show<Resp>) {
         (Show::NEW, Show::NEW)
     }
 
-    /// Tells the simulation of this thread, if there is one, how to print the messages.
+    /// Registers this method's message printers with the current thread's simulation, if any.
     #[doc(hidden)]
     pub fn register_printers(&self, request: DebugMessage<Req>, reply: DebugMessage<Resp>) {
         if let Some(observer) = observer() {

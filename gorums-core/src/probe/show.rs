@@ -1,32 +1,34 @@
-//! Lets mocks and simulations print messages by their `Debug`. Only generated code knows whether a type has one.
+//! Lets mocks and simulations print messages using `Debug`. Only generated code can detect whether a type
+//! implements that trait.
 
 use std::any::type_name;
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::ops::Deref;
 
-/// Prints the requests of a mock.
+/// A function that formats the requests received by a mock.
 pub(crate) type DebugRequests<Req> = fn(&[Req]) -> String;
-/// Prints a message in a simulation. `None` for a type without `Debug`.
+/// A function that formats a message in a simulation, or `None` if the type does not implement `Debug`.
 pub(super) type DebugMessage<T> = Option<fn(&T) -> String>;
 
-/// For a type without `Debug`, `Show::<Req>::NEW.printer()` finds the method of [`Opaque`], and so does `debug_printer`.
+/// Selects a printer for `Req`. If `Req` does not implement `Debug`, calls to `printer` and `debug_printer`
+/// resolve through `Deref` to the fallbacks on [`Opaque`].
 pub struct Show<Req>(Opaque<Req>);
 
 pub struct Opaque<Req>(PhantomData<Req>);
 
 impl<Req> Show<Req> {
-    /// The only value.
+    /// The only value of this type.
     pub const NEW: Self = Self(Opaque(PhantomData));
 }
 
 impl<Req: Debug> Show<Req> {
-    /// Prints the requests themselves.
+    /// Returns a printer that formats requests using `Debug`.
     pub fn printer(&self) -> DebugRequests<Req> {
         |requests| format!("{requests:?}")
     }
 
-    /// Prints one message, for the trace of a simulation.
+    /// Returns a printer that formats a single message for a simulation's trace.
     pub fn debug_printer(&self) -> DebugMessage<Req> {
         Some(|message| format!("{message:?}"))
     }
@@ -34,7 +36,7 @@ impl<Req: Debug> Show<Req> {
 
 #[allow(clippy::unused_self, reason = "only methods are found through `Deref`")]
 impl<Req> Opaque<Req> {
-    /// Prints only their type.
+    /// Returns a printer that shows only the name of the request type.
     pub fn printer(&self) -> DebugRequests<Req> {
         |_| format!("[{}, which is not `Debug`]", type_name::<Req>())
     }

@@ -1,15 +1,15 @@
-//! Records through each version of the crate `metrics` whose feature is on.
+//! Records metrics through every enabled version of the `metrics` crate.
 //!
-//! Each version has its own recorder. Features add up over all users of gorums in a program, so two versions can be on, and
-//! only the program knows for which of them it has installed a recorder.
+//! Each version has its own recorder. Cargo features are additive, so two versions can be enabled at the same
+//! time, and only the application knows which of them has a recorder installed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The value of a label. Each version takes it without a copy.
+/// A label value that every version accepts without copying.
 pub(crate) type SharedString = Arc<str>;
 
-/// Runs a block once for each version, with `$metrics` as the name of that crate.
+/// Runs a block once per enabled version, with `$metrics` bound to that version's crate.
 macro_rules! for_each_version {
     ($metrics:ident => $block:block) => {
         #[cfg(feature = "metrics")]
@@ -25,8 +25,8 @@ macro_rules! for_each_version {
     };
 }
 
-/// Makes a `$handle` with the macro `$register` of each version. It has to be a macro, too, so that recorders see the module
-/// of its caller as the target.
+/// Builds a `$handle` by calling each version's `$register` macro. This must itself be a macro, so that
+/// recorders see the caller's module as the target.
 macro_rules! register {
     ($handle:ident, $register:ident, $($arguments:tt)*) => {
         $crate::observe::metrics::facade::$handle {
@@ -38,12 +38,12 @@ macro_rules! register {
     };
 }
 
-/// Registers a [`Counter`], with the arguments of `metrics::counter!`.
+/// Registers a [`Counter`]. Takes the same arguments as `metrics::counter!`.
 macro_rules! counter {
     ($($arguments:tt)*) => { $crate::observe::metrics::facade::register!(Counter, counter, $($arguments)*) };
 }
 
-/// Registers a [`Histogram`], with the arguments of `metrics::histogram!`.
+/// Registers a [`Histogram`]. Takes the same arguments as `metrics::histogram!`.
 macro_rules! histogram {
     ($($arguments:tt)*) => { $crate::observe::metrics::facade::register!(Histogram, histogram, $($arguments)*) };
 }

@@ -1,4 +1,4 @@
-//! Gauges that are set to 0 when the thing that they measure is gone.
+//! Gauges that are reset to 0 when the object they measure is dropped.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock, Weak};
@@ -11,11 +11,11 @@ pub(crate) type Labels = Vec<(&'static str, SharedString)>;
 /// All gauges that are published in this process.
 static PUBLISHED: LazyLock<Mutex<HashMap<Labels, Weak<Gauges>>>> = LazyLock::new(Mutex::default);
 
-/// The gauges with the same labels. All who publish them in this process share them, such as a node and the one
-/// that replaces it. When the last of these is gone, the gauges are set to 0.
+/// A set of gauges with the same labels. All publishers in this process that use these labels share the set,
+/// such as a node and its replacement. When the last publisher is dropped, the gauges are reset to 0.
 pub(crate) struct Gauges {
     labels: Labels,
-    /// The names of the gauges that were set.
+    /// The names of the gauges that have been set.
     names: Mutex<BTreeSet<&'static str>>,
 }
 
@@ -25,6 +25,7 @@ impl Gauges {
         if let Some(found) = published.get(&labels).and_then(Weak::upgrade) {
             return found;
         }
+
         let gauges = Arc::new(Self { labels: labels.clone(), names: Mutex::default() });
         published.insert(labels, Arc::downgrade(&gauges));
         gauges
@@ -45,7 +46,8 @@ impl Gauges {
 }
 
 impl Drop for Gauges {
-    /// Holds the lock, so that somebody who begins to publish under these labels meanwhile does so afterwards.
+    /// Holds the lock while resetting the gauges, so that the reset cannot overwrite values from a new
+    /// publisher with the same labels.
     fn drop(&mut self) {
         let this = std::ptr::from_ref::<Self>(self);
         let mut published = PUBLISHED.lock();
