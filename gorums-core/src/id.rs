@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_high_bit_tells_the_initiator() {
+    fn high_bit_identifies_initiator() {
         let client = MessageId::new(Initiator::Client, 1);
         let server = MessageId::new(Initiator::Server, 1);
 
@@ -215,6 +215,7 @@ mod tests {
         assert_eq!(client.initiator(), Initiator::Client);
         assert_eq!(MessageId::from_wire(server.to_wire()).initiator(), Initiator::Server);
         assert_eq!(server.sequence(), 1);
-        assert_eq!((client.to_string(), server.to_string()), ("1".into(), "server:1".into()));
+        assert_eq!(client.to_string(), "1");
+        assert_eq!(server.to_string(), "server:1");
     }
 }

@@ -152,7 +152,8 @@ impl<Req, Resp> Method<Req, Resp> {
     /// Use it if order does not matter, and handlers compute or block before they first yield.
     #[must_use]
     pub const fn parallel(mut self) -> Self {
-        (self.facts.concurrent, self.facts.parallel) = (true, true);
+        self.facts.concurrent = true;
+        self.facts.parallel = true;
         self
     }
 
@@ -227,7 +228,8 @@ impl<Req, Resp> UploadMethod<Req, Resp> {
     /// Lets this method's handlers run in parallel. See [`Method::parallel`].
     #[must_use]
     pub const fn parallel(mut self) -> Self {
-        (self.opening.facts.concurrent, self.opening.facts.parallel) = (true, true);
+        self.opening.facts.concurrent = true;
+        self.opening.facts.parallel = true;
         self
     }
 

@@ -85,13 +85,14 @@ impl Client {
         self.pool().pending().deliver(id, self.channel().ordinal(), || reply, Instant::now()).is_ok()
     }
 
-    fn sent(&self, id: MessageId, epoch: Epoch) -> bool {
+    fn mark_sent(&self, id: MessageId, epoch: Epoch) -> bool {
         self.pool().pending().mark_sent(id, self.channel().ordinal(), epoch)
     }
 
     /// Fails the requests that were sent on a stream, as its driver does when the stream breaks.
-    fn lose(&self, stream: Epoch) {
-        let (pending, lost) = (self.pool().pending(), Fault::sent(NodeErrorKind::ConnectionLost, None));
+    fn lose_stream(&self, stream: Epoch) {
+        let pending = self.pool().pending();
+        let lost = Fault::sent(NodeErrorKind::ConnectionLost, None);
         pending.fail_sent(&pending.all_calls(), self.channel().ordinal(), stream, &lost);
     }
 
@@ -142,17 +143,17 @@ fn request(id: MessageId) -> Outgoing {
 
 /// I1: when a reply races with a lost connection, the call ends exactly once and its caller is woken.
 #[test]
-fn a_call_ends_once_and_its_caller_hears_of_it() {
+fn call_ends_once_when_reply_races_with_lost_connection() {
     explore(|| {
         let client = Client::new();
         let id = client.register();
-        assert!(client.sent(id, FIRST_STREAM));
+        assert!(client.mark_sent(id, FIRST_STREAM));
 
         let reader = client.spawn(move |client| client.deliver(id));
-        let detaching = client.spawn(|client| client.lose(FIRST_STREAM));
+        let driver = client.spawn(|client| client.lose_stream(FIRST_STREAM));
         let reply = client.reply(id).unwrap();
         let delivered = reader.join().unwrap();
-        detaching.join().unwrap();
+        driver.join().unwrap();
 
         assert_eq!(reply.result.is_ok(), delivered);
         assert!(client.reply(id).is_none());
@@ -165,41 +166,41 @@ fn a_call_ends_once_and_its_caller_hears_of_it() {
 /// I6: every reply is either taken by the call or rejected as late. No reply is lost between the last poll
 /// and the end of the call.
 #[test]
-fn a_reply_is_taken_or_late() {
+fn reply_is_either_taken_or_rejected_as_late() {
     explore(|| {
         let client = Client::new();
         let id = client.register();
-        assert!(client.sent(id, FIRST_STREAM));
+        assert!(client.mark_sent(id, FIRST_STREAM));
 
         let reader = client.spawn(move |client| client.deliver(id));
         let polled = client.pool().pending().poll_reply(id, Waker::noop());
-        let looked = usize::from(matches!(polled, Poll::Ready(Some(_))));
-        let last = |entry: &mut Entry| (entry.progress(Target::at(0)), entry.take_replies().len());
-        let (progress, left) = client.pool().pending().end(id, last).unwrap();
-        let (settled, taken) = (progress == Progress::Replied, looked + left);
+        let taken_by_poll = usize::from(matches!(polled, Poll::Ready(Some(_))));
+        let final_state = |entry: &mut Entry| (entry.progress(Target::at(0)), entry.take_replies().len());
+        let (progress, taken_at_end) = client.pool().pending().end(id, final_state).unwrap();
         let delivered = reader.join().unwrap();
 
-        assert_eq!((taken, settled), (usize::from(delivered), delivered));
+        assert_eq!(taken_by_poll + taken_at_end, usize::from(delivered));
+        assert_eq!(progress == Progress::Replied, delivered);
     });
 }
 
 /// G4, I3: a reply that arrives while its call is being abandoned never reaches the next call in the same
 /// slot.
 #[test]
-fn a_late_reply_never_reaches_the_successor() {
+fn late_reply_never_reaches_call_that_reuses_slot() {
     explore(|| {
         let client = Client::new();
         let old = client.register();
-        assert!(client.sent(old, FIRST_STREAM));
+        assert!(client.mark_sent(old, FIRST_STREAM));
 
         let reader = client.spawn(move |client| client.deliver(old));
         client.give_up(old);
         let new = client.register();
-        assert!(client.sent(new, FIRST_STREAM));
+        assert!(client.mark_sent(new, FIRST_STREAM));
         reader.join().unwrap();
 
-        let open = client.pool().pending().awaits_answer(new, client.channel().ordinal());
-        assert!(open, "the reply to {old} has ended {new}");
+        let is_waiting = client.pool().pending().awaits_answer(new, client.channel().ordinal());
+        assert!(is_waiting, "the reply to call {old} completed call {new}");
 
         client.give_up(new);
         assert_eq!(client.pool().pending().calls_in_flight(), 0);
@@ -208,17 +209,17 @@ fn a_late_reply_never_reaches_the_successor() {
 
 /// I3: a lost stream fails only the requests that were sent on it, even if calls start and end concurrently.
 #[test]
-fn detaching_a_stream_leaves_the_next_one_alone() {
+fn losing_stream_does_not_affect_next_stream() {
     explore(|| {
         let client = Client::new();
         let old = client.register();
-        assert!(client.sent(old, FIRST_STREAM));
+        assert!(client.mark_sent(old, FIRST_STREAM));
 
         let driver = client.spawn(|client| {
-            client.lose(FIRST_STREAM);
+            client.lose_stream(FIRST_STREAM);
             let next = client.take().unwrap();
-            client.sent(next.id, SECOND_STREAM);
-            client.lose(FIRST_STREAM);
+            client.mark_sent(next.id, SECOND_STREAM);
+            client.lose_stream(FIRST_STREAM);
         });
         client.give_up(old);
         let new = client.start();
@@ -232,7 +233,7 @@ fn detaching_a_stream_leaves_the_next_one_alone() {
 
 /// G5: every queued request reaches the driver, no matter when the driver goes to sleep.
 #[test]
-fn the_driver_hears_of_every_request() {
+fn driver_receives_every_queued_request() {
     explore(|| {
         let client = Client::new();
 
@@ -250,7 +251,7 @@ fn the_driver_hears_of_every_request() {
 /// G4, G6: an abandoned request is either sent, in which case its caller knows, or never sent. It is counted
 /// exactly once.
 #[test]
-fn a_request_is_sent_or_withdrawn() {
+fn abandoned_request_is_either_sent_or_withdrawn() {
     explore(|| {
         let client = Client::new();
         let id = client.start();
@@ -261,7 +262,8 @@ fn a_request_is_sent_or_withdrawn() {
 
         assert_eq!(caller.join().unwrap(), sent.is_some());
         let counts = client.channel().stats().queue;
-        assert_eq!((counts.sent, counts.failed), if sent.is_some() { (1, 0) } else { (0, 1) });
+        assert_eq!(counts.sent, u64::from(sent.is_some()));
+        assert_eq!(counts.failed, u64::from(sent.is_none()));
         client.check_counts();
         assert_eq!(client.pool().pending().calls_in_flight(), 0);
     });
@@ -269,7 +271,7 @@ fn a_request_is_sent_or_withdrawn() {
 
 /// G3, I7: a call that starts while its node is closing still ends, and leaves nothing in the queue.
 #[test]
-fn a_call_ends_although_its_node_closes() {
+fn call_fails_when_node_closes_concurrently() {
     explore(|| {
         let client = Client::new();
 
@@ -286,7 +288,7 @@ fn a_call_ends_although_its_node_closes() {
 
 /// G6: a call that is blocked from detaching its request by a full queue is woken once there is room.
 #[test]
-fn who_waits_for_room_hears_of_it() {
+fn blocked_call_is_woken_when_queue_has_room() {
     explore(|| {
         let client = Client::new();
         client.channel().with_queue(|queue| *queue = Queue::new(1));
@@ -295,7 +297,8 @@ fn who_waits_for_room_hears_of_it() {
             |id| UnsentRequest { id, place: None, awaits: Awaits::NoLonger, call_needs_node: true, started };
 
         // The first request fills the backlog.
-        let (first, second) = (client.start(), client.start());
+        let first = client.start();
+        let second = client.start();
         assert_eq!(client.channel().detach(unsent(first), Waker::noop()), Detach::Accepted);
 
         let driver = client.spawn(move |client| {
@@ -313,13 +316,14 @@ fn who_waits_for_room_hears_of_it() {
 
 /// Every part of a task that is woken gets polled, regardless of what the other parts do.
 #[test]
-fn every_part_that_is_woken_is_polled() {
+fn every_woken_part_is_polled() {
     explore(|| {
         let parts = Arc::new(Parts::<2>::new());
         let woken = Arc::new([(); 2].map(|()| AtomicUsize::new(0)));
 
         let wakers = [0, 1].map(|part| {
-            let (parts, woken) = (parts.clone(), woken.clone());
+            let parts = parts.clone();
+            let woken = woken.clone();
             thread::spawn(move || {
                 woken[part].store(1, SeqCst);
                 parts.wake(part);

@@ -87,7 +87,7 @@ fn warn_of_loss() {
 
 /// Registers each metric's description with the recorder.
 pub(crate) fn describe() {
-    for (name, what) in [
+    for (name, description) in [
         ("gorums_client_calls_total", "Calls that have ended, by method, type and outcome"),
         ("gorums_client_retries_total", "Retries of calls, counted for each node"),
         ("gorums_node_requests_offered_total", "Requests for the node, whatever happened to them"),
@@ -109,10 +109,10 @@ pub(crate) fn describe() {
         ),
         ("gorums_server_refused_requests_total", "Requests refused by the limits for peers"),
     ] {
-        for_each_version!(metrics => { metrics::describe_counter!(name, what) });
+        for_each_version!(metrics => { metrics::describe_counter!(name, description) });
     }
 
-    for (name, what) in [
+    for (name, description) in [
         ("gorums_client_pending_calls", "Calls in flight"),
         ("gorums_node_connected", "1 while there is a connection"),
         ("gorums_node_lagging", "1 while the node does not keep up, and only calls that need it wait for it"),
@@ -133,7 +133,7 @@ pub(crate) fn describe() {
             "Clients that have identified themselves, and have a stream or wait for one",
         ),
     ] {
-        for_each_version!(metrics => { metrics::describe_gauge!(name, what) });
+        for_each_version!(metrics => { metrics::describe_gauge!(name, description) });
     }
 
     for_each_version!(metrics => {
