@@ -1,12 +1,14 @@
-//! The kinds of calls, their options and the settings of builders that gorums' own simulation has to draw. Not for users.
+//! Lists the call kinds, call options and builder settings that gorums' own simulation must cover. This
+//! module is not part of the public API.
 //!
-//! Tests cannot match the public types exhaustively, so these enums mirror them. A new call type, option or setting does not
-//! compile until it is added here, and then the simulation does not compile until it draws it.
+//! Tests cannot match on the public types exhaustively, so these enums mirror them. Adding a call type,
+//! option or setting causes a compile error until it is listed here, and then another until the simulation
+//! generates it.
 
 use crate::link::calls::options::CallOptions;
 use crate::method::CallType;
 
-/// Declares an enum together with the list of its variants.
+/// Declares an enum, along with an `ALL` constant that lists its variants.
 macro_rules! listed {
     ($(#[$attribute:meta])* $name:ident: $($variant:ident),+) => {
         $(#[$attribute])*
@@ -26,12 +28,12 @@ mod settings;
 pub use self::settings::{ConfigurationSetting, ServerSetting, SystemSetting};
 
 listed! {
-    /// Each [`CallType`], and `each`.
+    /// One variant per [`CallType`], plus one for `each` calls.
     CallKind: Rpc, Unicast, Multicast, QuorumCall, StreamingQuorumCall, Upload, QuorumUpload, Each
 }
 
 listed! {
-    /// Each field of [`CallOptions`].
+    /// One variant per field of [`CallOptions`].
     CallOption: Timeout, Metadata, WaitForReady, Overflow, OrderKey, Retry, Mailbox, Essential
 }
 
@@ -50,10 +52,11 @@ impl From<CallType> for CallKind {
 }
 
 impl CallOption {
-    /// The options that are set.
+    /// Returns the options that are set.
     pub fn of(options: &CallOptions) -> impl Iterator<Item = Self> + use<> {
         let CallOptions { timeout, metadata, wait_for_ready, overflow, order_key, retry, mailbox, essential } =
             options;
+
         let all = [
             (Self::Timeout, timeout.is_some()),
             (Self::Metadata, metadata.is_some()),

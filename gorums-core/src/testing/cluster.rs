@@ -1,4 +1,4 @@
-//! A cluster of servers for a test. It fails a test that leaves something behind.
+//! A cluster of test servers that also checks the test for leaks.
 
 use std::fmt::Write;
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use crate::server::{ServerBuilder, ServerHandle};
 use crate::system::{BoundSystem, System, SystemBuilder};
 use crate::testing::{Faults, Network, Proxy};
 
-/// How long it may take until everything has ended after it was closed.
+/// How long `finish` waits for each resource to be released after closing it.
 const LIMIT: Duration = Duration::from_secs(10);
 /// How long tasks may take to end that the test has aborted.
 const AT_ONCE: Duration = Duration::from_millis(100);
@@ -58,29 +58,29 @@ pub struct Cluster {
     members: Vec<Member>,
     network: Option<Network>,
     pools: Vec<Weak<Pool>>,
-    /// Tasks of the runtime before the cluster was started.
+    /// The number of tasks on the runtime before the cluster started.
     tasks_before: usize,
     panics: Arc<PanicLog>,
 }
 
 struct Member {
     id: NodeId,
-    /// Where clients reach it.
+    /// The address that clients connect to.
     address: String,
     faults: Faults,
-    /// In front of a node that listens on TCP.
+    /// The proxy in front of the node, if the node listens on TCP.
     proxy: Option<Arc<Proxy>>,
     start: Start,
     running: Option<Running>,
 }
 
-/// How a server has ended.
+/// The result that a server returns when it stops.
 type Served = Result<(), ServerError>;
 
-/// Listens at the address of a node, and serves there.
+/// A function that starts a node at its address.
 type Start = Arc<dyn Fn(NodeId) -> BoxFuture<'static, Running> + Send + Sync>;
 
-/// The same on a network in memory, where nothing has to wait.
+/// The synchronous equivalent of [`Start`] for an in-memory network.
 type StartInMemory = Box<dyn Fn(NodeId, &Network) -> Running + Send + Sync>;
 
 enum Running {
@@ -117,7 +117,7 @@ impl Cluster {
     /// })
     /// .await;
     /// cluster.between(1, 2).set_both(Traffic::Drop); // they cannot reach each other
-    /// cluster.between(1, 3).set(Direction::ToServer, Traffic::Hold); // 1 hears 3, and 3 does not hear 1
+    /// cluster.between(1, 3).set(Direction::ToServer, Traffic::Hold); // 3 can send to 1, but not 1 to 3
     /// // .. calls
     /// cluster.restart(3).await;
     /// cluster.finish().await;
@@ -153,13 +153,15 @@ impl Cluster {
         Self::on_network(size, start_system(size, Box::new(options), Box::new(services))).await
     }
 
-    /// The box keeps each crate that awaits this from compiling it again.
+    /// Starts a cluster on an in-memory network. The future is boxed so that it is not recompiled in every
+    /// crate that awaits it.
     fn on_network(size: u32, start: StartInMemory) -> BoxFuture<'static, Self> {
         Box::pin(async move {
             let network = Network::new();
             let mut cluster = Self::empty(Some(network.clone()));
             let listens = network.clone();
             let start: Start = Arc::new(move |id| Box::pin(ready(start(id, &listens))));
+
             for id in (1..=size).filter_map(NodeId::new) {
                 let (address, start) = (address(id), start.clone());
                 let faults = network.listen(address.as_str()).faults();
@@ -182,11 +184,13 @@ impl Cluster {
     ) -> Self {
         let mut cluster = Self::empty(None);
         let server = Arc::new(server);
+
         for id in (1..=size).filter_map(NodeId::new) {
             let proxy =
                 Proxy::to_nowhere().await.unwrap_or_else(|error| panic!("no port for a proxy: {error}"));
             let (address, faults) = (proxy.address().to_string(), Faults::clone(&proxy));
             let proxy = Arc::new(proxy);
+
             let (leads, server) = (proxy.clone(), server.clone());
             let start: Start = Arc::new(move |id| {
                 let (leads, server) = (leads.clone(), server(id));
@@ -197,6 +201,7 @@ impl Cluster {
                     Running::server(server.handle(), server.serve())
                 })
             });
+
             cluster.members.push(Member { id, address, faults, proxy: Some(proxy), start, running: None });
             cluster.start(id).await;
         }
@@ -226,6 +231,7 @@ impl Cluster {
         if let Some(network) = &self.network {
             builder = builder.connector(network.clone());
         }
+
         let configuration = options(builder).connect_lazy()?;
         self.pools.push(Arc::downgrade(configuration.pool()));
         Ok(configuration)
@@ -322,7 +328,7 @@ impl Cluster {
     pub async fn kill(&mut self, id: impl AsNodeId) {
         let id = id.number();
         if let Some(running) = self.take(id) {
-            // A client may dial again before the server has ended.
+            // Refuse new connections, because a client may reconnect before the server has stopped.
             let address = &self.members[self.index(id)].address;
             let _refusing = self.network.as_ref().map(|network| network.refuse(address));
             self.faults(id).reset();
@@ -345,7 +351,7 @@ impl Cluster {
         let index = self.index(id);
         let member = &mut self.members[index];
         if let Some(proxy) = &member.proxy {
-            // Another test may get the port.
+            // Stop forwarding to the node's port, because another test may reuse it.
             proxy.lead_to(None);
         }
         member.running.take()
@@ -373,16 +379,17 @@ impl Cluster {
         self.boxed_finish().await;
     }
 
-    /// The box keeps each crate that awaits this from compiling it again.
+    /// Boxes the future so that it is not recompiled in every crate that awaits it.
     fn boxed_finish(self) -> LocalBoxFuture<'static, ()> {
         Box::pin(self.close_and_check())
     }
 
     async fn close_and_check(mut self) {
         let mut left = String::new();
+
+        // Close the configurations. Tasks that the test has aborted take a moment to end their calls.
         let pools: Vec<_> = self.pools.drain(..).filter_map(|pool| pool.upgrade()).collect();
         let calls = || pools.iter().map(|pool| pool.pending().calls_in_flight()).sum();
-        // Tasks that the test has aborted end a moment later.
         left_over(&mut left, settled(AT_ONCE, calls).await, "calls in flight");
         for pool in &pools {
             if tokio::time::timeout(LIMIT, pool.close()).await.is_err() {
@@ -390,6 +397,8 @@ impl Cluster {
             }
         }
         drop(pools);
+
+        // Check for leaked handlers before killing the servers, which would drop them.
         let members = std::mem::take(&mut self.members);
         for Member { id, faults, running, .. } in &members {
             let Some(handle) = running.as_ref().map(Running::handle) else { continue };
@@ -397,6 +406,7 @@ impl Cluster {
             let handlers = settled(LIMIT, || handle.stats().handlers).await;
             left_over(&mut left, handlers, &format!("handlers of node {id}"));
         }
+
         let mut links = Vec::new();
         for Member { id, faults, running, .. } in members {
             if let Some(running) = running {
@@ -404,15 +414,18 @@ impl Cluster {
             }
             links.push((id, faults));
         }
-        // What a link holds back would keep it open.
+
+        // Reset all links, because held-back traffic would keep their connections open.
         self.network.iter().for_each(Network::reset);
         for (id, faults) in links {
             let connections = settled(LIMIT, || faults.connections()).await;
             left_over(&mut left, connections, &format!("connections to node {id}"));
         }
+
         self.network = None;
         let tasks = settled(LIMIT, || alive_tasks().saturating_sub(self.tasks_before)).await;
         left_over(&mut left, tasks, "tasks of the runtime");
+
         let panics = self.panics.unseen();
         assert!(panics.is_empty(), "handlers have panicked (see `take_panics`):\n- {}", panics.join("\n- "));
         assert!(left.is_empty(), "the test has left behind:{left}");
@@ -431,11 +444,12 @@ impl Running {
         }
     }
 
-    /// Ends it at once.
+    /// Stops the node immediately.
     async fn kill(self) {
         match &self {
             Self::Server { handle, .. } => handle.abort().await,
-            // Together, so that neither a handler nor a request gets any further.
+            // Abort both halves concurrently, so that neither handlers nor outgoing requests make further
+            // progress.
             Self::System(system) => {
                 tokio::join!(system.server().abort(), system.configuration().abort());
             }
@@ -443,7 +457,7 @@ impl Running {
         self.stop().await;
     }
 
-    /// Lets it end in good order, and waits for that.
+    /// Shuts the node down gracefully, and waits until it has stopped.
     async fn stop(self) {
         match self {
             Self::Server { handle, task } => {
@@ -477,17 +491,19 @@ fn start_system(
         let members = (1..=size).filter_map(NodeId::new).map(|id| (id, address(id)));
         let builder = options(id, System::builder().own(id).node_map(members));
         let builder = builder.on_network(network.from(&address(id)), id.get().into());
+
         let bound = builder.with_incoming(network.listen(address(id)));
         let bound = bound.unwrap_or_else(|error| panic!("node {id}: {error}"));
         Running::System(services(bound).serve())
     })
 }
 
-/// The address of a node in memory.
+/// Returns a node's address on the in-memory network.
 fn address(id: NodeId) -> String {
     format!("node{id}:1")
 }
 
+/// Adds a line to `report` unless `count` is zero.
 fn left_over(report: &mut String, count: usize, what: &str) {
     if count > 0 {
         // Writing to a string cannot fail.
@@ -495,7 +511,7 @@ fn left_over(report: &mut String, count: usize, what: &str) {
     }
 }
 
-/// Waits until `count` is zero, but at most for `limit`. Returns the last count.
+/// Waits up to `limit` for `count` to return zero. Returns the last count.
 async fn settled(limit: Duration, count: impl Fn() -> usize) -> usize {
     let start = Instant::now();
     loop {
@@ -523,14 +539,17 @@ mod tests {
     use super::*;
     use crate::{Connector, Server};
 
-    /// Otherwise a client that dials again at once gets a connection that breaks, too.
+    /// If the dying node still accepted connections, a client that reconnects immediately would lose its new
+    /// connection too.
     #[tokio::test(start_paused = true)]
     async fn a_node_refuses_connections_from_the_moment_it_is_killed() {
         let mut cluster = Cluster::in_memory(1, |_| Server::builder()).await;
         let network = cluster.network.clone().unwrap();
+
         let mut killing = Box::pin(cluster.kill(1));
         assert!(killing.as_mut().now_or_never().is_none());
         assert!(network.connect("node1:1".into()).await.is_err());
+
         killing.await;
         cluster.start(1).await;
         assert!(network.connect("node1:1".into()).await.is_ok());

@@ -1,4 +1,4 @@
-//! A context with which a unit test calls a handler directly.
+//! A context that lets a unit test call a handler directly.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ use crate::testing::Network;
 pub struct TestContext {
     context: ServerContext,
     settings: Settings,
-    /// Keeps the channel of the context open.
+    /// Keeps the context's channel open.
     _sender: Configuration,
 }
 
@@ -112,6 +112,7 @@ impl TestContext {
         let sender = sender.node(settings.peer.unwrap_or(1), "sender:1").connect_lazy();
         let sender = sender.unwrap_or_else(|error| panic!("no context for tests: {error}"));
         let node = &sender.nodes()[0];
+
         let peer = Peer {
             metadata: settings.connection_metadata.clone(),
             node: settings.peer.map(|_| node.clone()),
@@ -124,6 +125,7 @@ impl TestContext {
             Tasks::default(),
             None,
         );
+
         let info = RequestInfo {
             id: MessageId::new(Initiator::Client, 1),
             turn: session.turn(),

@@ -1,4 +1,4 @@
-//! What a faulty link does to the bytes that pass it.
+//! Fault injection for the bytes that cross a link.
 
 use std::collections::VecDeque;
 use std::io;
@@ -52,7 +52,8 @@ pub enum Traffic {
 }
 
 impl Traffic {
-    /// Whether a change from `earlier` to this lifts or raises the bandwidth of a [`Link`](Self::Link).
+    /// Returns whether switching from `earlier` to `self` raises or removes the bandwidth limit of a
+    /// [`Link`](Self::Link).
     fn is_faster_than(self, earlier: Self) -> bool {
         let rate = |traffic| {
             if let Self::Link { bits_per_second, .. } = traffic { bits_per_second } else { u64::MAX }
@@ -95,52 +96,53 @@ pub enum Direction {
 pub struct Faults {
     to_server: Arc<Way>,
     to_client: Arc<Way>,
-    /// Notified to cut the connections that there are.
+    /// Notified to cut all existing connections.
     reset: Arc<Notify>,
-    /// Each connection has a token.
+    /// Counts the open connections, each of which holds a token.
     connections: TaskTracker,
 }
 
-/// One direction of a link. Who waits for a change is woken in order, which a `watch` does not promise: a test has
-/// to take the same course each time.
+/// One direction of a link. It signals changes with `Notify` instead of `watch`, because `Notify` wakes
+/// waiters in order, which keeps tests deterministic.
 #[derive(Debug, Default)]
 struct Way {
     traffic: Mutex<Traffic>,
     changed: Notify,
-    /// When a [`Traffic::Link`] has sent all that it has taken.
+    /// When a [`Traffic::Link`] will have transmitted all the bytes that it has accepted.
     busy_until: Mutex<Option<Instant>>,
-    /// The links of a simulation have a latency, to which their faults add.
+    /// The base latency of a link in a simulation. Faults add their delay on top of it.
     latency: Option<Latency>,
 }
 
-/// A random time for each piece of data, in whole milliseconds.
+/// A random delay for each chunk of data, in whole milliseconds.
 #[derive(Debug)]
 struct Latency {
     millis: RangeInclusive<u64>,
     rng: Mutex<fastrand::Rng>,
-    /// Some pieces take up to this much longer.
+    /// The maximum extra delay, which applies to only some chunks.
     jitter: Mutex<Duration>,
 }
 
-/// The share of the pieces that jitter delays. If it delayed all, the link would just be slow.
+/// The fraction of chunks that jitter delays. Delaying every chunk would just make the link slow.
 const JITTERED_SHARE: f64 = 0.5;
 
 impl Way {
     fn draw_latency(&self) -> Duration {
         let Some(Latency { millis, rng, jitter }) = &self.latency else { return Duration::ZERO };
+
         let mut rng = rng.lock();
         let jitter = if rng.f64() < JITTERED_SHARE { jitter.lock().as_millis() as u64 } else { 0 };
         Duration::from_millis(rng.u64(millis.clone()) + rng.fork().u64(0..=jitter))
     }
 }
 
-/// How long so many bytes hold a link.
+/// Returns how long it takes to transmit `bytes` at the given bandwidth.
 fn transmission(bytes: usize, bits_per_second: u64) -> Duration {
     Duration::from_nanos(bytes as u64 * 8_000_000_000 / bits_per_second.max(800))
 }
 
 impl Faults {
-    /// A link on which bytes take a random time from this range, even without faults.
+    /// Creates a link that delays bytes by a random time in the given range, even without faults.
     pub(crate) fn with_latency(latency: &RangeInclusive<Duration>, seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let [to_server, to_client] = [(); 2].map(|()| {
@@ -153,7 +155,8 @@ impl Faults {
         Self { to_server, to_client, ..Self::default() }
     }
 
-    /// Lets some of the bytes towards the server take up to this much longer, on a link [with latency](Self::with_latency).
+    /// Sets the maximum extra delay for some of the traffic to the server. This affects only links [with
+    /// latency](Self::with_latency).
     pub(crate) fn set_jitter(&self, jitter: Duration) {
         if let Some(latency) = &self.to_server.latency {
             *latency.jitter.lock() = jitter;
@@ -166,6 +169,7 @@ impl Faults {
             Direction::ToServer => &self.to_server,
             Direction::ToClient => &self.to_client,
         };
+
         if traffic.is_faster_than(std::mem::replace(&mut way.traffic.lock(), traffic)) {
             *way.busy_until.lock() = None;
         }
@@ -194,7 +198,7 @@ impl Faults {
         self.reset.notify_waiters();
     }
 
-    /// Whether what is sent arrives in both directions, sooner or later.
+    /// Returns whether traffic in both directions is eventually delivered.
     pub(crate) fn pass(&self) -> bool {
         [&self.to_server, &self.to_client].into_iter().all(|way| match *way.traffic.lock() {
             Traffic::Forward | Traffic::Delay(_) | Traffic::Limit(_) | Traffic::Link { .. } => true,
@@ -207,14 +211,14 @@ impl Faults {
         self.connections.len()
     }
 
-    /// The same link, seen from its other end.
+    /// Returns the same link with its directions swapped.
     pub(crate) fn reversed(&self) -> Self {
         let Self { to_server, to_client, reset, connections } = self.clone();
         Self { to_server: to_client, to_client: to_server, reset, connections }
     }
 
-    /// Carries bytes between two ends until both directions have ended, one fails, or the link is cut. After an error, both
-    /// ends have to see a reset.
+    /// Forwards bytes between two streams until both directions are closed, either direction fails, or the
+    /// link is cut. On error, the caller must reset both streams.
     pub(crate) async fn carry<A, B>(&self, client: &mut A, server: &mut B) -> io::Result<()>
     where
         A: AsyncRead + AsyncWrite + Unpin + Send,
@@ -222,10 +226,12 @@ impl Faults {
     {
         let _counted = self.connections.token();
         let reset = self.reset.notified();
+
         let (from_client, to_client) = tokio::io::split(client);
         let (from_server, to_server) = tokio::io::split(server);
         let there = Pump::default().run(&self.to_server, from_client, to_server);
         let back = Pump::default().run(&self.to_client, from_server, to_client);
+
         tokio::select! {
             biased;
             () = reset => Err(io::ErrorKind::ConnectionReset.into()),
@@ -234,23 +240,24 @@ impl Faults {
     }
 }
 
-/// Bytes that may be on their way in one direction.
+/// The maximum number of bytes in flight in one direction.
 const MAX_ON_THE_WAY: usize = 64 << 20;
 /// Bytes on their way if they pass, and the receiver or the link is slow.
 const MAX_PASSING: usize = 64 << 10;
 const READ: usize = 16 << 10;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// One direction of one connection.
+/// Moves the bytes for one direction of one connection.
 #[derive(Default)]
 struct Pump {
+    /// The chunks that have been read but not yet written, each with its delivery time.
     on_the_way: VecDeque<(Instant, Bytes)>,
     bytes: usize,
-    /// When the buffer in front of a [`Traffic::Link`] has room again.
+    /// When the send buffer of a [`Traffic::Link`] will have room again.
     takes_at: Option<Instant>,
     ended: bool,
     lost: bool,
-    /// The traffic by which the bytes on their way were scheduled.
+    /// The setting that was used to schedule the bytes in flight.
     traffic: Traffic,
 }
 
@@ -262,10 +269,11 @@ impl Pump {
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let mut buffer = BytesMut::with_capacity(READ);
-        // When a slow link is free again.
+        // When a rate-limited link can write again.
         let mut free_at = Instant::now();
+
         loop {
-            // Notices each change from here on.
+            // Subscribe before reading the setting, so that no change is missed.
             let changed = way.changed.notified();
             let traffic = *way.traffic.lock();
             self.follow(traffic);
@@ -276,6 +284,7 @@ impl Pump {
             if passes && self.ended && self.on_the_way.is_empty() {
                 return to.shutdown().await;
             }
+
             let most = match traffic {
                 Traffic::StopReading => 0,
                 Traffic::Forward if way.latency.is_some() => MAX_ON_THE_WAY,
@@ -285,12 +294,13 @@ impl Pump {
             let full_until =
                 self.takes_at.filter(|at| matches!(traffic, Traffic::Link { .. }) && *at > Instant::now());
             let reads = !self.ended && self.bytes < most && full_until.is_none();
+
+            // Under a rate limit, write at most 10 ms worth of bytes at a time.
             let rate = if let Traffic::Limit(rate) = traffic { Some(rate.max(100)) } else { None };
-            // As much as the link carries in 10 ms.
             let most = rate.map_or(usize::MAX, |rate| rate as usize / 100);
             let next = self.on_the_way.front().filter(|_| passes);
             let next = next.map(|(due, data)| (free_at.max(*due), &data[..data.len().min(most)]));
-            // In a fixed order, so that a test can be repeated.
+            // Poll the branches in a fixed order to keep tests deterministic.
             tokio::select! {
                 biased;
                 () = changed => {}
@@ -311,7 +321,8 @@ impl Pump {
         }
     }
 
-    /// Releases the bytes that wait in front of a narrow link when it widens. At the old rate, they could take minutes.
+    /// Switches to a new setting. If a slow link has become faster, releases its queued bytes, which could
+    /// take minutes to send at the old rate.
     fn follow(&mut self, traffic: Traffic) {
         let earlier = std::mem::replace(&mut self.traffic, traffic);
         if let Traffic::Link { delay, .. } = earlier
@@ -325,27 +336,31 @@ impl Pump {
         }
     }
 
-    /// Puts the bytes of one read on their way. A read without bytes is the end of the connection.
+    /// Schedules the bytes from one read for delivery. An empty read means that the sender has closed the
+    /// connection.
     fn take(&mut self, way: &Way, traffic: Traffic, mut data: Bytes) {
         self.ended = data.is_empty();
         self.lost |= traffic == Traffic::Drop;
         if self.lost {
             return;
         }
+
         let latency = way.draw_latency();
         let delay = if let Traffic::Delay(delay) = traffic { latency + delay } else { latency };
         self.bytes += data.len();
+
         if let Traffic::Link { delay, bits_per_second: rate } = traffic {
             let (mut busy_until, now) = (way.busy_until.lock(), Instant::now());
             let mut sent = busy_until.map_or(now, |until| until.max(now));
             while !data.is_empty() {
-                // As much as the link carries in 10 ms.
+                // Each packet holds at most 10 ms worth of bytes.
                 let packet = data.split_to(data.len().min((rate / 800).max(1) as usize));
                 sent += transmission(packet.len(), rate);
                 self.on_the_way.push_back((sent + latency + delay, packet));
             }
             *busy_until = Some(sent);
-            // Timers count whole milliseconds, so a fast link needs a larger buffer to stay busy.
+
+            // Timers have millisecond resolution, so a fast link needs a larger buffer to stay busy.
             let buffered = transmission(MAX_PASSING / 2, rate).max(Duration::from_millis(2));
             self.takes_at = Some(now + (sent - now).saturating_sub(buffered));
         } else if !data.is_empty() {
@@ -353,6 +368,7 @@ impl Pump {
         }
     }
 
+    /// Removes the bytes that have been written from the front of the queue.
     fn written(&mut self, written: usize) {
         self.bytes -= written;
         if let Some((_, front)) = self.on_the_way.front_mut() {
@@ -364,10 +380,10 @@ impl Pump {
     }
 }
 
-/// Writes some of the next bytes when they are due.
+/// Waits until the next chunk is due, and writes as much of it as possible.
 async fn write(to: &mut (impl AsyncWrite + Unpin), next: Option<(Instant, &[u8])>) -> io::Result<usize> {
     let Some((due, data)) = next else { return Ok(0) };
-    // A sleep of no time would be rounded up to a millisecond.
+    // Skip the sleep if the chunk is already due, because it would be rounded up to a millisecond.
     if due > Instant::now() {
         sleep_until(due).await;
     }
@@ -380,7 +396,8 @@ mod tests {
 
     use super::*;
 
-    /// The faults of a new link, its two ends, and how it ends.
+    /// Creates a link, and returns its fault controls, its client and server ends, and the task that forwards
+    /// its bytes.
     fn link() -> (Faults, DuplexStream, DuplexStream, tokio::task::JoinHandle<io::Result<()>>) {
         let (client, mut near) = duplex(1 << 10);
         let (mut far, server) = duplex(1 << 10);
@@ -398,18 +415,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn holds_and_forwards_in_order() {
         let (faults, mut client, mut server, carried) = link();
+
         faults.set(Direction::ToServer, Traffic::Hold);
         client.write_all(b"one").await.unwrap();
         assert_eq!(receive(&mut server).await, None);
+
         server.write_all(b"back").await.unwrap();
         assert_eq!(receive(&mut client).await.as_deref(), Some(&b"back"[..]), "the other direction passes");
+
         client.write_all(b"two").await.unwrap();
         client.shutdown().await.unwrap();
         assert_eq!(faults.connections(), 1);
+
         faults.set(Direction::ToServer, Traffic::Forward);
         let mut whole = String::new();
         server.read_to_string(&mut whole).await.unwrap();
         assert_eq!(whole, "onetwo");
+
         drop(server);
         assert!(carried.await.unwrap().is_ok());
         assert_eq!(faults.connections(), 0);
@@ -418,9 +440,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_was_dropped_is_never_followed_by_anything() {
         let (faults, mut client, mut server, carried) = link();
+
         faults.set(Direction::ToServer, Traffic::Drop);
         client.write_all(&vec![0; 100_000]).await.unwrap();
         assert_eq!(receive(&mut server).await, None);
+
         faults.set(Direction::ToServer, Traffic::Forward);
         assert!(carried.await.unwrap().is_err());
         assert_eq!(receive(&mut server).await, Some(Vec::new()), "closed, and nothing came");
@@ -430,10 +454,12 @@ mod tests {
     async fn a_delay_does_not_limit_what_is_on_its_way() {
         let (faults, mut client, mut server, _carried) = link();
         faults.set(Direction::ToServer, Traffic::Delay(SECOND));
+
         let start = Instant::now();
         client.write_all(&vec![7; 500_000]).await.unwrap();
         client.shutdown().await.unwrap();
         assert!(start.elapsed() < SECOND / 10, "{:?}", start.elapsed());
+
         let mut all = Vec::new();
         server.read_to_end(&mut all).await.unwrap();
         assert_eq!(all.len(), 500_000);
@@ -444,11 +470,13 @@ mod tests {
     async fn a_slow_link_takes_its_time() {
         let (faults, mut client, mut server, _carried) = link();
         faults.set(Direction::ToServer, Traffic::Limit(10_000));
+
         let start = Instant::now();
         client.write_all(&vec![7; 50_000]).await.unwrap();
         client.shutdown().await.unwrap();
         let mut all = Vec::new();
         server.read_to_end(&mut all).await.unwrap();
+
         assert_eq!(all.len(), 50_000);
         assert!((4 * SECOND..7 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
     }
@@ -458,6 +486,7 @@ mod tests {
         let (faults, mut client, mut server, _carried) = link();
         faults.set_link(Duration::ZERO, 8_000);
         client.write_all(&vec![7; 20_000]).await.unwrap();
+
         faults.set_both(Traffic::Forward);
         tokio::time::timeout(SECOND, server.read_exact(&mut vec![0; 20_000])).await.unwrap().unwrap();
     }
@@ -467,6 +496,7 @@ mod tests {
         let (faults, mut client, _server, _carried) = link();
         faults.set_both(Traffic::StopReading);
         tokio::task::yield_now().await;
+
         let sent = tokio::time::timeout(SECOND, client.write_all(&vec![0; 100_000])).await;
         assert!(sent.is_err(), "taken although nobody reads");
     }

@@ -1,4 +1,4 @@
-//! A network in memory.
+//! An in-memory network for tests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,9 +16,9 @@ use crate::testing::fault::Faults;
 use crate::transport::{BoxedIo, Connector};
 use crate::util::sync::Mutex;
 
-/// Bytes that a link holds in each direction.
+/// The number of bytes that a link buffers in each direction.
 const BUFFER: usize = 64 << 10;
-/// Connections that wait to be accepted.
+/// The maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 64;
 
 /// An in-memory network: nodes listen on addresses, and configurations connect to them. Clones share the same network.
@@ -52,13 +52,14 @@ pub struct Network {
 #[derive(Default)]
 struct State {
     hosts: BTreeMap<String, Host>,
-    /// By the addresses of both ends, in order. [`Direction::ToServer`](crate::testing::Direction) is to the second.
+    /// Links, keyed by the sorted addresses of their two ends.
+    /// [`Direction::ToServer`](crate::testing::Direction) is traffic to the second address.
     links: BTreeMap<(String, String), Faults>,
 }
 
 #[derive(Default)]
 struct Host {
-    /// Absent before it listens.
+    /// Passes connections to the host's listener, or is `None` if the host is not listening.
     accept: Option<mpsc::Sender<Incoming>>,
     faults: Faults,
 }
@@ -95,12 +96,14 @@ impl Network {
         if is_in_order { faults } else { faults.reversed() }
     }
 
-    /// Refuses further connections to this address. Its listener ends once the result is dropped.
+    /// Refuses further connections to this address. The listener's stream ends once the returned sender is
+    /// dropped.
     pub(crate) fn refuse(&self, address: &str) -> Option<mpsc::Sender<Incoming>> {
         self.state.lock().hosts.get_mut(address)?.accept.take()
     }
 
-    /// Hands a connection to the listener at this address. The caller carries its bytes.
+    /// Hands a connection to the listener at this address. The caller is responsible for forwarding the
+    /// connection's bytes.
     pub(crate) async fn deliver(&self, address: &str, connection: Incoming) -> io::Result<()> {
         let accept = self.state.lock().hosts.get(address).and_then(|host| host.accept.clone());
         accept.ok_or_else(|| refused(address))?.send(connection).await.map_err(|_| refused(address))
@@ -121,8 +124,11 @@ impl Network {
             let far = host.map(|host| host.faults.clone());
             (host.and_then(|host| host.accept.clone()), [near, link, far].into_iter().flatten())
         };
+
         Box::pin(async move {
             let accept = accept.ok_or_else(|| refused(&address))?;
+
+            // Chain one pipe per link, so that each link applies its own faults.
             let (client, mut server) = duplex(BUFFER);
             let mut carried = Vec::new();
             for faults in links {
@@ -130,6 +136,7 @@ impl Network {
                 let mut near = std::mem::replace(&mut server, next);
                 carried.push(async move { faults.carry(&mut near, &mut far).await });
             }
+
             accept.send(server.into()).await.map_err(|_| refused(&address))?;
             for link in carried {
                 tokio::spawn(link);

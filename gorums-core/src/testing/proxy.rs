@@ -1,4 +1,4 @@
-//! A TCP proxy on the loopback address that misbehaves on demand.
+//! A loopback TCP proxy that injects faults on demand.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use crate::testing::fault::Faults;
 ///
 /// let proxy = Proxy::start("127.0.0.1:9".parse().unwrap()).await?;
 /// let address = proxy.address(); // give this to a configuration
-/// proxy.set_both(Traffic::Hold); // from now on nothing passes, and nothing is closed
+/// proxy.set_both(Traffic::Hold); // traffic is now held back, but connections stay open
 /// # let _ = address; Ok::<(), std::io::Error>(()) }).unwrap();
 /// ```
 #[derive(Debug)]
@@ -43,9 +43,11 @@ impl Proxy {
     pub(crate) async fn to_nowhere() -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
+
         let faults = Faults::default();
         let running = CancellationToken::new();
         let target = watch::Sender::new(None);
+
         let run = run(listener, target.subscribe(), faults.clone());
         tokio::spawn(running.clone().run_until_cancelled_owned(run));
         Ok(Self { address, target, faults, _running: running.drop_guard() })
@@ -86,7 +88,8 @@ async fn run(listener: TcpListener, target: watch::Receiver<Option<SocketAddr>>,
 async fn connect(mut client: TcpStream, target: Option<SocketAddr>, faults: Faults) {
     let Some(target) = target else { return reset(&client) };
     let Ok(mut server) = TcpStream::connect(target).await else { return reset(&client) };
-    // If these fail, small packets are delayed, no more.
+
+    // Ignore errors: at worst, small packets are delayed.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     if faults.carry(&mut client, &mut server).await.is_err() {
         reset(&client);
@@ -94,8 +97,8 @@ async fn connect(mut client: TcpStream, target: Option<SocketAddr>, faults: Faul
     }
 }
 
-/// Makes the peer see a reset instead of a regular end when the stream is dropped.
+/// Makes the peer see a reset instead of a graceful close when the stream is dropped.
 fn reset(stream: &TcpStream) {
-    // If this fails, the peer sees a regular end, which is as good a fault.
+    // If this fails, the peer sees a graceful close, which still breaks the connection.
     let _ = stream.set_zero_linger();
 }

@@ -1,4 +1,4 @@
-//! Nodes on the simulated network of [turmoil](https://docs.rs/turmoil). Feature `turmoil`.
+//! Runs nodes on [turmoil](https://docs.rs/turmoil)'s simulated network. Requires the `turmoil` feature.
 
 use std::io;
 use std::pin::Pin;

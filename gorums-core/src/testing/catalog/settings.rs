@@ -1,4 +1,5 @@
-//! The settings of the three builders. Each pattern here names all fields, so that a new field breaks it.
+//! The settings of the three builders. Every pattern in this file names all fields, so that adding a field
+//! causes a compile error.
 
 use crate::configuration::ConfigurationBuilder;
 use crate::link::dial::DialSettings;
@@ -11,14 +12,14 @@ use crate::system::SystemBuilder;
 use crate::transport::TransportOptions;
 
 listed! {
-    /// Each setting of a [`ConfigurationBuilder`].
+    /// One variant per [`ConfigurationBuilder`] setting.
     ConfigurationSetting: Nodes, LocalNode, Committee, ClusterId, Callbacks, Timeout, QueueLimit, ShortPauses,
     AdmissionControl, Backoff, ConnectTimeout, DrainTimeout, Keepalive, MaxMessageSize, Connector, Tls, Metadata,
     JitterSeed, CallOptions, Propagator, Metrics
 }
 
 listed! {
-    /// Each setting of a [`ServerBuilder`], with those of its [`PeerLimits`].
+    /// One variant per [`ServerBuilder`] setting, including its [`PeerLimits`].
     ServerSetting: Services, Interceptor, MaxConcurrentHandlers, DropAbandonedHandlers, Keepalive, MaxMessageSize,
     MaxMetadataSize, MaxConcurrentRequests, LeanFrames, HandshakeTimeout, IdleTimeout, DrainTimeout, MaxStreams,
     MaxConnections, TrustClaimedIds, AllowAnonymousClients, RequestsPerSecond, BytesPerSecond, PeerConnections,
@@ -27,12 +28,12 @@ listed! {
 }
 
 listed! {
-    /// Each setting of a [`SystemBuilder`].
+    /// One variant per [`SystemBuilder`] setting.
     SystemSetting: Own, Members, Committee, Key, Listen, Server, Configuration
 }
 
 impl ConfigurationSetting {
-    /// The settings that differ from their defaults.
+    /// Returns the settings that differ from their defaults.
     pub fn of(builder: &ConfigurationBuilder) -> Vec<Self> {
         let ConfigurationBuilder { nodes, options, committee, cluster, settings } = builder;
         let DialSettings { connector, callbacks } = settings;
@@ -55,6 +56,7 @@ impl ConfigurationSetting {
             #[cfg(feature = "_metrics")]
             metrics,
         } = options;
+
         let default = PoolOptions::default();
         chosen(&[
             (Self::Nodes, !nodes.is_empty()),
@@ -84,7 +86,7 @@ impl ConfigurationSetting {
 }
 
 impl ServerSetting {
-    /// The settings that differ from their defaults.
+    /// Returns the settings that differ from their defaults.
     pub fn of(builder: &ServerBuilder) -> Vec<Self> {
         let ServerBuilder {
             methods,
@@ -101,6 +103,7 @@ impl ServerSetting {
             #[cfg(feature = "grpc")]
             grpc,
         } = builder;
+
         let own = chosen(&[
             (Self::RequestsPerSecond, requests.is_some()),
             (Self::BytesPerSecond, bytes.is_some()),
@@ -118,11 +121,12 @@ impl ServerSetting {
             #[cfg(feature = "grpc")]
             (Self::PlainGrpc, grpc.plain.is_some()),
         ]);
+
         [own, Self::of_methods(methods), Self::of_transport(transport), Self::of_options(options)].concat()
     }
 
     fn of_methods(methods: &Methods) -> Vec<Self> {
-        // Services and the server fill the fields that are left out.
+        // The ignored fields are not settings; services and the server fill them in.
         let Methods {
             table,
             places: _,
@@ -132,6 +136,7 @@ impl ServerSetting {
             drops_abandoned_grpc_handlers: _,
             on_offer: _,
         } = methods;
+
         chosen(&[
             (Self::Services, !table.is_empty()),
             (Self::Interceptor, !interceptors.is_empty()),
@@ -149,6 +154,7 @@ impl ServerSetting {
             max_concurrent_requests,
             lean_frames,
         } = *transport;
+
         let default = ServerBuilder::new().transport;
         chosen(&[
             (Self::Keepalive, [keepalive_interval, keepalive_timeout] != keepalive(&default)),
@@ -170,9 +176,10 @@ impl ServerSetting {
             #[cfg(feature = "_tls")]
             allows_anonymous_clients,
             is_like_tonic,
-            // The other settings fill this.
+            // This field is derived from the other settings.
             tonic: _,
         } = *options;
+
         let default = ServerBuilder::new().options;
         chosen(&[
             (Self::HandshakeTimeout, handshake_timeout != default.handshake_timeout),
@@ -189,7 +196,7 @@ impl ServerSetting {
 }
 
 impl SystemSetting {
-    /// The settings that differ from their defaults.
+    /// Returns the settings that differ from their defaults.
     pub fn of(builder: &SystemBuilder) -> Vec<Self> {
         let SystemBuilder {
             own,
@@ -201,6 +208,7 @@ impl SystemSetting {
             server,
             configuration,
         } = builder;
+
         chosen(&[
             (Self::Own, own.is_some()),
             (Self::Members, !members.is_empty()),

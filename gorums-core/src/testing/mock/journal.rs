@@ -1,4 +1,5 @@
-//! What has come to the fake nodes of a test, for a test that waits for something else in vain.
+//! Records the requests that a test's mocks receive, so that a timed-out wait can report what arrived
+//! instead.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -15,27 +16,27 @@ use crate::util::sync::Mutex;
 /// How long a test waits for a request.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The fake methods that belong together: those of all nodes of a test.
+/// The state shared by all mock methods on all nodes in a test.
 #[derive(Clone, Default)]
 pub(super) struct Journal {
     methods: Arc<Mutex<Vec<Weak<dyn Recorded>>>>,
-    /// The first panic of a closure that answers for a method.
+    /// The first panic in any of the test's answer closures.
     panic: Arc<OnceLock<String>>,
 }
 
-/// A fake method that records its requests.
+/// A mock method that records its requests.
 pub(super) trait Recorded: Send + Sync {
-    /// The requests that have arrived, as text; `None` without any.
+    /// Describes the requests received so far, or returns `None` if there are none.
     fn came(&self) -> Option<String>;
 }
 
 thread_local! {
-    /// The node whose mock is being made, and the journal of its methods.
+    /// The node whose mock is being constructed, and the journal that its methods should use.
     static MAKING: RefCell<Option<(NodeId, Journal)>> = const { RefCell::new(None) };
 }
 
 impl Journal {
-    /// Makes the mock of a node, whose methods then find this journal.
+    /// Constructs a node's mock with `make`, and attaches the mock's methods to this journal.
     pub(super) fn of_node<M>(&self, node: NodeId, make: impl FnOnce() -> M) -> M {
         MAKING.set(Some((node, self.clone())));
         let mock = make();
@@ -43,7 +44,8 @@ impl Journal {
         mock
     }
 
-    /// The node and the journal of a method that is being made. One that is made by itself has neither.
+    /// Returns the node id and journal for a method that is being constructed. A standalone method has no node,
+    /// and gets a new journal.
     pub(super) fn of_new_method() -> (Option<NodeId>, Self) {
         let (node, journal) = MAKING.with_borrow(Option::clone).unzip();
         (node, journal.unwrap_or_default())
@@ -53,25 +55,26 @@ impl Journal {
         self.methods.lock().push(method);
     }
 
-    /// Notes a panic that the test would not see: the server catches it, as that of any handler.
+    /// Records a closure's panic. The test would not see it otherwise, because the server catches handler
+    /// panics.
     pub(super) fn panicked(&self, method: &str, panic: &(dyn Any + Send)) {
-        // Fails if it is not the first.
+        // Keep only the first panic.
         let _ = self.panic.set(format!("the mock of {method} panicked: {}", panic_text(panic)));
     }
 
-    /// Panics if a closure has, unless the test fails anyway.
+    /// Re-raises a closure's panic, if there was one, unless the thread is already panicking.
     pub(super) fn pass_on_panic(&self) {
         if let Some(panic) = self.panic.get().filter(|_| !thread::panicking()) {
             panic!("{panic}");
         }
     }
 
-    /// Waits for `what`. Panics if it does not come.
+    /// Waits for `request`, and panics on timeout. `what` describes the request in the panic message.
     pub(super) async fn wait_for<F: Future>(&self, what: &str, request: F) -> F::Output {
         timeout(PATIENCE, request).await.unwrap_or_else(|_| panic!("{}", self.in_vain(what)))
     }
 
-    /// Says that `what` has not come, and what has.
+    /// Builds a message that names the missing request and lists the requests that did arrive.
     fn in_vain(&self, what: &str) -> String {
         let methods: Vec<_> = self.methods.lock().iter().filter_map(Weak::upgrade).collect();
         let came: Vec<_> = methods.iter().filter_map(|method| method.came()).collect();

@@ -1,4 +1,4 @@
-//! A fake method with one reply.
+//! Mocks for methods with a single reply.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -36,7 +36,8 @@ use crate::testing::mock::script::{Script, recorded};
 /// use gorums::Status;
 ///
 /// let nodes = StorageMock::nodes(1);
-/// let (configuration, read) = (nodes.configuration(), &nodes[0].read);
+/// let configuration = nodes.configuration();
+/// let read = &nodes[0].read;
 /// read.replies(7).in_turn([Err(Status::aborted("not now"))]);
 /// assert!(configuration.read("a".into()).all().await.is_err());
 /// assert_eq!(configuration.read("b".into()).all().await?, 7);
@@ -148,7 +149,7 @@ impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> MockMethod
     }
 }
 
-/// A method that a [`MockMethod`] can fake.
+/// A method descriptor that a [`MockMethod`] can mock.
 trait Mocked<Req, Resp>: Sync + std::panic::RefUnwindSafe {
     fn register(&'static self, mock: &MockMethod<Req, Resp>, methods: &mut Methods);
 }
@@ -180,7 +181,7 @@ impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> Mocked<Vec
 pub struct Held<Req, Resp> {
     request: oneshot::Receiver<Req>,
     answer: oneshot::Sender<Result<Resp, Status>>,
-    /// The method and its node.
+    /// The method name and node id, for panic messages.
     name: String,
     journal: Journal,
 }
@@ -191,7 +192,7 @@ impl<Req, Resp> Held<Req, Resp> {
     /// On a current-thread runtime, replies from different nodes arrive in the order they were released. A reply
     /// released before its request arrives may be delivered out of order.
     pub fn release(self, answer: Result<Resp, Status>) {
-        // Fails if the caller has gone, and nobody waits any more.
+        // Sending fails only if the caller is gone, in which case the answer is not needed.
         let _ = self.answer.send(answer);
     }
 

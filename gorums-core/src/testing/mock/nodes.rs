@@ -1,4 +1,4 @@
-//! Fake nodes on a network in memory.
+//! Mock nodes on an in-memory network.
 
 use std::fmt;
 use std::ops::Index;
@@ -68,7 +68,7 @@ pub struct MockNodes<M> {
     members: Vec<Member>,
     network: Network,
     configuration: Configuration,
-    /// The pools of the other configurations.
+    /// The pools of the configurations created by [`configure`](Self::configure).
     pools: Mutex<Vec<Weak<Directory>>>,
     journal: Journal,
 }
@@ -82,7 +82,7 @@ struct Member {
 
 struct Running {
     handle: ServerHandle,
-    /// Ends the server at once.
+    /// Stops the server immediately when dropped.
     _serving: DropGuard,
 }
 
@@ -97,10 +97,12 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         let journal = Journal::default();
         let ids = (1..=size).filter_map(NodeId::new);
         let mocks: Vec<M> = ids.map(|id| journal.of_node(id, M::default)).collect();
+
         let members = members(size, &network);
         for (member, mock) in members.iter().zip(&mocks) {
             member.start(&|| Server::builder().add_service(mock.clone()), &network);
         }
+
         let configuration = builder(&members, &network).connect_lazy();
         let configuration = configuration.unwrap_or_else(|error| panic!("no fake nodes: {error}"));
         Self { mocks, members, network, configuration, pools: Mutex::default(), journal }
@@ -154,9 +156,11 @@ impl<M: Service + Clone + Default> MockNodes<M> {
     pub async fn stop(&self, id: impl AsNodeId) {
         let member = &self.members[self.position(id)];
         let Some(running) = member.running.lock().take() else { return };
+
         member.faults.reset();
         running.handle.abort().await;
         drop(running);
+
         for channel in self.channels(member.id) {
             wait_until(&channel, |state| !matches!(state, Connectivity::Up | Connectivity::Lagging)).await;
         }
@@ -174,6 +178,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         if !member.start(&|| Server::builder().add_service(self.mocks[index].clone()), &self.network) {
             return;
         }
+
         for channel in self.channels(member.id) {
             if channel.disconnect_cause().is_some() {
                 channel.request_redial();
@@ -186,7 +191,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         }
     }
 
-    /// The channels of all configurations to a node.
+    /// Returns every configuration's channel to the given node.
     fn channels(&self, id: NodeId) -> Vec<Arc<Channel>> {
         let others = self.pools.lock().iter().filter_map(Weak::upgrade).collect::<Vec<_>>();
         let pools = self.configuration.members().directory().cloned().into_iter().chain(others);
@@ -209,12 +214,13 @@ impl<M> MockNodes<M> {
 }
 
 impl Member {
-    /// Starts the node. Returns false if it was running already.
+    /// Starts the node. Returns `false` if it was already running.
     fn start(&self, server: &dyn Fn() -> ServerBuilder, network: &Network) -> bool {
         let mut running = self.running.lock();
         if running.is_some() {
             return false;
         }
+
         let server = server().with_incoming(network.listen(self.address.as_str()));
         let handle = server.handle();
         let serving = CancellationToken::new();
@@ -239,7 +245,7 @@ fn builder(members: &[Member], network: &Network) -> ConfigurationBuilder {
 }
 
 async fn wait_until(channel: &Channel, holds: impl Fn(&Connectivity) -> bool) {
-    // Fails only if there is no sender, and the channel has one.
+    // Waiting cannot fail, because the channel keeps the sender alive.
     let _ = channel.endpoint().connectivity().wait_for(holds).await;
 }
 

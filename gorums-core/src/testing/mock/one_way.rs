@@ -1,4 +1,4 @@
-//! A fake method without replies.
+//! Mocks for one-way methods.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl<Req: Clone + Send + Sync + 'static> MockOneWay<Req> {
 
     /// Handles a request on behalf of the mocked service.
     pub async fn handle(&self, context: &ServerContext, request: Req) {
-        // Fails if the test has set no closure, which it need not.
+        // The closure is optional for one-way methods, so ignore the error for a missing one.
         let _ = self.script.answer(context, request).await;
     }
 

@@ -1,4 +1,4 @@
-//! The answers that a test has set for a fake method, and the requests that have come.
+//! The scripted answers and recorded requests behind every kind of mock method.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -13,23 +13,23 @@ use crate::server::handler::context::ServerContext;
 use crate::testing::mock::journal::{Journal, Recorded};
 use crate::util::sync::Mutex;
 
-/// The answers that a test has set for a fake method, and the requests that have arrived.
+/// The answers that a test has set for a mock method, and the requests that the method has received.
 pub(super) struct Script<Req, Out> {
     pub(super) method: &'static str,
-    /// The method and its node.
+    /// The method name and node id, for panic messages.
     pub(super) name: String,
     pub(super) journal: Journal,
     print: DebugRequests<Req>,
     state: Mutex<State<Req, Out>>,
-    /// How many requests have come, without those whose closure still runs.
+    /// The number of requests received, excluding those whose closure is still running.
     received: watch::Sender<usize>,
 }
 
 struct State<Req, Out> {
     requests: Vec<Req>,
-    /// For the next requests, in order.
+    /// One-time answers for the next requests, in order.
     planned: VecDeque<Planned<Req, Out>>,
-    /// For all others.
+    /// The default answer, used once `planned` is empty.
     standing: Arc<Standing<Req, Out>>,
 }
 
@@ -41,7 +41,7 @@ enum Planned<Req, Out> {
 enum Standing<Req, Out> {
     Untold,
     Hangs,
-    /// Has a lock of its own, as it is code of a test that may look at the script.
+    /// The closure has its own lock, because it is test code that may inspect the script.
     Answers(Mutex<Answers<Req, Out>>),
 }
 
@@ -52,7 +52,7 @@ where
     Req: Send + 'static,
     Out: Send + 'static,
 {
-    /// A script without answers.
+    /// Creates a script with no answers.
     pub(super) fn new(method: &'static str, print: DebugRequests<Req>) -> Arc<Self> {
         let (node, journal) = Journal::of_new_method();
         let name = node.map_or_else(|| method.to_owned(), |node| format!("{method} at node {node}"));
@@ -65,13 +65,14 @@ where
             state: Mutex::new(State { requests, planned, standing: Arc::new(Standing::Untold) }),
             received: watch::Sender::new(0),
         });
+
         let recorded: Arc<dyn Recorded> = script.clone();
         script.journal.add(Arc::downgrade(&recorded));
         script
     }
 }
 
-/// How many requests of a method are shown.
+/// The maximum number of requests per method to show in a summary.
 const SHOWN: usize = 3;
 
 impl<Req: Send, Out: Send> Recorded for Script<Req, Out> {
@@ -94,12 +95,12 @@ impl<Req, Out> Script<Req, Out> {
     }
 
     pub(super) fn in_turn(&self, answers: impl IntoIterator<Item = Out>) {
-        // Collected before the lock is taken: the iterator is code of the test.
+        // Collect the answers before taking the lock, because the iterator runs test code.
         let answers: Vec<_> = answers.into_iter().map(Planned::Given).collect();
         self.state.lock().planned.extend(answers);
     }
 
-    /// Lets the test answer the next request. Returns where the request comes, and where its answer goes.
+    /// Lets the test answer the next request. Returns a receiver for the request and a sender for its answer.
     pub(super) fn hold(&self) -> (oneshot::Receiver<Req>, oneshot::Sender<Out>) {
         let (asked, request) = oneshot::channel();
         let (answer, answered) = oneshot::channel();
@@ -118,7 +119,7 @@ impl<Req, Out> Script<Req, Out> {
         self.state.lock().requests.clone()
     }
 
-    /// Resolves when so many requests have come. Panics if they do not come.
+    /// Waits until `calls` requests have arrived. Panics on timeout.
     pub(super) async fn received(&self, calls: usize) {
         let what = format!("{calls} requests of {}", self.name);
         let mut come = self.received.subscribe();
@@ -126,9 +127,10 @@ impl<Req, Out> Script<Req, Out> {
         let _ = self.journal.wait_for(&what, come.wait_for(|come| *come >= calls)).await;
     }
 
-    /// The answer to a request. Fails if the test has set none, or has dropped the held request.
+    /// Records a request and returns its scripted answer. Fails if the test has not set an answer, or has
+    /// dropped the held request.
     ///
-    /// While a request waits, the next one of its sender may start.
+    /// A request that is held or hangs releases its turn, so the sender's next request can start.
     pub(super) async fn answer(&self, context: &ServerContext, request: Req) -> Result<Out, Status>
     where
         Req: Clone,
@@ -138,14 +140,16 @@ impl<Req, Out> Script<Req, Out> {
             state.requests.push(request);
             (state.planned.pop_front(), state.standing.clone())
         };
+
         if planned.is_some() || !matches!(*standing, Standing::Answers(_)) {
             count_up(&self.received);
         }
+
         match (planned, &*standing) {
             (Some(Planned::Given(answer)), _) => Ok(answer),
             (Some(Planned::Held(asked, answered)), _) => {
                 context.release();
-                // A test need not be interested in the request.
+                // Ignore the error, because the test may have dropped its receiver.
                 let _ = asked.send(request);
                 answered.await.map_err(|_| dropped())
             }
@@ -167,7 +171,7 @@ impl<Req, Out> Script<Req, Out> {
     }
 }
 
-/// Outside of [`Script`], so that it is not compiled for each mocked method.
+/// Increments the request count. This is a free function so that it is not compiled once per mocked method.
 fn count_up(received: &watch::Sender<usize>) {
     received.send_modify(|received| *received += 1);
 }
@@ -176,7 +180,7 @@ pub(super) fn dropped() -> Status {
     Status::cancelled("the test has dropped what held this call")
 }
 
-/// What the test can ask each kind of fake method about its requests.
+/// Implements the request inspection methods, `Clone` and `Debug` for a mock type.
 macro_rules! recorded {
     ($mock:ident<$($param:ident),+>) => {
         impl<$($param),+> $mock<$($param),+> {

@@ -1,4 +1,4 @@
-//! A fake method with any number of replies.
+//! Mocks for streaming methods.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -45,13 +45,13 @@ pub struct MockStream<Req: 'static, Resp: 'static> {
     script: Arc<Script<Req, Feed<Resp>>>,
 }
 
-/// Where replies come from.
+/// The source of a stream's replies.
 enum Feed<Resp> {
     Given(Result<Vec<Resp>, Status>),
     Held(mpsc::UnboundedReceiver<Step<Resp>>),
 }
 
-/// The next reply of a stream, or its error. `None` is its regular end.
+/// A stream's next reply or error. `Ok(None)` ends the stream successfully.
 type Step<Resp> = Result<Option<Resp>, Status>;
 
 impl<Req, Resp> MockStream<Req, Resp>
@@ -188,7 +188,7 @@ impl<Resp> HeldStream<Resp> {
     }
 
     fn step(&self, step: Step<Resp>) {
-        // Nobody listens any more if the caller has gone.
+        // Sending fails only if the caller is gone, in which case the step is not needed.
         let _ = self.steps.send(step);
     }
 }
