@@ -18,10 +18,10 @@ use crate::system::{BoundSystem, System, SystemBuilder};
 use crate::testing::{Faults, Network, Proxy};
 
 /// How long `finish` waits for each resource to be released after closing it.
-const LIMIT: Duration = Duration::from_secs(10);
-/// How long tasks may take to end that the test has aborted.
-const AT_ONCE: Duration = Duration::from_millis(100);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `finish` waits for tasks that the test has aborted to end.
+const ABORT_TIMEOUT: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A cluster of servers for a test, in memory or over loopback TCP. You can inject faults into the link in front of
 /// each server.
@@ -159,11 +159,12 @@ impl Cluster {
         Box::pin(async move {
             let network = Network::new();
             let mut cluster = Self::empty(Some(network.clone()));
-            let listens = network.clone();
-            let start: Start = Arc::new(move |id| Box::pin(ready(start(id, &listens))));
+            let node_network = network.clone();
+            let start: Start = Arc::new(move |id| Box::pin(ready(start(id, &node_network))));
 
             for id in (1..=size).filter_map(NodeId::new) {
-                let (address, start) = (address(id), start.clone());
+                let address = address(id);
+                let start = start.clone();
                 let faults = network.listen(address.as_str()).faults();
                 cluster.members.push(Member { id, address, faults, proxy: None, start, running: None });
                 cluster.start(id).await;
@@ -188,16 +189,19 @@ impl Cluster {
         for id in (1..=size).filter_map(NodeId::new) {
             let proxy =
                 Proxy::to_nowhere().await.unwrap_or_else(|error| panic!("no port for a proxy: {error}"));
-            let (address, faults) = (proxy.address().to_string(), Faults::clone(&proxy));
+            let address = proxy.address().to_string();
+            let faults = Faults::clone(&proxy);
             let proxy = Arc::new(proxy);
 
-            let (leads, server) = (proxy.clone(), server.clone());
+            let node_proxy = proxy.clone();
+            let server = server.clone();
             let start: Start = Arc::new(move |id| {
-                let (leads, server) = (leads.clone(), server(id));
+                let node_proxy = node_proxy.clone();
+                let server = server(id);
                 Box::pin(async move {
                     let server = server.bind("127.0.0.1:0").await;
                     let server = server.unwrap_or_else(|error| panic!("node {id}: {error}"));
-                    leads.lead_to(Some(server.local_addr()));
+                    node_proxy.lead_to(Some(server.local_addr()));
                     Running::server(server.handle(), server.serve())
                 })
             });
@@ -209,7 +213,8 @@ impl Cluster {
     }
 
     fn empty(network: Option<Network>) -> Self {
-        let (tasks_before, panics) = (alive_tasks(), PanicLog::start());
+        let tasks_before = alive_tasks();
+        let panics = PanicLog::start();
         Self { members: Vec::new(), network, pools: Vec::new(), tasks_before, panics }
     }
 
@@ -385,15 +390,15 @@ impl Cluster {
     }
 
     async fn close_and_check(mut self) {
-        let mut left = String::new();
+        let mut leaks = String::new();
 
         // Close the configurations. Tasks that the test has aborted take a moment to end their calls.
         let pools: Vec<_> = self.pools.drain(..).filter_map(|pool| pool.upgrade()).collect();
         let calls = || pools.iter().map(|pool| pool.pending().calls_in_flight()).sum();
-        left_over(&mut left, settled(AT_ONCE, calls).await, "calls in flight");
+        report_leak(&mut leaks, wait_for_zero(ABORT_TIMEOUT, calls).await, "calls in flight");
         for pool in &pools {
-            if tokio::time::timeout(LIMIT, pool.close()).await.is_err() {
-                left_over(&mut left, pool.task_count(), "tasks of a configuration");
+            if tokio::time::timeout(CLEANUP_TIMEOUT, pool.close()).await.is_err() {
+                report_leak(&mut leaks, pool.task_count(), "tasks of a configuration");
             }
         }
         drop(pools);
@@ -403,8 +408,8 @@ impl Cluster {
         for Member { id, faults, running, .. } in &members {
             let Some(handle) = running.as_ref().map(Running::handle) else { continue };
             faults.reset();
-            let handlers = settled(LIMIT, || handle.stats().handlers).await;
-            left_over(&mut left, handlers, &format!("handlers of node {id}"));
+            let handlers = wait_for_zero(CLEANUP_TIMEOUT, || handle.stats().handlers).await;
+            report_leak(&mut leaks, handlers, &format!("handlers of node {id}"));
         }
 
         let mut links = Vec::new();
@@ -418,17 +423,17 @@ impl Cluster {
         // Reset all links, because held-back traffic would keep their connections open.
         self.network.iter().for_each(Network::reset);
         for (id, faults) in links {
-            let connections = settled(LIMIT, || faults.connections()).await;
-            left_over(&mut left, connections, &format!("connections to node {id}"));
+            let connections = wait_for_zero(CLEANUP_TIMEOUT, || faults.connections()).await;
+            report_leak(&mut leaks, connections, &format!("connections to node {id}"));
         }
 
         self.network = None;
-        let tasks = settled(LIMIT, || alive_tasks().saturating_sub(self.tasks_before)).await;
-        left_over(&mut left, tasks, "tasks of the runtime");
+        let tasks = wait_for_zero(CLEANUP_TIMEOUT, || alive_tasks().saturating_sub(self.tasks_before)).await;
+        report_leak(&mut leaks, tasks, "tasks of the runtime");
 
         let panics = self.panics.unseen();
         assert!(panics.is_empty(), "handlers have panicked (see `take_panics`):\n- {}", panics.join("\n- "));
-        assert!(left.is_empty(), "the test has left behind:{left}");
+        assert!(leaks.is_empty(), "the test has left behind:{leaks}");
     }
 }
 
@@ -504,7 +509,7 @@ fn address(id: NodeId) -> String {
 }
 
 /// Adds a line to `report` unless `count` is zero.
-fn left_over(report: &mut String, count: usize, what: &str) {
+fn report_leak(report: &mut String, count: usize, what: &str) {
     if count > 0 {
         // Writing to a string cannot fail.
         let _ = write!(report, "\n- {count} {what}");
@@ -512,11 +517,11 @@ fn left_over(report: &mut String, count: usize, what: &str) {
 }
 
 /// Waits up to `limit` for `count` to return zero. Returns the last count.
-async fn settled(limit: Duration, count: impl Fn() -> usize) -> usize {
+async fn wait_for_zero(limit: Duration, count: impl Fn() -> usize) -> usize {
     let start = Instant::now();
     loop {
         match count() {
-            1.. if start.elapsed() <= limit => sleep(LOOK_EVERY).await,
+            1.. if start.elapsed() <= limit => sleep(POLL_INTERVAL).await,
             last => return last,
         }
     }
@@ -542,7 +547,7 @@ mod tests {
     /// If the dying node still accepted connections, a client that reconnects immediately would lose its new
     /// connection too.
     #[tokio::test(start_paused = true)]
-    async fn a_node_refuses_connections_from_the_moment_it_is_killed() {
+    async fn node_refuses_connections_as_soon_as_kill_starts() {
         let mut cluster = Cluster::in_memory(1, |_| Server::builder()).await;
         let network = cluster.network.clone().unwrap();
 

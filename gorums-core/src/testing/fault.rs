@@ -94,8 +94,8 @@ pub enum Direction {
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    to_server: Arc<Way>,
-    to_client: Arc<Way>,
+    to_server: Arc<HalfLink>,
+    to_client: Arc<HalfLink>,
     /// Notified to cut all existing connections.
     reset: Arc<Notify>,
     /// Counts the open connections, each of which holds a token.
@@ -105,7 +105,7 @@ pub struct Faults {
 /// One direction of a link. It signals changes with `Notify` instead of `watch`, because `Notify` wakes
 /// waiters in order, which keeps tests deterministic.
 #[derive(Debug, Default)]
-struct Way {
+struct HalfLink {
     traffic: Mutex<Traffic>,
     changed: Notify,
     /// When a [`Traffic::Link`] will have transmitted all the bytes that it has accepted.
@@ -126,18 +126,20 @@ struct Latency {
 /// The fraction of chunks that jitter delays. Delaying every chunk would just make the link slow.
 const JITTERED_SHARE: f64 = 0.5;
 
-impl Way {
+impl HalfLink {
     fn draw_latency(&self) -> Duration {
         let Some(Latency { millis, rng, jitter }) = &self.latency else { return Duration::ZERO };
 
         let mut rng = rng.lock();
         let jitter = if rng.f64() < JITTERED_SHARE { jitter.lock().as_millis() as u64 } else { 0 };
-        Duration::from_millis(rng.u64(millis.clone()) + rng.fork().u64(0..=jitter))
+        let base = rng.u64(millis.clone());
+        let extra = rng.fork().u64(0..=jitter);
+        Duration::from_millis(base + extra)
     }
 }
 
 /// Returns how long it takes to transmit `bytes` at the given bandwidth.
-fn transmission(bytes: usize, bits_per_second: u64) -> Duration {
+fn transmission_time(bytes: usize, bits_per_second: u64) -> Duration {
     Duration::from_nanos(bytes as u64 * 8_000_000_000 / bits_per_second.max(800))
 }
 
@@ -147,9 +149,9 @@ impl Faults {
         let mut rng = fastrand::Rng::with_seed(seed);
         let [to_server, to_client] = [(); 2].map(|()| {
             let millis = latency.start().as_millis() as u64..=latency.end().as_millis() as u64;
-            Arc::new(Way {
+            Arc::new(HalfLink {
                 latency: Some(Latency { millis, rng: Mutex::new(rng.fork()), jitter: Mutex::default() }),
-                ..Way::default()
+                ..HalfLink::default()
             })
         });
         Self { to_server, to_client, ..Self::default() }
@@ -165,15 +167,16 @@ impl Faults {
 
     /// Sets how existing and new connections treat traffic in one direction.
     pub fn set(&self, direction: Direction, traffic: Traffic) {
-        let way = match direction {
+        let half = match direction {
             Direction::ToServer => &self.to_server,
             Direction::ToClient => &self.to_client,
         };
 
-        if traffic.is_faster_than(std::mem::replace(&mut way.traffic.lock(), traffic)) {
-            *way.busy_until.lock() = None;
+        let earlier = std::mem::replace(&mut *half.traffic.lock(), traffic);
+        if traffic.is_faster_than(earlier) {
+            *half.busy_until.lock() = None;
         }
-        way.changed.notify_waiters();
+        half.changed.notify_waiters();
     }
 
     /// Sets how traffic is treated in both directions.
@@ -200,7 +203,7 @@ impl Faults {
 
     /// Returns whether traffic in both directions is eventually delivered.
     pub(crate) fn pass(&self) -> bool {
-        [&self.to_server, &self.to_client].into_iter().all(|way| match *way.traffic.lock() {
+        [&self.to_server, &self.to_client].into_iter().all(|half| match *half.traffic.lock() {
             Traffic::Forward | Traffic::Delay(_) | Traffic::Limit(_) | Traffic::Link { .. } => true,
             Traffic::Hold | Traffic::Drop | Traffic::StopReading => false,
         })
@@ -229,32 +232,32 @@ impl Faults {
 
         let (from_client, to_client) = tokio::io::split(client);
         let (from_server, to_server) = tokio::io::split(server);
-        let there = Pump::default().run(&self.to_server, from_client, to_server);
-        let back = Pump::default().run(&self.to_client, from_server, to_client);
+        let upstream = Pump::default().run(&self.to_server, from_client, to_server);
+        let downstream = Pump::default().run(&self.to_client, from_server, to_client);
 
         tokio::select! {
             biased;
             () = reset => Err(io::ErrorKind::ConnectionReset.into()),
-            ended = async { tokio::try_join!(there, back) } => ended.map(drop),
+            ended = async { tokio::try_join!(upstream, downstream) } => ended.map(drop),
         }
     }
 }
 
 /// The maximum number of bytes in flight in one direction.
-const MAX_ON_THE_WAY: usize = 64 << 20;
-/// Bytes on their way if they pass, and the receiver or the link is slow.
-const MAX_PASSING: usize = 64 << 10;
-const READ: usize = 16 << 10;
+const MAX_IN_FLIGHT: usize = 64 << 20;
+/// The number of bytes that a forwarding link buffers when the receiver or the link itself is slow.
+const FORWARDING_BUFFER: usize = 64 << 10;
+const READ_SIZE: usize = 16 << 10;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Moves the bytes for one direction of one connection.
 #[derive(Default)]
 struct Pump {
     /// The chunks that have been read but not yet written, each with its delivery time.
-    on_the_way: VecDeque<(Instant, Bytes)>,
+    in_flight: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     /// When the send buffer of a [`Traffic::Link`] will have room again.
-    takes_at: Option<Instant>,
+    has_room_at: Option<Instant>,
     ended: bool,
     lost: bool,
     /// The setting that was used to schedule the bytes in flight.
@@ -264,58 +267,59 @@ struct Pump {
 impl Pump {
     async fn run(
         mut self,
-        way: &Way,
+        half: &HalfLink,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let mut buffer = BytesMut::with_capacity(READ);
+        let mut buffer = BytesMut::with_capacity(READ_SIZE);
         // When a rate-limited link can write again.
         let mut free_at = Instant::now();
 
         loop {
             // Subscribe before reading the setting, so that no change is missed.
-            let changed = way.changed.notified();
-            let traffic = *way.traffic.lock();
-            self.follow(traffic);
-            let passes = !matches!(traffic, Traffic::Hold | Traffic::Drop);
-            if passes && self.lost {
+            let changed = half.changed.notified();
+            let traffic = *half.traffic.lock();
+            self.apply_traffic(traffic);
+
+            let is_delivering = !matches!(traffic, Traffic::Hold | Traffic::Drop);
+            if is_delivering && self.lost {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
-            if passes && self.ended && self.on_the_way.is_empty() {
+            if is_delivering && self.ended && self.in_flight.is_empty() {
                 return to.shutdown().await;
             }
 
-            let most = match traffic {
+            let capacity = match traffic {
                 Traffic::StopReading => 0,
-                Traffic::Forward if way.latency.is_some() => MAX_ON_THE_WAY,
-                Traffic::Forward | Traffic::Limit(_) => MAX_PASSING,
-                Traffic::Hold | Traffic::Drop | Traffic::Delay(_) | Traffic::Link { .. } => MAX_ON_THE_WAY,
+                Traffic::Forward if half.latency.is_some() => MAX_IN_FLIGHT,
+                Traffic::Forward | Traffic::Limit(_) => FORWARDING_BUFFER,
+                Traffic::Hold | Traffic::Drop | Traffic::Delay(_) | Traffic::Link { .. } => MAX_IN_FLIGHT,
             };
             let full_until =
-                self.takes_at.filter(|at| matches!(traffic, Traffic::Link { .. }) && *at > Instant::now());
-            let reads = !self.ended && self.bytes < most && full_until.is_none();
+                self.has_room_at.filter(|at| matches!(traffic, Traffic::Link { .. }) && *at > Instant::now());
+            let can_read = !self.ended && self.bytes < capacity && full_until.is_none();
 
             // Under a rate limit, write at most 10 ms worth of bytes at a time.
             let rate = if let Traffic::Limit(rate) = traffic { Some(rate.max(100)) } else { None };
-            let most = rate.map_or(usize::MAX, |rate| rate as usize / 100);
-            let next = self.on_the_way.front().filter(|_| passes);
-            let next = next.map(|(due, data)| (free_at.max(*due), &data[..data.len().min(most)]));
+            let max_write = rate.map_or(usize::MAX, |rate| rate as usize / 100);
+            let next = self.in_flight.front().filter(|_| is_delivering);
+            let next = next.map(|(due, data)| (free_at.max(*due), &data[..data.len().min(max_write)]));
             // Poll the branches in a fixed order to keep tests deterministic.
             tokio::select! {
                 biased;
                 () = changed => {}
                 written = write(&mut to, next), if next.is_some() => {
                     let written = written?;
-                    self.written(written);
+                    self.consume(written);
                     if let Some(rate) = rate {
                         free_at = Instant::now() + SECOND * written as u32 / rate;
                     }
                 }
                 _ = OptionFuture::from(full_until.map(sleep_until)), if full_until.is_some() => {}
-                read = from.read_buf(&mut buffer), if reads => {
+                read = from.read_buf(&mut buffer), if can_read => {
                     read?;
-                    self.take(way, traffic, buffer.split().freeze());
-                    buffer.reserve(READ);
+                    self.enqueue(half, traffic, buffer.split().freeze());
+                    buffer.reserve(READ_SIZE);
                 }
             }
         }
@@ -323,14 +327,14 @@ impl Pump {
 
     /// Switches to a new setting. If a slow link has become faster, releases its queued bytes, which could
     /// take minutes to send at the old rate.
-    fn follow(&mut self, traffic: Traffic) {
+    fn apply_traffic(&mut self, traffic: Traffic) {
         let earlier = std::mem::replace(&mut self.traffic, traffic);
         if let Traffic::Link { delay, .. } = earlier
             && traffic.is_faster_than(earlier)
         {
-            self.takes_at = None;
+            self.has_room_at = None;
             let latest = Instant::now() + delay;
-            for (due, _) in &mut self.on_the_way {
+            for (due, _) in &mut self.in_flight {
                 *due = latest.min(*due);
             }
         }
@@ -338,43 +342,44 @@ impl Pump {
 
     /// Schedules the bytes from one read for delivery. An empty read means that the sender has closed the
     /// connection.
-    fn take(&mut self, way: &Way, traffic: Traffic, mut data: Bytes) {
+    fn enqueue(&mut self, half: &HalfLink, traffic: Traffic, mut data: Bytes) {
         self.ended = data.is_empty();
         self.lost |= traffic == Traffic::Drop;
         if self.lost {
             return;
         }
 
-        let latency = way.draw_latency();
+        let latency = half.draw_latency();
         let delay = if let Traffic::Delay(delay) = traffic { latency + delay } else { latency };
         self.bytes += data.len();
 
         if let Traffic::Link { delay, bits_per_second: rate } = traffic {
-            let (mut busy_until, now) = (way.busy_until.lock(), Instant::now());
+            let mut busy_until = half.busy_until.lock();
+            let now = Instant::now();
             let mut sent = busy_until.map_or(now, |until| until.max(now));
             while !data.is_empty() {
                 // Each packet holds at most 10 ms worth of bytes.
                 let packet = data.split_to(data.len().min((rate / 800).max(1) as usize));
-                sent += transmission(packet.len(), rate);
-                self.on_the_way.push_back((sent + latency + delay, packet));
+                sent += transmission_time(packet.len(), rate);
+                self.in_flight.push_back((sent + latency + delay, packet));
             }
             *busy_until = Some(sent);
 
             // Timers have millisecond resolution, so a fast link needs a larger buffer to stay busy.
-            let buffered = transmission(MAX_PASSING / 2, rate).max(Duration::from_millis(2));
-            self.takes_at = Some(now + (sent - now).saturating_sub(buffered));
+            let buffered = transmission_time(FORWARDING_BUFFER / 2, rate).max(Duration::from_millis(2));
+            self.has_room_at = Some(now + (sent - now).saturating_sub(buffered));
         } else if !data.is_empty() {
-            self.on_the_way.push_back((Instant::now() + delay, data));
+            self.in_flight.push_back((Instant::now() + delay, data));
         }
     }
 
     /// Removes the bytes that have been written from the front of the queue.
-    fn written(&mut self, written: usize) {
+    fn consume(&mut self, written: usize) {
         self.bytes -= written;
-        if let Some((_, front)) = self.on_the_way.front_mut() {
+        if let Some((_, front)) = self.in_flight.front_mut() {
             front.advance(written);
             if front.is_empty() {
-                self.on_the_way.pop_front();
+                self.in_flight.pop_front();
             }
         }
     }
@@ -414,14 +419,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn holds_and_forwards_in_order() {
-        let (faults, mut client, mut server, carried) = link();
+        let (faults, mut client, mut server, task) = link();
 
         faults.set(Direction::ToServer, Traffic::Hold);
         client.write_all(b"one").await.unwrap();
         assert_eq!(receive(&mut server).await, None);
 
         server.write_all(b"back").await.unwrap();
-        assert_eq!(receive(&mut client).await.as_deref(), Some(&b"back"[..]), "the other direction passes");
+        assert_eq!(receive(&mut client).await.as_deref(), Some(&b"back"[..]), "replies should not be held");
 
         client.write_all(b"two").await.unwrap();
         client.shutdown().await.unwrap();
@@ -433,26 +438,26 @@ mod tests {
         assert_eq!(whole, "onetwo");
 
         drop(server);
-        assert!(carried.await.unwrap().is_ok());
+        assert!(task.await.unwrap().is_ok());
         assert_eq!(faults.connections(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_dropped_is_never_followed_by_anything() {
-        let (faults, mut client, mut server, carried) = link();
+    async fn connection_is_reset_when_forwarding_resumes_after_drop() {
+        let (faults, mut client, mut server, task) = link();
 
         faults.set(Direction::ToServer, Traffic::Drop);
         client.write_all(&vec![0; 100_000]).await.unwrap();
         assert_eq!(receive(&mut server).await, None);
 
         faults.set(Direction::ToServer, Traffic::Forward);
-        assert!(carried.await.unwrap().is_err());
-        assert_eq!(receive(&mut server).await, Some(Vec::new()), "closed, and nothing came");
+        assert!(task.await.unwrap().is_err());
+        assert_eq!(receive(&mut server).await, Some(Vec::new()), "expected EOF without any data");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_delay_does_not_limit_what_is_on_its_way() {
-        let (faults, mut client, mut server, _carried) = link();
+    async fn delay_does_not_block_sender() {
+        let (faults, mut client, mut server, _task) = link();
         faults.set(Direction::ToServer, Traffic::Delay(SECOND));
 
         let start = Instant::now();
@@ -467,8 +472,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_link_takes_its_time() {
-        let (faults, mut client, mut server, _carried) = link();
+    async fn rate_limit_slows_down_transfer() {
+        let (faults, mut client, mut server, _task) = link();
         faults.set(Direction::ToServer, Traffic::Limit(10_000));
 
         let start = Instant::now();
@@ -482,8 +487,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_healed_link_is_fast_at_once() {
-        let (faults, mut client, mut server, _carried) = link();
+    async fn removing_bandwidth_limit_releases_queued_bytes() {
+        let (faults, mut client, mut server, _task) = link();
         faults.set_link(Duration::ZERO, 8_000);
         client.write_all(&vec![7; 20_000]).await.unwrap();
 
@@ -492,12 +497,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_stops_reading_fills_the_senders_buffers() {
-        let (faults, mut client, _server, _carried) = link();
+    async fn stop_reading_blocks_sender() {
+        let (faults, mut client, _server, _task) = link();
         faults.set_both(Traffic::StopReading);
         tokio::task::yield_now().await;
 
         let sent = tokio::time::timeout(SECOND, client.write_all(&vec![0; 100_000])).await;
-        assert!(sent.is_err(), "taken although nobody reads");
+        assert!(sent.is_err(), "the write completed although the link is not reading");
     }
 }

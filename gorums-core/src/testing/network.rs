@@ -83,7 +83,8 @@ impl Network {
     /// Returns a connector for the host with this address. Its traffic is subject to faults on that host, the
     /// destination host, and the link between the two.
     pub fn from(&self, address: &str) -> impl Connector + Clone + use<> {
-        let (network, own) = (self.clone(), address.to_owned());
+        let network = self.clone();
+        let own = address.to_owned();
         move |address: Arc<str>| network.connect_from(Some(&own), address)
     }
 
@@ -130,16 +131,16 @@ impl Network {
 
             // Chain one pipe per link, so that each link applies its own faults.
             let (client, mut server) = duplex(BUFFER);
-            let mut carried = Vec::new();
+            let mut forwarders = Vec::new();
             for faults in links {
                 let (mut far, next) = duplex(BUFFER);
                 let mut near = std::mem::replace(&mut server, next);
-                carried.push(async move { faults.carry(&mut near, &mut far).await });
+                forwarders.push(async move { faults.carry(&mut near, &mut far).await });
             }
 
             accept.send(server.into()).await.map_err(|_| refused(&address))?;
-            for link in carried {
-                tokio::spawn(link);
+            for forwarder in forwarders {
+                tokio::spawn(forwarder);
             }
             Ok(Box::new(client) as BoxedIo)
         })

@@ -90,7 +90,8 @@ async fn connect(mut client: TcpStream, target: Option<SocketAddr>, faults: Faul
     let Ok(mut server) = TcpStream::connect(target).await else { return reset(&client) };
 
     // Ignore errors: at worst, small packets are delayed.
-    let _ = (client.set_nodelay(true), server.set_nodelay(true));
+    let _ = client.set_nodelay(true);
+    let _ = server.set_nodelay(true);
     if faults.carry(&mut client, &mut server).await.is_err() {
         reset(&client);
         reset(&server);

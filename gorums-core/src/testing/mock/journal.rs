@@ -14,7 +14,7 @@ use crate::server::handler::replier::panic_text;
 use crate::util::sync::Mutex;
 
 /// How long a test waits for a request.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state shared by all mock methods on all nodes in a test.
 #[derive(Clone, Default)]
@@ -27,27 +27,27 @@ pub(super) struct Journal {
 /// A mock method that records its requests.
 pub(super) trait Recorded: Send + Sync {
     /// Describes the requests received so far, or returns `None` if there are none.
-    fn came(&self) -> Option<String>;
+    fn summary(&self) -> Option<String>;
 }
 
 thread_local! {
     /// The node whose mock is being constructed, and the journal that its methods should use.
-    static MAKING: RefCell<Option<(NodeId, Journal)>> = const { RefCell::new(None) };
+    static UNDER_CONSTRUCTION: RefCell<Option<(NodeId, Journal)>> = const { RefCell::new(None) };
 }
 
 impl Journal {
     /// Constructs a node's mock with `make`, and attaches the mock's methods to this journal.
-    pub(super) fn of_node<M>(&self, node: NodeId, make: impl FnOnce() -> M) -> M {
-        MAKING.set(Some((node, self.clone())));
+    pub(super) fn build_mock<M>(&self, node: NodeId, make: impl FnOnce() -> M) -> M {
+        UNDER_CONSTRUCTION.set(Some((node, self.clone())));
         let mock = make();
-        MAKING.set(None);
+        UNDER_CONSTRUCTION.set(None);
         mock
     }
 
     /// Returns the node id and journal for a method that is being constructed. A standalone method has no node,
     /// and gets a new journal.
-    pub(super) fn of_new_method() -> (Option<NodeId>, Self) {
-        let (node, journal) = MAKING.with_borrow(Option::clone).unzip();
+    pub(super) fn for_new_method() -> (Option<NodeId>, Self) {
+        let (node, journal) = UNDER_CONSTRUCTION.with_borrow(Option::clone).unzip();
         (node, journal.unwrap_or_default())
     }
 
@@ -57,13 +57,13 @@ impl Journal {
 
     /// Records a closure's panic. The test would not see it otherwise, because the server catches handler
     /// panics.
-    pub(super) fn panicked(&self, method: &str, panic: &(dyn Any + Send)) {
+    pub(super) fn record_panic(&self, method: &str, panic: &(dyn Any + Send)) {
         // Keep only the first panic.
         let _ = self.panic.set(format!("the mock of {method} panicked: {}", panic_text(panic)));
     }
 
     /// Re-raises a closure's panic, if there was one, unless the thread is already panicking.
-    pub(super) fn pass_on_panic(&self) {
+    pub(super) fn propagate_panic(&self) {
         if let Some(panic) = self.panic.get().filter(|_| !thread::panicking()) {
             panic!("{panic}");
         }
@@ -71,16 +71,16 @@ impl Journal {
 
     /// Waits for `request`, and panics on timeout. `what` describes the request in the panic message.
     pub(super) async fn wait_for<F: Future>(&self, what: &str, request: F) -> F::Output {
-        timeout(PATIENCE, request).await.unwrap_or_else(|_| panic!("{}", self.in_vain(what)))
+        timeout(WAIT_TIMEOUT, request).await.unwrap_or_else(|_| panic!("{}", self.timeout_message(what)))
     }
 
     /// Builds a message that names the missing request and lists the requests that did arrive.
-    fn in_vain(&self, what: &str) -> String {
+    fn timeout_message(&self, what: &str) -> String {
         let methods: Vec<_> = self.methods.lock().iter().filter_map(Weak::upgrade).collect();
-        let came: Vec<_> = methods.iter().filter_map(|method| method.came()).collect();
-        if came.is_empty() {
-            return format!("waited {PATIENCE:?} for {what}, and nothing has come at all");
+        let summaries: Vec<_> = methods.iter().filter_map(|method| method.summary()).collect();
+        if summaries.is_empty() {
+            return format!("waited {WAIT_TIMEOUT:?} for {what}, and nothing has come at all");
         }
-        format!("waited {PATIENCE:?} for {what}, and only these have come:\n{}", came.join("\n"))
+        format!("waited {WAIT_TIMEOUT:?} for {what}, and only these have come:\n{}", summaries.join("\n"))
     }
 }

@@ -96,7 +96,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         let network = Network::new();
         let journal = Journal::default();
         let ids = (1..=size).filter_map(NodeId::new);
-        let mocks: Vec<M> = ids.map(|id| journal.of_node(id, M::default)).collect();
+        let mocks: Vec<M> = ids.map(|id| journal.build_mock(id, M::default)).collect();
 
         let members = members(size, &network);
         for (member, mock) in members.iter().zip(&mocks) {
@@ -183,9 +183,10 @@ impl<M: Service + Clone + Default> MockNodes<M> {
             if channel.disconnect_cause().is_some() {
                 channel.request_redial();
                 channel.request_connection();
-                let there = |state: &Connectivity| matches!(state, Connectivity::Up | Connectivity::Closed);
+                let is_up_or_closed =
+                    |state: &Connectivity| matches!(state, Connectivity::Up | Connectivity::Closed);
                 if member.faults.pass() {
-                    wait_until(&channel, there).await;
+                    wait_until(&channel, is_up_or_closed).await;
                 }
             }
         }
@@ -251,7 +252,7 @@ async fn wait_until(channel: &Channel, holds: impl Fn(&Connectivity) -> bool) {
 
 impl<M> Drop for MockNodes<M> {
     fn drop(&mut self) {
-        self.journal.pass_on_panic();
+        self.journal.propagate_panic();
     }
 }
 

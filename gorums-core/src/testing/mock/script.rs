@@ -39,7 +39,7 @@ enum Planned<Req, Out> {
 }
 
 enum Standing<Req, Out> {
-    Untold,
+    Unset,
     Hangs,
     /// The closure has its own lock, because it is test code that may inspect the script.
     Answers(Mutex<Answers<Req, Out>>),
@@ -54,15 +54,16 @@ where
 {
     /// Creates a script with no answers.
     pub(super) fn new(method: &'static str, print: DebugRequests<Req>) -> Arc<Self> {
-        let (node, journal) = Journal::of_new_method();
+        let (node, journal) = Journal::for_new_method();
         let name = node.map_or_else(|| method.to_owned(), |node| format!("{method} at node {node}"));
-        let (requests, planned) = (Vec::new(), VecDeque::new());
+        let state =
+            State { requests: Vec::new(), planned: VecDeque::new(), standing: Arc::new(Standing::Unset) };
         let script = Arc::new(Self {
             method,
             name,
             journal,
             print,
-            state: Mutex::new(State { requests, planned, standing: Arc::new(Standing::Untold) }),
+            state: Mutex::new(state),
             received: watch::Sender::new(0),
         });
 
@@ -73,15 +74,15 @@ where
 }
 
 /// The maximum number of requests per method to show in a summary.
-const SHOWN: usize = 3;
+const MAX_SHOWN: usize = 3;
 
 impl<Req: Send, Out: Send> Recorded for Script<Req, Out> {
-    fn came(&self) -> Option<String> {
+    fn summary(&self) -> Option<String> {
         let requests = &self.state.lock().requests;
-        let last = &requests[requests.len().saturating_sub(SHOWN)..];
-        let lately = if requests.len() > SHOWN { ", lately" } else { ":" };
+        let last = &requests[requests.len().saturating_sub(MAX_SHOWN)..];
+        let separator = if requests.len() > MAX_SHOWN { ", lately" } else { ":" };
         (!last.is_empty())
-            .then(|| format!("- {} got {}{lately} {}", self.name, requests.len(), (self.print)(last)))
+            .then(|| format!("- {} got {}{separator} {}", self.name, requests.len(), (self.print)(last)))
     }
 }
 
@@ -102,10 +103,10 @@ impl<Req, Out> Script<Req, Out> {
 
     /// Lets the test answer the next request. Returns a receiver for the request and a sender for its answer.
     pub(super) fn hold(&self) -> (oneshot::Receiver<Req>, oneshot::Sender<Out>) {
-        let (asked, request) = oneshot::channel();
-        let (answer, answered) = oneshot::channel();
-        self.state.lock().planned.push_back(Planned::Held(asked, answered));
-        (request, answer)
+        let (request_tx, request_rx) = oneshot::channel();
+        let (answer_tx, answer_rx) = oneshot::channel();
+        self.state.lock().planned.push_back(Planned::Held(request_tx, answer_rx));
+        (request_rx, answer_tx)
     }
 
     pub(super) fn calls(&self) -> usize {
@@ -122,9 +123,9 @@ impl<Req, Out> Script<Req, Out> {
     /// Waits until `calls` requests have arrived. Panics on timeout.
     pub(super) async fn received(&self, calls: usize) {
         let what = format!("{calls} requests of {}", self.name);
-        let mut come = self.received.subscribe();
-        // Fails only if there is no sender, and `self` has one.
-        let _ = self.journal.wait_for(&what, come.wait_for(|come| *come >= calls)).await;
+        let mut received = self.received.subscribe();
+        // Waiting cannot fail, because `self` keeps the sender alive.
+        let _ = self.journal.wait_for(&what, received.wait_for(|count| *count >= calls)).await;
     }
 
     /// Records a request and returns its scripted answer. Fails if the test has not set an answer, or has
@@ -136,24 +137,25 @@ impl<Req, Out> Script<Req, Out> {
         Req: Clone,
     {
         let (planned, standing) = {
-            let (request, mut state) = (request.clone(), self.state.lock());
+            let request = request.clone();
+            let mut state = self.state.lock();
             state.requests.push(request);
             (state.planned.pop_front(), state.standing.clone())
         };
 
         if planned.is_some() || !matches!(*standing, Standing::Answers(_)) {
-            count_up(&self.received);
+            increment(&self.received);
         }
 
         match (planned, &*standing) {
             (Some(Planned::Given(answer)), _) => Ok(answer),
-            (Some(Planned::Held(asked, answered)), _) => {
+            (Some(Planned::Held(request_tx, answer_rx)), _) => {
                 context.release();
                 // Ignore the error, because the test may have dropped its receiver.
-                let _ = asked.send(request);
-                answered.await.map_err(|_| dropped())
+                let _ = request_tx.send(request);
+                answer_rx.await.map_err(|_| dropped())
             }
-            (None, Standing::Untold) => {
+            (None, Standing::Unset) => {
                 Err(Status::unimplemented(format!("the mock of {} was not told what to answer", self.method)))
             }
             (None, Standing::Hangs) => {
@@ -162,9 +164,10 @@ impl<Req, Out> Script<Req, Out> {
             }
             (None, Standing::Answers(answers)) => {
                 let answer = catch_unwind(AssertUnwindSafe(|| (answers.lock())(request)));
-                let answer = answer.inspect_err(|panic| self.journal.panicked(&self.name, &**panic));
-                // Only now, so that a test that has waited for the request does not end before its assertions fail.
-                count_up(&self.received);
+                let answer = answer.inspect_err(|panic| self.journal.record_panic(&self.name, &**panic));
+                // Count the request only after the closure has run. Otherwise, a test that waits for the
+                // request could end before the closure's assertions fail.
+                increment(&self.received);
                 Ok(answer.unwrap_or_else(|panic| resume_unwind(panic)))
             }
         }
@@ -172,7 +175,7 @@ impl<Req, Out> Script<Req, Out> {
 }
 
 /// Increments the request count. This is a free function so that it is not compiled once per mocked method.
-fn count_up(received: &watch::Sender<usize>) {
+fn increment(received: &watch::Sender<usize>) {
     received.send_modify(|received| *received += 1);
 }
 
