@@ -27,7 +27,6 @@ pub(crate) use self::closing::{KeepOpenGuard, NEVER};
 use self::drops::DropLog;
 use self::load::ReportedLoad;
 pub(crate) use self::load::quorum_queue_delay;
-pub(crate) use self::renewal::{RENEWAL_INTERVAL, RefusedMetadata, RenewalBucket};
 use crate::id::NodeId;
 use crate::link::endpoint::roster::{Roster, TargetChannel};
 use crate::link::endpoint::state::Connectivity;
@@ -35,7 +34,7 @@ use crate::link::endpoint::stats::{Counters, NodeStats};
 use crate::link::endpoint::{Endpoint, SharedQueue};
 use crate::link::ids::{Epoch, Ordinal};
 use crate::link::outbox::Outbox;
-use crate::link::pool::Pool;
+use crate::link::pool::{MetadataSnapshot, Pool};
 use crate::link::queue::Queue;
 use crate::link::uploads::Uploads;
 use crate::util::sync::{CachePadded, Mutex};
@@ -84,7 +83,7 @@ struct Liveness {
     /// Notified when a call asks for this channel while it has no stream. The main channel uses that of the endpoint instead.
     demand: Notify,
     /// The metadata that the node has refused, if that is why there is no stream.
-    refused_metadata: Mutex<Option<RefusedMetadata>>,
+    refused_metadata: Mutex<Option<MetadataSnapshot>>,
 }
 
 impl Channel {

@@ -5,6 +5,7 @@ pub(crate) mod claims;
 mod connection;
 mod open;
 pub(crate) mod redial;
+mod renewal;
 mod stream;
 
 use std::future::{pending, poll_fn, ready};
@@ -20,11 +21,13 @@ use tokio_util::task::TaskTracker;
 
 use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
+use self::renewal::{Failure, RenewalDial, RenewalState, Requests};
 use self::stream::DialledStream;
 use crate::error::{NodeErrorKind, Source, StreamStatus};
-use crate::link::channel::{Channel, NEVER, RENEWAL_INTERVAL, RefusedMetadata, RenewalBucket};
+use crate::link::channel::{Channel, NEVER};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
+use crate::link::pool::MetadataSnapshot;
 use crate::link::queue::Queue;
 use crate::link::router::serving::Callbacks;
 use crate::link::stream::driver::End;
@@ -37,9 +40,6 @@ use crate::util::task::{self, Task, boxed};
 /// before a rolling restart stops the next one.
 const PAUSE_ON_DEMAND: Duration = Duration::from_millis(850);
 const JITTER_ON_DEMAND: Duration = Duration::from_millis(100);
-/// After this many outdated refusals in a row, requests fail however quick the dials were. Each renewal resets the back-off, so
-/// metadata that changes constantly would otherwise hide the refusal for a whole burst of dials.
-const MAX_OUTDATED_REFUSALS: u32 = 4;
 
 /// What the user has given to a configuration for the nodes that it dials.
 #[derive(Clone, Default)]
@@ -79,15 +79,9 @@ struct Dialler {
     channel: Arc<Channel>,
     opener: Opener,
     redial_state: RedialState,
+    renewal_state: RenewalState,
     /// Whether calls have cut the last pause of the current outage short.
     has_dialled_on_demand: bool,
-    /// Present if the node has refused this channel's last dial.
-    last_refusal: Option<RefusedMetadata>,
-    /// How many refusals in a row were outdated, because the metadata was renewed during their dials.
-    outdated_refusals: u32,
-    /// Whether a renewal has ended the back-off, so that the next dial has to come out of `renewal_bucket`.
-    is_renewal_pending: bool,
-    renewal_bucket: RenewalBucket,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     jitter_rng: Option<fastrand::Rng>,
     /// The tasks that run retired streams and old connections until their remaining calls have ended.
@@ -103,11 +97,8 @@ impl Dialler {
         Self {
             opener: Opener::new(channel.clone(), node),
             redial_state: RedialState::new(options.backoff.unwrap_or_default()),
+            renewal_state: RenewalState::default(),
             has_dialled_on_demand: false,
-            last_refusal: None,
-            outdated_refusals: 0,
-            is_renewal_pending: false,
-            renewal_bucket: RenewalBucket::default(),
             jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
@@ -139,11 +130,11 @@ impl Dialler {
         }
         loop {
             self.redial_state.record_dial_start(Instant::now());
-            let skipped = self.skip_early_dial();
+            let postponed_for = self.apply_renewal_decision();
             let opened = tokio::select! {
                 biased;
                 () = channel.drained() => return,
-                Some(pause) = ready(skipped) => {
+                Some(pause) = ready(postponed_for) => {
                     self.wait_before_redial(pause, 0.0).await;
                     continue;
                 }
@@ -189,8 +180,7 @@ impl Dialler {
         // A node that answers pings but refuses the stream is treated like one that is down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
             self.redial_state.record_answer(Instant::now(), has_answered);
-            (self.last_refusal, self.outdated_refusals) = (None, 0);
-            self.renewal_bucket.refund();
+            self.renewal_state.record_accepted();
         }
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {
@@ -248,7 +238,7 @@ impl Dialler {
         let is_back = tokio::select! {
             biased;
             () = self.channel.metadata_renewed() => {
-                self.is_renewal_pending = true;
+                self.renewal_state.record_renewal();
                 true
             }
             () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
@@ -268,102 +258,103 @@ impl Dialler {
         }
     }
 
-    /// If the next dial is for a renewal and the bucket is empty, repeats the last refusal instead, and returns the pause before the
-    /// next attempt.
-    ///
-    /// Requests thus wait through the first back-off, as after any renewal. If they failed at once, a program that logs in at each
-    /// refusal would replace every token before a node could accept it. If they waited for the real dial, so would failovers.
-    fn skip_early_dial(&mut self) -> Option<Duration> {
-        if !mem::take(&mut self.is_renewal_pending) {
-            return None;
-        }
-        let mut refused = self.last_refusal.clone()?;
+    /// If a renewal has caused the next dial, decides whether it may start and whether requests fail
+    /// meanwhile. Returns the pause if the dial is postponed.
+    fn apply_renewal_decision(&mut self) -> Option<Duration> {
+        let refused = self.renewal_state.take_renewal()?;
         let source = self.channel.disconnect_cause()?;
 
-        let latest = &self.channel.pool().options().headers;
-        let source = StreamStatus::mark_outdated(source, refused.is_renewed(latest));
-        refused.ignore_renewal(latest);
+        // If requests fail below, they do so despite the latest metadata. Treat it as refused, so that only
+        // its next change counts as a renewal.
+        let metadata = &self.channel.pool().options().headers;
+        let source = StreamStatus::mark_outdated(source, refused.is_renewed(metadata));
+        let latest = MetadataSnapshot::new(&metadata.borrow());
 
         let now = Instant::now();
-        let has_just_refused_renewal = self.renewal_bucket.is_refill_postponed(now);
-        let Err(until_refill) = self.renewal_bucket.try_take(now) else {
-            // `Unavailable` is not a verdict on a token. If the last renewal did not help, this one is
-            // unlikely to, so it is dialled without making requests wait.
-            if has_just_refused_renewal && TransportError::is_unavailable(&source) {
-                self.mark_down(source, true, Some(refused));
+        match self.renewal_state.decide_dial(TransportError::is_unavailable(&source), now) {
+            RenewalDial::Start => None,
+            RenewalDial::StartAndFailFast => {
+                self.mark_down(source, true, Some(latest));
+                None
             }
-            return None;
-        };
-
-        // The bucket is empty, so the renewal stays pending until it refills.
-        self.is_renewal_pending = true;
-        let jitter = self.draw_jitter();
-        let redial = self.redial_state.record_failure(now, jitter);
-        self.mark_down(source, redial.fail_fast, Some(refused));
-        self.has_dialled_on_demand = false;
-        // The first pause may outlast the refill. That gives nodes time to learn of a new token.
-        Some(if redial.fail_fast { until_refill } else { redial.delay.min(RENEWAL_INTERVAL) })
+            RenewalDial::Postpone(postponement) => {
+                let jitter = self.draw_jitter();
+                let redial = postponement.redial(self.redial_state.record_failure(now, jitter));
+                self.mark_down(source, redial.fail_fast, Some(latest));
+                self.has_dialled_on_demand = false;
+                Some(redial.delay)
+            }
+        }
     }
 
-    /// Marks the channel as down after a failed dial or a broken stream. Returns the pause before the next attempt.
+    /// Marks the channel as down after a failed dial or a broken stream. Returns the pause before the next
+    /// attempt.
     fn handle_failure(&mut self, error: TransportError, jitter: f64) -> Duration {
         self.opener.tcp_dialler.record_failure();
         if error.is_too_many_pings() {
             self.opener.ping_policy.complained();
         }
-        let (channel, now) = (&self.channel, Instant::now());
+
+        let channel = &self.channel;
+        let now = Instant::now();
         channel.make_room(|queue| queue.expire(now));
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
-        let mut redial = self.redial_state.record_failure(now, jitter);
+
+        let backoff = self.redial_state.record_failure(now, jitter);
         let sent = self.opener.sent_metadata.take().inspect(|sent| sent.record_failure(&error));
-        let sent = sent.filter(|_| error.is_refusal()).map(|sent| sent.metadata.clone());
-        if self.last_refusal.as_ref().zip(sent.as_ref()).is_some_and(|(last, sent)| last.differs_from(sent)) {
-            self.renewal_bucket.postpone_refill(now);
-        }
-        self.last_refusal = sent.map(RefusedMetadata::new);
-        let mut refused_metadata = self.last_refusal.clone();
-        if let TransportError::Unconnected(_) = error {
-            // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
-            // and copy its decision on whether requests fail at once.
-            redial = Redial { delay: NEVER, fail_fast: false };
-            if let MainConnection::Down { fail_fast, refused_metadata: of_main, .. } =
-                &*self.opener.main_connection.borrow()
-            {
-                (redial.fail_fast, refused_metadata) = (*fail_fast, of_main.clone());
-            }
-        }
-        let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
+        let refused = sent.filter(|_| error.is_refusal()).map(|sent| sent.snapshot.clone());
+        let (redial, refused_metadata) = match error {
+            TransportError::Unconnected(_) => self.follow_main_channel(),
+            _ => (backoff, refused.clone()),
+        };
+
+        let node = channel.id();
+        let address = channel.address();
+        let key = channel.order_key();
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
-        let source = error.into_source();
+
+        let mut source = error.into_source();
         let latest = &channel.pool().options().headers;
-        if refused_metadata.as_ref().is_some_and(|refused| refused.is_renewed(latest)) {
-            let source = StreamStatus::mark_outdated(source, true);
-            self.mark_down(source.clone(), false, refused_metadata);
-            self.record_outdated_refusal(&source, redial.fail_fast);
-        } else {
-            self.outdated_refusals = 0;
-            self.mark_down(source, redial.fail_fast, refused_metadata);
+        let is_outdated = refused_metadata.as_ref().is_some_and(|metadata| metadata.is_renewed(latest));
+        if is_outdated {
+            source = StreamStatus::mark_outdated(source, true);
         }
+
+        let failure = Failure { refused, is_outdated, would_fail_fast: redial.fail_fast };
+        let requests = self.renewal_state.record_failure(failure, now);
+        self.mark_down(source.clone(), requests == Requests::FailFast, refused_metadata);
+        if requests == Requests::FailOlder {
+            self.fail_requests_queued_before_opening(&source);
+        }
+
         redial.delay
     }
 
-    /// Handles the refusal of metadata that was renewed during the dial.
-    ///
-    /// Requests wait for the next dial, which carries the new metadata. If this keeps happening, each refusal fails the
-    /// requests that were queued before its metadata was sent. Later ones may have a valid token, so they always wait.
-    fn record_outdated_refusal(&mut self, source: &Source, would_fail_fast: bool) {
-        self.outdated_refusals = self.outdated_refusals.saturating_add(1);
-        if self.outdated_refusals >= MAX_OUTDATED_REFUSALS || self.outdated_refusals > 1 && would_fail_fast {
-            for channel in self.opener.waiting_channels() {
-                let failed = channel.with_queue(Queue::fail_before_opening);
-                channel.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(source));
+    /// Returns the redial decision and the refused metadata for a channel that failed because the main
+    /// channel's connection is down. It waits for that connection, and fails requests if the main channel
+    /// does.
+    fn follow_main_channel(&self) -> (Redial, Option<MetadataSnapshot>) {
+        match &*self.opener.main_connection.borrow() {
+            MainConnection::Down { fail_fast, refused_metadata, .. } => {
+                (Redial { delay: NEVER, fail_fast: *fail_fast }, refused_metadata.clone())
             }
+            MainConnection::Dialling | MainConnection::Up(..) => {
+                (Redial { delay: NEVER, fail_fast: false }, None)
+            }
+        }
+    }
+
+    /// Fails the requests that were already waiting for this channel when it last sent its metadata.
+    fn fail_requests_queued_before_opening(&self, source: &Source) {
+        for channel in self.opener.waiting_channels() {
+            let failed = channel.with_queue(Queue::fail_before_opening);
+            channel.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(source));
         }
     }
 
     /// Tells callers and the node's other channels that this one has no connection.
-    fn mark_down(&self, source: Source, fail_fast: bool, refused_metadata: Option<RefusedMetadata>) {
+    fn mark_down(&self, source: Source, fail_fast: bool, refused_metadata: Option<MetadataSnapshot>) {
         if let Some(refused) = &refused_metadata {
             self.channel.mark_refused(&source, fail_fast, refused.clone());
         } else {

@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
 
 use self::sent_metadata::LastSentMetadata;
-pub(crate) use self::sent_metadata::SentMetadata;
+pub(crate) use self::sent_metadata::{MetadataSnapshot, SentMetadata};
 use crate::balance::{Balancers, SharedBalancer};
 use crate::id::Initiator;
 use crate::link::backoff::Backoff;

@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::error::Source;
-use crate::link::channel::RefusedMetadata;
 use crate::link::dial::claims::ServerClaim;
+use crate::link::pool::MetadataSnapshot;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
 /// The state of the main channel's connection, on which the channels of other order keys open their streams.
@@ -25,7 +25,7 @@ pub(super) enum MainConnection {
         source: Source,
         fail_fast: bool,
         /// The metadata that the node has refused, if that is why the dial has failed.
-        refused_metadata: Option<RefusedMetadata>,
+        refused_metadata: Option<MetadataSnapshot>,
     },
 }
 

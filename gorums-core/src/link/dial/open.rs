@@ -202,7 +202,7 @@ impl Opener {
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
         let sent = self.sent_metadata.insert(channel.pool().last_sent_metadata.refresh(&options.headers));
-        let mut headers = sent.metadata.clone().into_headers();
+        let mut headers = sent.snapshot.to_headers();
         expected_server.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));

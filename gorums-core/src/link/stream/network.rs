@@ -1,5 +1,6 @@
 //! The transport to another process: messages as bytes on a stream with flow control, sent in batches.
 
+mod hold;
 mod shutdown;
 mod write;
 
@@ -116,13 +117,6 @@ impl Network {
     /// Sets a check for the peer's headers, in case they arrive later. If the check fails, so does the stream.
     pub(crate) fn set_late_header_check(&mut self, check: HeaderCheck) {
         self.late_header_check = Some(check);
-    }
-
-    /// Notes that the peer may still reject `metadata`. If it is rejected elsewhere and the user renews it, unsent
-    /// requests stay queued until the peer has decided, so that they do not fail with the old token. They are
-    /// sent sooner if the queue closes or is half full, because the peer may well accept the old token.
-    pub(crate) fn set_unconfirmed_metadata(&mut self, metadata: Option<Arc<SentMetadata>>) {
-        self.unconfirmed_metadata = metadata;
     }
 
     /// Closes the stream when it is idle, although its channel stays open.

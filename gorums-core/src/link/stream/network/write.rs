@@ -71,7 +71,7 @@ impl Network {
                 if load.requests > 0 && room > self.reply_reserve_bytes {
                     let before = self.outgoing_batch.len();
                     let max_bytes = (room - self.reply_reserve_bytes).min(self.request_credit(router));
-                    self.fill_batch(max_bytes);
+                    self.take_requests_unless_held(max_bytes);
                     router.credit.granted.spend(self.outgoing_batch.len() - before);
                     self.reply_precedence = ReplyPrecedence::default();
                 } else if load.requests > 0 {
@@ -93,21 +93,6 @@ impl Network {
         Ok(NextPass::WhenWoken(usize::MAX))
     }
 
-    /// Moves up to `max_bytes` of requests from the queue to the batch.
-    #[inline]
-    fn fill_batch(&mut self, max_bytes: usize) {
-        let _metadata_guard;
-        if let Some(sent) = &self.unconfirmed_metadata {
-            // Otherwise, another thread could renew the token and queue a request just before the batch is taken.
-            let guard = sent.lock_unless_superseded(&self.channel.pool().options().headers);
-            if guard.is_none() && self.channel.with_queue(|queue| queue.can_hold_requests()) {
-                return;
-            }
-            _metadata_guard = guard;
-        }
-        self.outgoing_batch.fill_from_queue(&self.channel, max_bytes);
-    }
-
     /// Measures the replies, requests and uploads that wait to be written; `None` if there are none. Requests count
     /// only if there is credit for them. If nothing waits, the queue will wake this task.
     fn poll_pending_writes(
@@ -127,9 +112,7 @@ impl Network {
             is_overdue: router.outbox().is_overdue(),
         };
         if !router.is_retired() {
-            let is_token_superseded = self.unconfirmed_metadata.as_deref().is_some_and(|sent| {
-                sent.lock_unless_superseded(&self.channel.pool().options().headers).is_none()
-            });
+            let is_token_superseded = self.is_token_superseded();
             self.channel.with_queue(|queue| {
                 if is_token_superseded && queue.can_hold_requests() {
                     // Each new request wakes this task, because it may be the one that ends the hold.

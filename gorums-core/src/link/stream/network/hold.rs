@@ -1,0 +1,42 @@
+//! Holds requests back from a stream whose token the peer is likely to reject.
+//!
+//! A stream may carry requests before the peer has accepted its token. If another node rejects that token and
+//! the user replaces it, the token is *superseded*. Unsent requests then stay queued until this peer has
+//! decided, so that they do not fail with the old token. They are sent sooner if the queue closes or is half
+//! full, because the peer may well accept it. See `link/dial/renewal.rs` for an overview.
+
+use std::sync::Arc;
+
+use super::Network;
+use crate::link::pool::SentMetadata;
+
+impl Network {
+    /// Notes that the peer may still reject `metadata`.
+    pub(crate) fn set_unconfirmed_metadata(&mut self, metadata: Option<Arc<SentMetadata>>) {
+        self.unconfirmed_metadata = metadata;
+    }
+
+    #[inline]
+    pub(super) fn is_token_superseded(&self) -> bool {
+        self.unconfirmed_metadata
+            .as_deref()
+            .is_some_and(|sent| sent.lock_unless_superseded(&self.channel.pool().options().headers).is_none())
+    }
+
+    /// Moves up to `max_bytes` of requests from the queue to the batch, unless they are being held.
+    #[inline]
+    pub(super) fn take_requests_unless_held(&mut self, max_bytes: usize) {
+        // Block renewals until the requests are taken. Otherwise, another thread could renew the token and
+        // queue a request just after the check.
+        let _metadata_guard;
+        if let Some(sent) = &self.unconfirmed_metadata {
+            let guard = sent.lock_unless_superseded(&self.channel.pool().options().headers);
+            if guard.is_none() && self.channel.with_queue(|queue| queue.can_hold_requests()) {
+                return;
+            }
+            _metadata_guard = guard;
+        }
+
+        self.outgoing_batch.fill_from_queue(&self.channel, max_bytes);
+    }
+}
