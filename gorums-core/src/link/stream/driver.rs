@@ -63,8 +63,17 @@ pub(crate) trait Transport {
 pub(crate) enum NextPass {
     Now,
     AfterOtherTasks,
-    /// The driver may sleep until it is woken, unless the outbox has meanwhile grown beyond this number of bytes.
-    WhenWoken(usize),
+    /// The driver may sleep until it is woken, unless the outbox has meanwhile grown beyond `seen_bytes`.
+    WhenWoken {
+        seen_bytes: usize,
+    },
+}
+
+impl NextPass {
+    /// There is nothing to write. The driver sleeps only if the outbox is still empty.
+    pub(crate) const WHEN_WORK_ARRIVES: Self = Self::WhenWoken { seen_bytes: 0 };
+    /// Another pass would not write anything yet, so the driver sleeps whatever the outbox holds.
+    pub(crate) const ONLY_WHEN_WOKEN: Self = Self::WhenWoken { seen_bytes: usize::MAX };
 }
 
 /// How a stream ended.
@@ -225,10 +234,12 @@ impl<T: Transport> Driver<T> {
                     return Part::Ready(End::Closed);
                 }
                 Ok(NextPass::AfterOtherTasks) => break,
-                Ok(NextPass::WhenWoken(seen)) if self.router.outbox().park(cx.waker(), seen) => {
+                Ok(NextPass::WhenWoken { seen_bytes })
+                    if self.router.outbox().park(cx.waker(), seen_bytes) =>
+                {
                     return Part::Waits;
                 }
-                Ok(NextPass::Now | NextPass::WhenWoken(_)) => {}
+                Ok(NextPass::Now | NextPass::WhenWoken { .. }) => {}
             }
         }
         self.router.outbox().record_yield();

@@ -93,7 +93,7 @@ impl Transport for Loopback {
             if (queue.is_empty() || router.has_too_many_waiting_requests()) && !router.outbox().has_uploads()
             {
                 queue.park(cx.waker());
-                NextPass::WhenWoken(0)
+                NextPass::WHEN_WORK_ARRIVES
             } else {
                 NextPass::AfterOtherTasks
             }

@@ -1,6 +1,7 @@
 //! The transport to another process: messages as bytes on a stream with flow control, sent in batches.
 
 mod hold;
+mod plan;
 mod shutdown;
 mod write;
 

@@ -1,143 +1,95 @@
-//! Writes to a stream to another process: replies, requests and chunks in batches, and the window and credit for the peer.
+//! Writes to a stream to another process, as [planned](super::plan): replies, requests and chunks in batches,
+//! and the window and credit for the peer.
 
-use std::pin::pin;
-use std::task::{Context, Poll};
+use std::task::Context;
 
-use tokio::task::yield_now;
-use tokio::time::Instant;
-
+use super::plan::WritePlan;
 use super::{Backpressure, Network};
 use crate::link::router::MessageRouter;
-use crate::link::router::serving::Dispatch;
-use crate::link::stream::batch::MAX_EXTRA_TIMEOUT_DIGITS;
-use crate::link::stream::delay::{Load, Outlook, Round};
 use crate::link::stream::driver::NextPass;
 use crate::link::stream::precedence::ReplyPrecedence;
 use crate::transport::TransportError;
 
-/// The window that is requested from the stream for one batch, in bytes.
-const MAX_BATCH_BYTES: usize = 1 << 20;
-
 impl Network {
+    /// Writes frames until nothing is left or the stream has to wait.
     pub(super) fn write(
         &mut self,
         router: &mut MessageRouter,
         cx: &mut Context<'_>,
     ) -> Result<NextPass, TransportError> {
         self.return_window_and_credit(router);
+
         while !self.has_output_ended {
-            let replies = router.outbox().len();
-            let Some(load) = self.poll_pending_writes(router, replies, cx) else {
-                // There is nothing to write, so release the reserved send window for the other streams of the
-                // connection.
-                self.duplex.give_room_back();
-                return Ok(NextPass::WhenWoken(0));
+            let room = match self.plan_write(router, cx)? {
+                WritePlan::Stop(next_pass) => return Ok(next_pass),
+                WritePlan::StartBatch { room, has_requests } => {
+                    self.add_replies(router);
+                    if has_requests {
+                        self.add_requests(router, room);
+                    }
+                    self.add_upload_chunks(router);
+                    room
+                }
+                WritePlan::ContinueBatch { room } => room,
             };
-            let replies_pass =
-                load.has_replies && !(load.requests > 0 && self.reply_precedence.poll_paused(cx));
-            let leave =
-                if self.outgoing_batch.is_empty() && !replies_pass { self.reply_reserve_bytes } else { 0 };
-            let wanted = (load.bytes + load.requests * MAX_EXTRA_TIMEOUT_DIGITS).min(MAX_BATCH_BYTES)
-                + if load.requests > 0 { self.reply_reserve_bytes } else { leave };
-            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, wanted)? else {
-                if !router.is_retired() {
-                    self.channel.with_queue(|queue| queue.park_until_window(cx.waker()));
-                }
-                return Ok(NextPass::WhenWoken(replies));
-            };
-            if self.outgoing_batch.is_empty() {
-                let calls =
-                    if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
-                let handlers = router.dispatcher.as_deref().filter(|_| load.has_replies);
-                let replies = handlers.map_or(0, Dispatch::replies_to_come);
-                match self.write_delay.next(load, Outlook { calls, replies }, Instant::now) {
-                    Some(Round::Tasks) => return Ok(NextPass::AfterOtherTasks),
-                    Some(Round::Sockets) => {
-                        // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking
-                        // the task directly would run it too early.
-                        let _ = pin!(yield_now()).poll(cx);
-                        break;
-                    }
-                    None => {}
-                }
-                if let Some(replies) = router.outbox().take() {
-                    self.outgoing_batch.push(replies.freeze());
-                    if self.backpressure == Backpressure::GrantQueued {
-                        self.backpressure = Backpressure::HoldsCredit;
-                        // The previous grant is now being written, so grant the credit that has become free since it was queued.
-                        self.return_window_and_credit(router);
-                    }
-                }
-                if load.requests > 0 && room > self.reply_reserve_bytes {
-                    let before = self.outgoing_batch.len();
-                    let max_bytes = (room - self.reply_reserve_bytes).min(self.request_credit(router));
-                    self.take_requests_unless_held(max_bytes);
-                    router.credit.granted.spend(self.outgoing_batch.len() - before);
-                    self.reply_precedence = ReplyPrecedence::default();
-                } else if load.requests > 0 {
-                    self.reply_precedence.record_overtaking_replies(self.outgoing_batch.len());
-                }
-                if router.outbox().has_uploads() {
-                    for piece in self.channel.take_upload_chunks(router.outbox()) {
-                        self.outgoing_batch.push(piece);
-                    }
-                }
-            }
-            if !self.outgoing_batch.is_empty() {
-                self.duplex.send(&self.outgoing_batch.take_frame(room.min(self.duplex.max_frame())))?;
-                if let Some(window) = self.duplex.take_grown_window() {
-                    self.channel.counters().set_granted_window(window);
-                }
-            }
+            self.send_frame(room)?;
         }
-        Ok(NextPass::WhenWoken(usize::MAX))
+
+        Ok(NextPass::ONLY_WHEN_WOKEN)
     }
 
-    /// Measures the replies, requests and uploads that wait to be written; `None` if there are none. Requests count
-    /// only if there is credit for them. If nothing waits, the queue will wake this task.
-    fn poll_pending_writes(
-        &self,
-        router: &MessageRouter,
-        reply_bytes: usize,
-        cx: &mut Context<'_>,
-    ) -> Option<Load> {
-        if !self.outgoing_batch.is_empty() {
-            // A partly written batch has to be finished first, so report only its remaining bytes.
-            return Some(Load { bytes: self.outgoing_batch.len(), ..Load::default() });
+    /// Moves the replies and control messages from the outbox to the batch.
+    #[inline]
+    fn add_replies(&mut self, router: &mut MessageRouter) {
+        let Some(replies) = router.outbox().take() else { return };
+        self.outgoing_batch.push(replies.freeze());
+
+        if self.backpressure == Backpressure::GrantQueued {
+            // The previous grant is now being written, so grant the credit that has become free since it was
+            // queued.
+            self.backpressure = Backpressure::HoldsCredit;
+            self.return_window_and_credit(router);
         }
-        let mut load = Load {
-            bytes: reply_bytes,
-            requests: 0,
-            has_replies: reply_bytes > 0,
-            is_overdue: router.outbox().is_overdue(),
-        };
-        if !router.is_retired() {
-            let is_token_superseded = self.is_token_superseded();
-            self.channel.with_queue(|queue| {
-                if is_token_superseded && queue.can_hold_requests() {
-                    // Each new request wakes this task, because it may be the one that ends the hold.
-                    return queue.park(cx.waker());
-                }
-                if self.request_credit(router) == 0 {
-                    return queue.park_until_window(cx.waker());
-                }
-                if queue.is_empty() && reply_bytes == 0 {
-                    queue.park(cx.waker());
-                }
-                load.bytes += queue.bytes();
-                load.requests = queue.counts().queued as usize;
-            });
+    }
+
+    /// Moves requests from the queue to the batch, as far as their credit and the `room` beyond the reply
+    /// reserve allow.
+    #[inline]
+    fn add_requests(&mut self, router: &mut MessageRouter, room: usize) {
+        let reply_bytes = self.outgoing_batch.len();
+        if room <= self.reply_reserve_bytes {
+            self.reply_precedence.record_overtaking_replies(reply_bytes);
+            return;
         }
+
+        let max_bytes = (room - self.reply_reserve_bytes).min(self.request_credit(router));
+        self.take_requests_unless_held(max_bytes);
+
+        router.credit.granted.spend(self.outgoing_batch.len() - reply_bytes);
+        self.reply_precedence = ReplyPrecedence::default();
+    }
+
+    #[inline]
+    fn add_upload_chunks(&mut self, router: &MessageRouter) {
         if router.outbox().has_uploads() {
-            return Some(Load { bytes: MAX_BATCH_BYTES, ..load });
+            for piece in self.channel.take_upload_chunks(router.outbox()) {
+                self.outgoing_batch.push(piece);
+            }
         }
-        (load.has_replies || load.requests > 0).then_some(load)
     }
 
-    /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
-    fn request_credit(&self, router: &MessageRouter) -> usize {
-        let peer_grants_credit = self.backpressure != Backpressure::HoldsWindow;
-        if peer_grants_credit { router.credit.granted.remaining_bytes() } else { usize::MAX }
+    /// Sends up to `room` bytes of the batch, if it has any.
+    #[inline]
+    fn send_frame(&mut self, room: usize) -> Result<(), TransportError> {
+        if self.outgoing_batch.is_empty() {
+            return Ok(());
+        }
+
+        self.duplex.send(&self.outgoing_batch.take_frame(room.min(self.duplex.max_frame())))?;
+        if let Some(window) = self.duplex.take_grown_window() {
+            self.channel.counters().set_granted_window(window);
+        }
+        Ok(())
     }
 
     /// Returns flow-control window and credit to the peer for all received data, except requests that still wait for a
