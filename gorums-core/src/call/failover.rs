@@ -88,7 +88,7 @@ impl Reader {
         let last = others.iter().rposition(has_failed).or(others.len().checked_sub(1))?;
         let mut error = others.remove(last);
         // A node that the call has passed may be silent still, or may have answered just now.
-        for reply in self.flight.close_and_take_unread().0 {
+        for reply in self.flight.close_and_take_unread().replies {
             match reply.result {
                 Ok(_) => error = error.after_earlier(),
                 Err(fault) => others.push(self.flight.node_error(reply.target, fault)),

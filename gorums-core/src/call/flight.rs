@@ -3,6 +3,7 @@
 //! A [`Flight`] goes through the [phases](Phase) of a call. How it ends is in [`ending`].
 
 mod admission;
+mod disposition;
 mod ending;
 
 use std::pin::Pin;

@@ -1,18 +1,11 @@
-//! How a call ends, and what that means for each of its requests.
-//!
-//! | the request is | after success, or if the call is uncancellable | otherwise |
-//! |---|---|---|
-//! | replied or skipped | nothing | nothing |
-//! | failed, undelivered, refused, or held for a retry | counted as missed | nothing |
-//! | queued | moves to the node's [ledger](crate::link::endpoint::ledger), and is detached | withdrawn |
-//! | sent | moves to the ledger; the rest of an upload is detached | cancelled |
-//!
-//! Staged calls need not reach every node: they count nothing, and withdraw what is queued. Streaming calls are always cancelled.
+//! Ends a call: removes its entry, carries out each request's [disposition](super::disposition), and builds
+//! the errors of the nodes that have not answered.
 
 use std::task::{Context, Poll, ready};
 
 use tokio::time::Instant;
 
+use super::disposition::{Action, EndedCall, Ending, misses_success};
 use super::{FinalRecords, Flight, Kind, Phase};
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::error::{Fault, NodeError, NodeErrorKind, TimeLimit};
@@ -23,6 +16,30 @@ use crate::link::handling;
 use crate::link::ids::Target;
 use crate::link::queue::{Awaits, UnsentRequest};
 use crate::observe::CallOutcome;
+
+/// The replies that the caller had not taken when its call was closed.
+#[derive(Default)]
+pub(in crate::call) struct UnreadReplies {
+    pub(in crate::call) replies: Vec<RawReply>,
+    /// How many more replies were replaced by newer ones.
+    pub(in crate::call) replaced_count: usize,
+}
+
+/// Why a call's entry is removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    /// The caller has no use for the remaining results.
+    End,
+    /// The caller will report the remaining results, so the unread replies and the records are kept. Unless
+    /// the call is uncancellable, its queued requests have already been withdrawn.
+    Close,
+}
+
+/// The requests of a removed entry, whose dispositions have yet to be carried out.
+struct UnsettledRequests {
+    call: EndedCall,
+    records: Records,
+}
 
 impl Flight {
     /// Ends the call as a success. Ready once each unsent request was either accepted into its node's backlog or
@@ -87,7 +104,8 @@ impl Flight {
                 summary.counts_missed_on_success = false;
                 let records = Records::from_slice(&summary.records);
                 progress_by_target(&records)
-                    .for_each(|(target, progress)| self.count_if_missed(target, progress));
+                    .filter(|(_, progress)| misses_success(*progress))
+                    .for_each(|(target, progress)| self.count_missed(target, progress));
             }
             Phase::Refused(_) => self.count_recipients_of_refused_as_missed(),
             Phase::Succeeded(_) | Phase::Closed(_) | Phase::Finished => {}
@@ -98,7 +116,7 @@ impl Flight {
     pub(super) fn count_recipients_of_refused_as_missed(&mut self) {
         let Phase::Refused(refusal) = &mut self.phase else { return };
         for index in std::mem::take(&mut refusal.missed_on_success) {
-            self.count_if_missed(Target::at(index), Progress::Undelivered);
+            self.count_missed(Target::at(index), Progress::Undelivered);
         }
     }
 
@@ -113,7 +131,7 @@ impl Flight {
     /// discarded.
     pub(crate) fn end(&mut self) {
         if let Some(id) = self.id() {
-            self.remove_entry(id, None);
+            self.remove_entry(id, Removal::End);
         }
     }
 
@@ -129,128 +147,170 @@ impl Flight {
         self.report_end_to_admission(None, false);
     }
 
-    /// Ends a call whose errors will be reported. Returns the replies that the caller has not taken, and how many more were
-    /// replaced by newer ones.
-    pub(in crate::call) fn close_and_take_unread(&mut self) -> (Vec<RawReply>, usize) {
-        let mut unread = (Vec::new(), 0);
-        let Some(id) = self.id() else { return unread };
+    /// Ends a call whose errors will be reported.
+    pub(in crate::call) fn close_and_take_unread(&mut self) -> UnreadReplies {
+        let Some(id) = self.id() else { return UnreadReplies::default() };
+
         if !self.is_uncancellable {
             // Withdraw before removing the entry, so that a request reported as unsent cannot be sent later.
             for target in queued_targets(&self.records()) {
                 self.node(target).channel().withdraw(id, self.queue_place(target));
             }
         }
-        self.remove_entry(id, Some(&mut unread));
+
+        self.remove_entry(id, Removal::Close)
+    }
+
+    /// Removes the call's entry, and settles its requests. Returns the unread replies for [`Removal::Close`],
+    /// and none otherwise.
+    fn remove_entry(&mut self, id: MessageId, removal: Removal) -> UnreadReplies {
+        let mut unread = UnreadReplies::default();
+        let before_removal = |entry: &mut Entry| {
+            if removal == Removal::Close {
+                unread.replies = entry.take_replies();
+                unread.replaced_count = entry.take_replaced_count();
+            } else if self.has_all_replies(entry) {
+                return (entry.last_answer_at, None);
+            }
+
+            let requests = self.take_unsettled_requests(id, entry, removal);
+            (entry.last_answer_at, Some(requests))
+        };
+        let removed = self.targets.pool().and_then(|pool| pool.pending().end(id, before_removal));
+        debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
+        self.phase = Phase::Finished;
+
+        match removed {
+            Some((last_answer_at, Some(requests))) => self.settle(id, requests, last_answer_at, removal),
+            Some((last_answer_at, None)) => {
+                for &target in &self.unasked_targets {
+                    self.count_missed(target, Progress::Undelivered);
+                }
+                self.report_end_to_admission(last_answer_at, true);
+            }
+            None => {}
+        }
         unread
     }
 
-    /// Removes the entry, and ends each request as the table at the top of this file says. If `unread` is given, it receives the
-    /// unread replies, and queued requests have already been withdrawn, unless the call is uncancellable.
-    fn remove_entry(&mut self, id: MessageId, unread: Option<&mut (Vec<RawReply>, usize)>) {
-        let ends_as_success = matches!(self.phase, Phase::Succeeded(_)) || self.is_uncancellable;
-        let (goes_on, is_closing) =
-            (ends_as_success && self.kind.reaches_stragglers_after_success(), unread.is_some());
-        let has_withdrawn = is_closing && !self.is_uncancellable;
-        let summarize = |entry: &mut Entry| {
-            if let Some(unread) = unread {
-                *unread = (entry.take_replies(), entry.take_replaced_count());
-            }
-            // The common case: every node that was asked has replied.
-            if (goes_on || self.unasked_targets.is_empty())
-                && !is_closing
-                && self.kind == Kind::Unary
-                && entry.count_without_reply() == self.unasked_targets.len()
-            {
-                return (entry.last_answer_at, None);
-            }
-            if entry.is_staged() {
-                entry.record_unanswered_latencies(Instant::now());
-            } else if goes_on {
-                // Done under the entry's lock, so that an arriving reply finds its record either in the entry or in the ledger.
-                self.move_stragglers_to_ledgers(id, entry.records(), has_withdrawn);
-            }
-            let records = Records::from_slice(entry.records());
-            (entry.last_answer_at, Some((records, entry.is_staged(), entry.is_mailbox_overrun())))
-        };
-        let removed = self.targets.pool().and_then(|pool| pool.pending().end(id, summarize));
-        debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
-        self.phase = Phase::Finished;
-        let Some((answered, unsettled)) = removed else { return };
-        let Some((records, is_staged, is_overrun)) = unsettled else {
-            for &target in &self.unasked_targets {
-                self.count_if_missed(target, Progress::Undelivered);
-            }
-            return self.report_end_to_admission(answered, true);
-        };
-        let is_complete = ends_as_success || records.iter().all(|record| !record.progress.is_unfinished());
-        self.report_end_to_admission(answered, is_complete);
-        let needs_every_node = goes_on && !is_staged;
-        for (target, progress) in progress_by_target(&records) {
-            let channel = self.node(target).channel();
-            match progress {
-                // Withdraw again, because a broken stream may have requeued the request since `close_and_take_unread` withdrew it.
-                Progress::Queued if has_withdrawn => _ = channel.withdraw(id, self.queue_place(target)),
-                Progress::Queued if needs_every_node => {
-                    self.detach_request(id, target, Awaits::NoLonger);
-                    self.detach_upload(id, target);
-                    continue;
-                }
-                Progress::Queued => channel.withdraw_or_cancel(id, self.queue_place(target)),
-                Progress::Sent(_) if goes_on => {
-                    self.detach_upload(id, target);
-                    continue;
-                }
-                Progress::Sent(_) => channel.cancel(id),
-                // After a mailbox overrun, cancel the request at nodes that are still replying, and withdraw it where
-                // it is still queued.
-                _ if is_overrun => channel.withdraw_or_cancel(id, self.queue_place(target)),
-                _ if self.kind == Kind::Upload => channel.uploads().remove(id),
-                Progress::Held
-                | Progress::Replied
-                | Progress::Failed
-                | Progress::Undelivered
-                | Progress::Skipped => {}
-            }
-            if needs_every_node {
-                self.count_if_missed(target, progress);
-            }
-        }
-        let counts_missed_on_success =
-            !ends_as_success && !is_staged && self.kind.reaches_stragglers_after_success();
-        if is_closing
-            || counts_missed_on_success && records.iter().any(|record| record.progress != Progress::Replied)
-        {
-            self.phase = Phase::Closed(Box::new(FinalRecords { records, counts_missed_on_success }));
-        }
+    /// Whether the call ends as a success. Valid only while the call has its entry.
+    fn ends_as_success(&self) -> bool {
+        matches!(self.phase, Phase::Succeeded(_)) || self.is_uncancellable
     }
 
-    /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the call has
-    /// ended.
-    fn move_stragglers_to_ledgers(&self, id: MessageId, records: &[Record], has_withdrawn: bool) {
+    /// Whether the fast path applies: every node that was asked has replied, and any others have missed a
+    /// successful call. Such a call does not have to copy its records.
+    #[inline]
+    fn has_all_replies(&self, entry: &Entry) -> bool {
+        self.kind == Kind::Unary
+            && (self.ends_as_success() || self.unasked_targets.is_empty())
+            && entry.count_without_reply() == self.unasked_targets.len()
+    }
+
+    /// Determines how the call ends, and copies its records. This runs under the entry's lock.
+    #[inline]
+    fn take_unsettled_requests(
+        &self,
+        id: MessageId,
+        entry: &mut Entry,
+        removal: Removal,
+    ) -> UnsettledRequests {
+        let ending = if self.ends_as_success() {
+            Ending::success(self.kind, entry.is_staged())
+        } else {
+            Ending::failure(self.kind, entry.is_staged())
+        };
+        let call = EndedCall {
+            ending,
+            is_upload: self.kind == Kind::Upload,
+            has_withdrawn: removal == Removal::Close && !self.is_uncancellable,
+            is_mailbox_overrun: entry.is_mailbox_overrun(),
+        };
+
+        if entry.is_staged() {
+            entry.record_unanswered_latencies(Instant::now());
+        } else if ending == Ending::Success {
+            // The lock ensures that an arriving reply finds its record either in the entry or in the ledger.
+            self.move_stragglers_to_ledgers(id, call, entry.records());
+        }
+
+        UnsettledRequests { call, records: Records::from_slice(entry.records()) }
+    }
+
+    /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the
+    /// call has ended.
+    fn move_stragglers_to_ledgers(&self, id: MessageId, call: EndedCall, records: &[Record]) {
         for (node, record) in self.targets.iter().zip(records) {
-            let sent_on = match record.progress {
-                Progress::Sent(epoch) => Some(epoch),
-                Progress::Queued if !has_withdrawn => None,
+            let sent_on_stream = match call.disposition(record.progress).action {
+                Action::Track(epoch) => Some(epoch),
+                Action::Detach => None,
                 _ => continue,
             };
-            let (channel, is_one_way) = (node.channel(), self.kind == Kind::OneWay);
+
+            let channel = node.channel();
             let straggler = Straggler {
                 channel: channel.ordinal(),
-                sent_on_stream: sent_on,
+                sent_on_stream,
                 deadline: self.deadline(),
-                is_one_way,
+                is_one_way: self.kind == Kind::OneWay,
             };
             channel.endpoint().ledger().insert(id, straggler, Instant::now);
         }
     }
 
-    /// Counts a request of a successful or uncancellable call as missed, unless the node has replied to it or was skipped.
-    fn count_if_missed(&self, target: Target, progress: Progress) {
-        if !matches!(progress, Progress::Replied | Progress::Skipped) {
-            self.node(target)
-                .channel()
-                .record_missed(&format_args!("its call ended while it was {progress:?}"));
+    /// Carries out each request's disposition, and keeps the records if they may still be needed.
+    #[inline]
+    fn settle(
+        &mut self,
+        id: MessageId,
+        requests: UnsettledRequests,
+        last_answer_at: Option<Instant>,
+        removal: Removal,
+    ) {
+        let UnsettledRequests { call, records } = requests;
+
+        let has_failed = matches!(call.ending, Ending::Failure { .. });
+        let is_complete = !has_failed || records.iter().all(|record| !record.progress.is_unfinished());
+        self.report_end_to_admission(last_answer_at, is_complete);
+
+        for (target, progress) in progress_by_target(&records) {
+            let disposition = call.disposition(progress);
+            self.carry_out(id, target, disposition.action);
+            if disposition.is_missed {
+                self.count_missed(target, progress);
+            }
         }
+
+        let counts_missed_on_success =
+            matches!(call.ending, Ending::Failure { counts_missed_on_success: true });
+        let may_count_missed_later =
+            counts_missed_on_success && records.iter().any(|record| record.progress != Progress::Replied);
+        if removal == Removal::Close || may_count_missed_later {
+            self.phase = Phase::Closed(Box::new(FinalRecords { records, counts_missed_on_success }));
+        }
+    }
+
+    /// Performs an action, except for the move to the ledger, which was made under the entry's lock.
+    #[inline]
+    fn carry_out(&mut self, id: MessageId, target: Target, action: Action) {
+        let channel = self.node(target).channel();
+        match action {
+            Action::Nothing => {}
+            Action::Detach => {
+                self.detach_request(id, target, Awaits::NoLonger);
+                self.detach_upload(id, target);
+            }
+            Action::Track(_) | Action::LeaveRunning => self.detach_upload(id, target),
+            Action::Withdraw => _ = channel.withdraw(id, self.queue_place(target)),
+            Action::WithdrawOrCancel => channel.withdraw_or_cancel(id, self.queue_place(target)),
+            Action::Cancel => channel.cancel(id),
+            Action::RemoveUploadLane => channel.uploads().remove(id),
+        }
+    }
+
+    /// Records that a node has missed a successful or uncancellable call.
+    fn count_missed(&self, target: Target, progress: Progress) {
+        self.node(target).channel().record_missed(&format_args!("its call ended while it was {progress:?}"));
     }
 
     fn detach_request(&mut self, id: MessageId, target: Target, awaits: Awaits) {

@@ -10,9 +10,9 @@ use crate::observe::CallOutcome;
 impl Reader {
     /// Ends the call. The results that have arrived and were not read become [buffered](Self::take_buffered).
     pub(in crate::call) fn close(&mut self, decoder: &mut dyn AnyDecoder) {
-        let (unread, replaced) = self.flight.close_and_take_unread();
-        self.replaced_reply_count += replaced;
-        for reply in unread {
+        let unread = self.flight.close_and_take_unread();
+        self.replaced_reply_count += unread.replaced_count;
+        for reply in unread.replies {
             let node = self.flight.node(reply.target).id();
             if let Some(result) = self.decode_and_intercept(decoder, reply) {
                 self.buffered_results.push_back((node, result.map(|()| decoder.set_aside())));

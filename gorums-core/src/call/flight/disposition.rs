@@ -1,0 +1,219 @@
+//! Decides what happens to each request when its call ends. Pure: [`ending`](super::ending) acts on it.
+//!
+//! An uncancellable call always ends as a success. The columns are the variants of [`Ending`]:
+//!
+//! | the request is | `Success` | `StagedSuccess` | `StreamingSuccess`, `Failure` |
+//! |---|---|---|---|
+//! | replied or skipped | nothing | nothing | nothing |
+//! | failed, undelivered or held | missed | nothing | nothing |
+//! | queued | detached | withdrawn or cancelled | withdrawn or cancelled |
+//! | queued, and withdrawn before | withdrawn, missed | withdrawn | withdrawn |
+//! | sent | tracked | left running | cancelled |
+//!
+//! The requests in the first two rows are not in flight, but may still need cleaning up. After a mailbox
+//! overrun, they are withdrawn or cancelled. Otherwise, an upload removes their lanes.
+
+use super::Kind;
+use crate::link::calls::entry::Progress;
+use crate::link::ids::Epoch;
+
+/// How a call ends, as far as its requests are concerned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// The call has succeeded, and still has to reach every node.
+    Success,
+    /// A staged call has succeeded. It does not have to reach every node.
+    StagedSuccess,
+    /// A streaming call has succeeded, and wants no more replies.
+    StreamingSuccess,
+    /// The call has failed or was dropped.
+    Failure {
+        /// Whether nodes count as having missed the call if it is later declared a success.
+        counts_missed_on_success: bool,
+    },
+}
+
+impl Ending {
+    #[inline]
+    pub(super) fn success(kind: Kind, is_staged: bool) -> Self {
+        if !kind.reaches_stragglers_after_success() {
+            Self::StreamingSuccess
+        } else if is_staged {
+            Self::StagedSuccess
+        } else {
+            Self::Success
+        }
+    }
+
+    #[inline]
+    pub(super) fn failure(kind: Kind, is_staged: bool) -> Self {
+        Self::Failure { counts_missed_on_success: Self::success(kind, is_staged) == Self::Success }
+    }
+}
+
+/// The facts about a call that determine what happens to its requests.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EndedCall {
+    pub(super) ending: Ending,
+    pub(super) is_upload: bool,
+    /// Whether the call withdrew its queued requests just before it ended, to report them as unsent.
+    pub(super) has_withdrawn: bool,
+    pub(super) is_mailbox_overrun: bool,
+}
+
+/// What happens to one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Disposition {
+    pub(super) action: Action,
+    /// Whether the node counts as having missed the call. For a request that moves to the ledger, the ledger
+    /// decides that later.
+    pub(super) is_missed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Nothing,
+    /// Move the queued request to the node's [ledger](crate::link::endpoint::ledger), and detach it along
+    /// with its upload.
+    Detach,
+    /// Move the request, which was sent in this epoch, to the ledger, and detach the rest of its upload.
+    Track(Epoch),
+    /// Like `Track`, but without the ledger.
+    LeaveRunning,
+    Withdraw,
+    /// Withdraw the request if it is still queued, and cancel it otherwise.
+    WithdrawOrCancel,
+    Cancel,
+    RemoveUploadLane,
+}
+
+impl EndedCall {
+    /// Looks up a request in the table at the top of this file.
+    #[inline]
+    pub(super) fn disposition(self, progress: Progress) -> Disposition {
+        let action = match (progress, self.ending) {
+            // A broken stream may have requeued the request since it was withdrawn.
+            (Progress::Queued, _) if self.has_withdrawn => Action::Withdraw,
+            (Progress::Queued, Ending::Success) => Action::Detach,
+            (Progress::Queued, _) => Action::WithdrawOrCancel,
+
+            (Progress::Sent(epoch), Ending::Success) => Action::Track(epoch),
+            (Progress::Sent(_), Ending::StagedSuccess) => Action::LeaveRunning,
+            (Progress::Sent(_), _) => Action::Cancel,
+
+            // An overrun ends the records, but the requests may still be queued, or their nodes replying.
+            _ if self.is_mailbox_overrun => Action::WithdrawOrCancel,
+            _ if self.is_upload => Action::RemoveUploadLane,
+            (
+                Progress::Held
+                | Progress::Replied
+                | Progress::Failed
+                | Progress::Undelivered
+                | Progress::Skipped,
+                _,
+            ) => Action::Nothing,
+        };
+
+        let moves_to_ledger = matches!(action, Action::Detach | Action::Track(_));
+        let is_missed = self.ending == Ending::Success && !moves_to_ledger && misses_success(progress);
+        Disposition { action, is_missed }
+    }
+}
+
+/// Whether a node has missed a successful call if its request ends with this `progress`.
+#[inline]
+pub(super) fn misses_success(progress: Progress) -> bool {
+    !matches!(progress, Progress::Replied | Progress::Skipped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::{
+        Cancel, Detach, LeaveRunning, Nothing, RemoveUploadLane, Track, Withdraw, WithdrawOrCancel,
+    };
+    use super::Progress::{Failed, Held, Queued, Replied, Sent, Skipped, Undelivered};
+    use super::*;
+
+    const EPOCH: Epoch = Epoch(7);
+
+    /// Each ending, with its column in the table.
+    const COLUMNS: [(Ending, usize); 5] = [
+        (Ending::Success, 0),
+        (Ending::StagedSuccess, 1),
+        (Ending::StreamingSuccess, 2),
+        (Ending::Failure { counts_missed_on_success: true }, 2),
+        (Ending::Failure { counts_missed_on_success: false }, 2),
+    ];
+
+    fn call(ending: Ending) -> EndedCall {
+        EndedCall { ending, is_upload: false, has_withdrawn: false, is_mailbox_overrun: false }
+    }
+
+    fn only(action: Action) -> Disposition {
+        Disposition { action, is_missed: false }
+    }
+
+    fn missed(action: Action) -> Disposition {
+        Disposition { action, is_missed: true }
+    }
+
+    #[test]
+    fn dispositions_match_the_table_in_the_header() {
+        // The requests, whether the call has withdrawn its queued ones, and the row of the table.
+        let either: &[bool] = &[false, true];
+        let table: [(&[Progress], &[bool], [Disposition; 3]); 5] = [
+            (&[Replied, Skipped], either, [only(Nothing); 3]),
+            (&[Failed, Undelivered, Held], either, [missed(Nothing), only(Nothing), only(Nothing)]),
+            (&[Queued], &[false], [only(Detach), only(WithdrawOrCancel), only(WithdrawOrCancel)]),
+            (&[Queued], &[true], [missed(Withdraw), only(Withdraw), only(Withdraw)]),
+            (&[Sent(EPOCH)], either, [only(Track(EPOCH)), only(LeaveRunning), only(Cancel)]),
+        ];
+
+        for (requests, withdrawals, row) in table {
+            for &progress in requests {
+                for &has_withdrawn in withdrawals {
+                    for (ending, column) in COLUMNS {
+                        let call = EndedCall { has_withdrawn, ..call(ending) };
+                        assert_eq!(call.disposition(progress), row[column], "{progress:?}, {call:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn uploads_and_overruns_clean_up_only_requests_that_are_not_in_flight() {
+        for (is_upload, is_mailbox_overrun, cleanup) in
+            [(true, false, RemoveUploadLane), (false, true, WithdrawOrCancel), (true, true, WithdrawOrCancel)]
+        {
+            for progress in [Held, Queued, Sent(EPOCH), Replied, Failed, Undelivered, Skipped] {
+                for (ending, _) in COLUMNS {
+                    let mut expected = call(ending).disposition(progress);
+                    if !progress.is_in_flight() {
+                        expected.action = cleanup;
+                    }
+
+                    let call = EndedCall { is_upload, is_mailbox_overrun, ..call(ending) };
+                    assert_eq!(call.disposition(progress), expected, "{progress:?}, {call:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn staged_and_streaming_calls_never_count_misses() {
+        // The kind, whether the call is staged, its successful ending, and whether it counts misses.
+        for (kind, is_staged, success, counts_missed_on_success) in [
+            (Kind::Unary, false, Ending::Success, true),
+            (Kind::Upload, false, Ending::Success, true),
+            (Kind::OneWay, false, Ending::Success, true),
+            (Kind::Unary, true, Ending::StagedSuccess, false),
+            (Kind::Streaming, false, Ending::StreamingSuccess, false),
+            (Kind::Streaming, true, Ending::StreamingSuccess, false),
+        ] {
+            let failure = Ending::Failure { counts_missed_on_success };
+            assert_eq!(Ending::success(kind, is_staged), success, "{kind:?}, staged: {is_staged}");
+            assert_eq!(Ending::failure(kind, is_staged), failure, "{kind:?}, staged: {is_staged}");
+        }
+    }
+}
