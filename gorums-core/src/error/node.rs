@@ -8,217 +8,8 @@ use tonic::{Code, Status};
 
 use crate::codec::MessageError;
 use crate::error::stream::OUTDATED;
-use crate::error::{ErrorClass, StreamStatus, ambiguity, print};
+use crate::error::{ErrorClass, Fault, NodeErrorKind, StreamStatus, ambiguity, print};
 use crate::id::NodeId;
-use crate::util::one_line::OneLine;
-
-/// The cause of a fault, shared by all calls that it ended.
-pub(crate) type Source = Arc<dyn Error + Send + Sync>;
-
-/// What happened to a call on one node.
-///
-/// ```
-/// # fn show(error: gorums::QuorumError) {
-/// use gorums::NodeErrorKind;
-///
-/// for failure in error.nodes() {
-///     match failure.kind() {
-///         NodeErrorKind::Unavailable => println!("node {} is down", failure.node()),
-///         NodeErrorKind::Status(status) => println!("node {} says: {}", failure.node(), status.message()),
-///         other => println!("node {}: {other}", failure.node()),
-///     }
-/// }
-/// # }
-/// ```
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum NodeErrorKind {
-    /// The call failed with a status. This usually comes from the node, because its handler returned an error or the
-    /// method is unknown.
-    ///
-    /// gorums itself creates the status, and the request is not handled, if
-    ///
-    /// - the request is too large (`OUT_OF_RANGE`);
-    /// - a [failover](crate::Rpc::failover) targets nodes from another configuration (`INVALID_ARGUMENT`);
-    /// - a staged call or a failover is [uncancellable](crate::QuorumCall::uncancellable) (`INVALID_ARGUMENT`);
-    /// - a handler calls the local node before it has [released](crate::ServerContext::release) its turn (`INTERNAL`).
-    ///   An uncancellable call's request is still handled later.
-    ///
-    /// A call interceptor can also [create](NodeError::from_status) one.
-    ///
-    /// Status details can be arbitrary bytes, and reach a Rust caller unchanged. A Go caller sees a list of typed
-    /// messages: the `details` field if the bytes encode a `google.rpc.Status`, or a single untyped detail otherwise.
-    ///
-    /// If a handler returns `Err` with an `OK` code, the caller gets `INTERNAL`. In a streaming call, the node's
-    /// replies just end, without an error.
-    ///
-    /// Errors and logs escape control characters in a status message, so that the sender cannot forge log lines.
-    /// `status.message()` returns the original text.
-    Status(Status),
-    /// There is no connection, and the request was never sent.
-    Unavailable,
-    /// The connection broke after the request was sent. It is unknown whether the request took effect.
-    ConnectionLost,
-    /// The deadline, or the [`attempt_timeout`](crate::Retry::attempt_timeout), passed before a reply arrived.
-    DeadlineExceeded,
-    /// The call ended before this node replied: it was cancelled, or the other nodes decided it. The error message says
-    /// whether the node was contacted at all.
-    Cancelled,
-    /// The node's queue was full and rejected the request.
-    QueueFull,
-    /// The node is [lagging](crate::NodeState::Lagging): the call proceeded without it, and the request was never sent.
-    Lagging,
-    /// The request could not be encoded, and was never sent. This never happens with the default codec.
-    Encode,
-    /// The reply could not be decoded.
-    Decode,
-    /// The caller read a streaming call's replies too slowly, and the mailbox filled up.
-    Overrun,
-    /// The node was closed along with its configuration, or with the server it was connected to.
-    Closed,
-    /// A request mapping or call interceptor skipped this node. This is neither a success nor a failure.
-    Skipped,
-    /// The node replied, but a filter or call interceptor discarded the reply. This is neither a success nor a failure.
-    Filtered,
-    /// Calls are arriving faster than the nodes can answer them, so this one was never sent. See
-    /// [`admission_control`](crate::ConfigurationBuilder::admission_control).
-    Overloaded,
-    /// The function passed to [`each`](crate::Each) returned an error of this class. Retrieve it with
-    /// [`NodeError::find_source`].
-    Function(ErrorClass),
-}
-
-impl fmt::Display for NodeErrorKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Function(_) => "the function failed",
-            Self::Status(status) if ambiguity::is_unsent(status) => {
-                return write!(f, "refused at the caller: {}", OneLine(status.message()));
-            }
-            Self::Status(status) if status.message().is_empty() => {
-                return write!(f, "the node answered {:?}", status.code());
-            }
-            Self::Status(status) => {
-                return write!(f, "the node answered {:?}: {}", status.code(), OneLine(status.message()));
-            }
-            Self::Unavailable => "no connection, never sent (is the node up, and its address right?)",
-            Self::ConnectionLost => {
-                "the connection broke after the request was sent, so it may have taken effect"
-            }
-            Self::DeadlineExceeded => "no reply before the deadline",
-            Self::Cancelled => "not waited for, as the call had ended already",
-            Self::QueueFull => "its queue is full: await calls before you send more, or raise `queue_limit`",
-            Self::Lagging => "the node does not keep up, so the request was never sent",
-            Self::Overloaded => {
-                "overloaded: the call was sent to no node; try again later, or call less often"
-            }
-            Self::Encode => "the request could not be encoded, never sent",
-            Self::Decode => {
-                "its reply could not be decoded (do both ends have the same schema and `max_message_size`?)"
-            }
-            Self::Overrun => "the caller read the replies too slowly",
-            Self::Closed => "the node was closed",
-            Self::Skipped => "skipped: the call had no request for it",
-            Self::Filtered => "its reply was filtered out by the caller",
-        })
-    }
-}
-
-/// A fault that is not assigned to a node yet.
-#[derive(Clone, Debug)]
-pub(crate) struct Fault {
-    pub(crate) kind: NodeErrorKind,
-    pub(crate) source: Option<Source>,
-    /// The request may have reached the node.
-    pub(crate) sent: bool,
-    /// The handler may have done work, whatever the kind says: the caller rejected its reply, or it got chunks of an upload.
-    pub(crate) handled: bool,
-    /// An earlier sending of the request, or attempt of the call, may have taken effect at the node.
-    pub(crate) earlier: bool,
-    /// Which limit has caused a fault of the kind `DeadlineExceeded`.
-    pub(crate) time_limit: TimeLimit,
-}
-
-/// The time limit behind [`NodeErrorKind::DeadlineExceeded`]. It only affects the text of the error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TimeLimit {
-    /// The deadline of the call.
-    Call,
-    /// The `attempt_timeout`, at this node.
-    Attempt,
-    /// The `attempt_timeout` at other nodes, which put the quorum out of reach before this node had answered.
-    OtherAttempts,
-}
-
-impl Fault {
-    /// A fault of a request that was never sent.
-    pub(crate) fn unsent(kind: NodeErrorKind, source: Option<Source>) -> Self {
-        Self { kind, source, sent: false, handled: false, earlier: false, time_limit: TimeLimit::Call }
-    }
-
-    /// A fault of a request that may have reached the node.
-    pub(crate) fn sent(kind: NodeErrorKind, source: Option<Source>) -> Self {
-        Self { sent: true, ..Self::unsent(kind, source) }
-    }
-
-    /// The fault of an attempt that has reached its `attempt_timeout`.
-    pub(crate) fn attempt_timed_out(sent: bool) -> Self {
-        Self { sent, time_limit: TimeLimit::Attempt, ..Self::unsent(NodeErrorKind::DeadlineExceeded, None) }
-    }
-
-    /// The limit that has passed, if the fault is a timeout.
-    pub(crate) fn exceeded_limit(&self) -> Option<TimeLimit> {
-        matches!(self.kind, NodeErrorKind::DeadlineExceeded).then_some(self.time_limit)
-    }
-
-    /// Whether the call has ended without waiting for the node.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        matches!(self.kind, NodeErrorKind::Cancelled)
-            || self.exceeded_limit() == Some(TimeLimit::OtherAttempts)
-    }
-
-    /// A short description of the fault, without its node or source.
-    pub(crate) fn description(&self) -> &dyn fmt::Display {
-        match (self.is_abandoned(), self.sent) {
-            (true, false) => &"not asked, as the call had ended already",
-            (true, true) => &NodeErrorKind::Cancelled,
-            _ if self.exceeded_limit() == Some(TimeLimit::Attempt) => {
-                &"no reply within the `attempt_timeout`"
-            }
-            _ => &self.kind,
-        }
-    }
-
-    /// Whether the node has refused the request because its deadline had passed, or because it lacks the method.
-    pub(crate) fn is_unhandled(&self) -> bool {
-        let NodeErrorKind::Status(status) = &self.kind else { return false };
-        ambiguity::has_expired(status)
-            || status.code() == Code::Unimplemented && !ambiguity::may_have_run(status)
-    }
-
-    /// Whether the node has certainly not handled the request, nor any earlier one of the call.
-    pub(crate) fn is_missed(&self) -> bool {
-        !self.earlier && (!self.sent || !self.handled && self.is_unhandled())
-    }
-
-    /// Whether the request may have taken effect.
-    pub(crate) fn is_ambiguous(&self) -> bool {
-        self.earlier || self.sent && (self.handled || self.kind.may_have_run())
-    }
-
-    pub(crate) fn at(self, node: NodeId, address: Arc<str>) -> NodeError {
-        NodeError(Box::new(Details {
-            node,
-            left_out: false,
-            address,
-            fault: self,
-            earlier_errors: Vec::new(),
-            note: String::new(),
-            #[cfg(feature = "testing")]
-            requests: Box::default(),
-        }))
-    }
-}
 
 /// An error from a call to one node.
 ///
@@ -254,6 +45,22 @@ struct Details {
     /// The requests that this error stands for, so that a test cluster can trace it to a panic.
     #[cfg(feature = "testing")]
     requests: Box<[crate::probe::RequestId]>,
+}
+
+impl Fault {
+    /// Attributes the fault to a node.
+    pub(crate) fn at(self, node: NodeId, address: Arc<str>) -> NodeError {
+        NodeError(Box::new(Details {
+            node,
+            left_out: false,
+            address,
+            fault: self,
+            earlier_errors: Vec::new(),
+            note: String::new(),
+            #[cfg(feature = "testing")]
+            requests: Box::default(),
+        }))
+    }
 }
 
 impl NodeError {
@@ -496,6 +303,7 @@ impl From<NodeError> for Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Source;
 
     fn error(fault: Fault) -> NodeError {
         fault.at(NodeId::new(2).unwrap(), "10.0.0.2:80".into())

@@ -1,5 +1,6 @@
 //! A node: a cheap handle to one process that can be called.
 
+mod channels;
 pub(crate) mod directory;
 pub(crate) mod members;
 
@@ -9,21 +10,20 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
-use tokio::runtime;
 use tonic::Status;
 
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::link::calls::options::CallOptions;
 use crate::link::channel::Channel;
+use crate::link::dial::ChannelTaskFactory;
 use crate::link::dial::claims::Listing;
-use crate::link::dial::{ChannelTaskFactory, MakeChannelTask};
 use crate::link::endpoint::state::{Connectivity, NodeState};
 use crate::link::endpoint::stats::{Counters, NodeStats};
+use crate::link::node::channels::NodeChannels;
 use crate::link::node::directory::Directory;
 use crate::peer::identity::ServerIdentity;
-use crate::util::ordered::OrderedMap;
-use crate::util::sync::{Mutex, watch};
+use crate::util::sync::watch;
 
 /// A handle to a process that you can call. Handles are cheap to clone. They share one connection, which closes
 /// when the last handle is dropped.
@@ -88,15 +88,7 @@ impl Node {
         task_factory: Option<ChannelTaskFactory>,
         listing: Option<Arc<Listing>>,
     ) -> Self {
-        let tasks =
-            task_factory.as_ref().map(|factory| (Arc::downgrade(factory), runtime::Handle::current()));
-        let channels = Box::new(NodeChannels {
-            directory,
-            listing,
-            task_factory: tasks,
-            by_order_key: Mutex::default(),
-        });
-        channels.spawn_channel_task(&channel);
+        let channels = NodeChannels::start(directory, &channel, task_factory.as_ref(), listing);
         drop(task_factory);
         Self::new(Handle { channel, owned_channels: Some(channels), base_node: None, call_options: None })
     }
@@ -301,56 +293,7 @@ impl fmt::Display for Node {
 impl Drop for Handle {
     fn drop(&mut self) {
         if let Some(channels) = &self.owned_channels {
-            channels.directory.remove(&self.channel);
-            let by_order_key = std::mem::take(&mut *channels.by_order_key.lock());
-            by_order_key.values().for_each(|channel| channel.close());
-            self.channel.close();
+            channels.close(&self.channel);
         }
-    }
-}
-
-/// Opens the channels of a node on demand, and starts their tasks.
-struct NodeChannels {
-    directory: Arc<Directory>,
-    /// The node's record of servers; `None` unless it is dialled.
-    listing: Option<Arc<Listing>>,
-    /// The factory for channel tasks, and the runtime on which all of them run, even if an order key is first used on
-    /// another runtime. The tasks own the factory, so a closed node keeps no service or connector of the user.
-    task_factory: Option<(Weak<MakeChannelTask>, runtime::Handle)>,
-    /// The channels for order keys other than 0.
-    by_order_key: Mutex<OrderedMap<u8, Arc<Channel>>>,
-}
-
-impl NodeChannels {
-    fn get_or_open_channel(&self, main_channel: &Channel, order_key: u8) -> Arc<Channel> {
-        let open = || {
-            let channel = main_channel.new_for_order_key(order_key);
-            self.spawn_channel_task(&channel);
-            channel
-        };
-        self.by_order_key.lock().get_or_insert_with(order_key, open).clone()
-    }
-
-    fn spawn_channel_task(&self, channel: &Arc<Channel>) {
-        let Some((serve, runtime)) = &self.task_factory else { return };
-        let guard = CloseChannelOnDrop(channel.clone());
-        // In this order, the user's connector and services are not dropped here, under a lock.
-        let is_open = !channel.pool().closing().is_cancelled();
-        let Some(serve) = is_open.then(|| serve.upgrade()).flatten() else { return };
-        let (task, _runtime) = (serve(channel.clone()), runtime.enter());
-        self.directory.pool.spawn(async move {
-            task.await;
-            drop((serve, guard));
-        });
-    }
-}
-
-/// Closes a channel and fails its queued requests when its task ends or is dropped, even if the task never ran.
-struct CloseChannelOnDrop(Arc<Channel>);
-
-impl Drop for CloseChannelOnDrop {
-    fn drop(&mut self) {
-        self.0.on_task_dropped();
-        self.0.close_and_fail_queued(None);
     }
 }

@@ -1,6 +1,12 @@
 //! In-order dispatch for one stream: each request starts once the previous handler returns or releases its turn.
+//!
+//! This file decides when a request has its turn. [`start`] then runs its handler.
 
+mod handover;
 mod metered;
+mod method_cache;
+mod parsed_request;
+mod start;
 mod sweep;
 mod time_slice;
 mod turn_queue;
@@ -8,7 +14,7 @@ mod watches;
 mod worker;
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -18,34 +24,28 @@ use http::HeaderMap;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use tokio::time::Instant;
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::codec::payload::Payload;
 use crate::id::MessageId;
-use crate::link::handling;
-use crate::link::queue::LocalRequest;
 use crate::link::router::serving::{Dispatch, Request, RequestContent};
-use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
+use crate::peer::access::REQUEST_OVERHEAD;
+use crate::server::dispatch::handover::StreamHandover;
 use crate::server::dispatch::metered::Metering;
-use crate::server::dispatch::sweep::{SweepContext, Sweeper, expired};
+use crate::server::dispatch::method_cache::MethodCache;
+use crate::server::dispatch::parsed_request::ParsedRequest;
+use crate::server::dispatch::sweep::{SweepContext, Sweeper};
 use crate::server::dispatch::time_slice::TimeSlice;
 use crate::server::dispatch::turn_queue::TurnQueue;
-use crate::server::dispatch::worker::{Job, Memory, Registration, Workers};
-use crate::server::handler::active::{Active, Metadata, RequestInfo};
-use crate::server::handler::context::ServerContext;
-use crate::server::handler::limit::copy_if_small;
-use crate::server::handler::memory::Running;
-use crate::server::handler::replier::Replier;
+use crate::server::dispatch::worker::{Memory, Workers};
+use crate::server::handler::Handler;
 use crate::server::handler::services::Services;
-use crate::server::handler::{Handler, Methods};
-use crate::server::overload::load::Measurement;
 use crate::server::overload::reporter::Reporter;
 use crate::server::peers::fence::ExpiredRequests;
 use crate::server::session::Session;
 use crate::server::session::drain::DrainHold;
-use crate::wire::{self, LoadReport, Message};
+use crate::wire::{LoadReport, Message};
 
 pub(crate) struct Dispatcher {
     handover: StreamHandover,
@@ -65,38 +65,6 @@ pub(crate) struct Dispatcher {
     drain_hold: Option<Box<DrainHold>>,
 }
 
-/// Orders a stream after its client's previous stream, and before the next. Dropping it unblocks the next stream.
-#[derive(Default)]
-struct StreamHandover {
-    /// No request starts until all of these tokens are cancelled.
-    blockers: Vec<Pin<Box<WaitForCancellationFutureOwned>>>,
-    /// Cancelled when every request of the stream has had its turn.
-    dispatched: CancellationToken,
-    /// No more requests are expected, but `dispatched` has not been cancelled yet.
-    is_handing_over: bool,
-}
-
-impl Drop for StreamHandover {
-    fn drop(&mut self) {
-        self.dispatched.cancel();
-    }
-}
-
-/// A stream's method table, and its most recently used entry.
-struct MethodCache {
-    services: Services,
-    /// Fetched from `services` when the first request starts.
-    table: Option<Arc<Methods>>,
-    /// The index of the most recently started handler.
-    last_started: Option<usize>,
-}
-
-impl MethodCache {
-    fn last_handler(&self) -> Option<&Handler> {
-        Some(self.table.as_ref()?.handler(self.last_started?))
-    }
-}
-
 impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
         let offered = services.offered.clone();
@@ -111,7 +79,7 @@ impl Dispatcher {
             workers: Workers::new(metering.is_some()),
             next_turn: 0,
             slice: TimeSlice::default(),
-            methods: MethodCache { services, table: None, last_started: None },
+            methods: MethodCache::new(services),
             drain_hold: session.drain.as_ref().map(|drain| Box::new(drain.hold())),
             session,
             metering,
@@ -121,8 +89,9 @@ impl Dispatcher {
 
     /// Delays all requests until `event` is cancelled.
     pub(crate) fn after(mut self, event: Option<CancellationToken>) -> Self {
-        let pending = event.filter(|event| !event.is_cancelled());
-        self.handover.blockers.extend(pending.map(|event| Box::pin(event.cancelled_owned())));
+        if let Some(event) = event {
+            self.handover.block_until(event);
+        }
         self
     }
 
@@ -140,12 +109,12 @@ impl Dispatcher {
 
     /// Returns a token that is cancelled once every request has had its turn. The next stream waits for it.
     pub(crate) fn dispatched(&self) -> CancellationToken {
-        self.handover.dispatched.clone()
+        self.handover.dispatched()
     }
 
     /// Whether every request received so far has had its turn.
     fn has_dispatched_all(&self) -> bool {
-        self.handover.blockers.is_empty() && self.waiting.is_empty() && self.session.turn() == self.next_turn
+        !self.handover.is_blocked() && self.waiting.is_empty() && self.session.turn() == self.next_turn
     }
 
     /// Whether the next request may start.
@@ -158,12 +127,12 @@ impl Dispatcher {
     }
 
     fn has_startable_request(&self) -> bool {
-        !self.waiting.is_empty() && self.handover.blockers.is_empty() && self.has_turn()
+        !self.waiting.is_empty() && !self.handover.is_blocked() && self.has_turn()
     }
 
     /// Whether a new request can bypass the queue.
     fn can_bypass_queue(&self) -> bool {
-        self.waiting.is_empty() && self.handover.blockers.is_empty() && self.has_turn()
+        self.waiting.is_empty() && !self.handover.is_blocked() && self.has_turn()
     }
 
     #[inline]
@@ -195,151 +164,11 @@ impl Dispatcher {
             charge.set_bytes(self.waiting.bytes() + REQUEST_OVERHEAD * self.waiting.len());
         }
     }
-
-    fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
-        let Request { id, content, received_at: received, deadline, .. } = request;
-        match content {
-            RequestContent::Received(message) => {
-                if let Ok(message) = Message::parse(&message) {
-                    self.start_handler(ParsedRequest::from_message(&message, received, deadline), now, cx);
-                }
-            }
-            RequestContent::Local(request) => {
-                let LocalRequest { method, payload, metadata, len: size, .. } = *request;
-                let metadata = metadata.map_or(Metadata::None, Metadata::Local);
-                self.start_handler(
-                    ParsedRequest {
-                        id,
-                        method: method.as_bytes(),
-                        payload,
-                        size,
-                        received,
-                        deadline,
-                        metadata,
-                    },
-                    now,
-                    cx,
-                );
-            }
-            RequestContent::Refused(status) => self.session.reply_status(id, "", &status),
-            RequestContent::Cancelled => {}
-        }
-    }
-
-    /// Returns `true` if the handler started and is still pending.
-    #[inline(always)]
-    fn start_handler(&mut self, request: ParsedRequest<'_>, now: Instant, cx: &mut Context<'_>) -> bool {
-        let ParsedRequest { id, method, mut payload, size, received, deadline, mut metadata } = request;
-        let methods = self.methods.table.get_or_insert_with(|| self.methods.services.methods());
-        // Consecutive requests usually call the same method.
-        let cached =
-            self.methods.last_started.filter(|&last| methods.handler(last).name().as_bytes() == method);
-        let name = || std::str::from_utf8(method).unwrap_or_default();
-        let Some(index) = cached.or_else(|| methods.find(name())) else {
-            self.session.reply_status(id, name(), &wire::no_handler(name()));
-            return false;
-        };
-        let handler = methods.handler(index);
-        let (turn, method, call_type) = (self.next_turn, handler.name(), handler.call_type());
-        // Reject one-way messages too, so that their senders count them as missed.
-        if deadline.is_some_and(|deadline| now >= deadline || self.slice.is_past(deadline))
-            || self.expired_requests.take_previous(id) && handler.is_sent_again()
-        {
-            if self.session.is_closed() {
-                self.expired_requests.record(id);
-            }
-            self.session.reply_status(id, method, &expired(self.methods.last_handler()));
-            return false;
-        }
-        // If the caller will resend the request, start it despite the disconnect. Otherwise, it would run after the
-        // one-way requests that follow it (G1).
-        if self.session.is_closed() && !handler.is_one_way() && !handler.is_sent_again() {
-            let gone = Status::cancelled("the caller disconnected before the handler could start");
-            self.session.reply_status(id, method, &gone);
-            return false;
-        }
-        if handler.reached_limit().is_some() {
-            copy_if_small(&mut payload, &mut metadata, size);
-        }
-        let info = RequestInfo { id, turn, method, call_type, deadline, metadata, size };
-        let request = self.memory.request.start(&self.session, info);
-        let replier = Replier::new(request.clone());
-        self.next_turn += 1;
-        if self.methods.last_started.replace(index) != Some(index) {
-            self.slice.reset_estimate();
-        }
-        if handler.is_concurrent() {
-            request.release();
-        }
-        let context = ServerContext::new(request.clone());
-        let cx = &mut Context::from_waker(self.workers.next_waker().unwrap_or(cx.waker()));
-        let running = handling::run_with_current_request(
-            &request,
-            #[inline(always)]
-            || (handler.start)(context, payload, replier, &mut self.memory.handler, cx),
-        );
-        let is_waiting = running.is_some();
-        match running {
-            Some(running) => self.hand_to_worker(index, request, received, running),
-            None => self.memory.request.end(request),
-        }
-        self.slice.ran(now);
-        is_waiting
-    }
-
-    /// Moves a pending handler to a worker task. `index` is its position in the method table.
-    #[inline(never)]
-    fn hand_to_worker(&mut self, index: usize, request: Arc<Active>, received: Instant, handler: Running) {
-        let info = &request.info;
-        self.session.handler_begins(info.call_type);
-        let is_only_attempt = self.session.cancellations.insert(info.id, info.turn);
-        // Each call is measured once.
-        let load = self.methods.table.as_ref().and_then(|methods| methods.handler(index).load.as_ref());
-        let measurement = load
-            .filter(|_| is_only_attempt)
-            .map(|load| Measurement::begin(load, &self.methods.services.overloads, received));
-        self.sweeper.record_waiting_handler(&request);
-        let permit = self.session.peer.permit.as_ref();
-        let charge = permit
-            .and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, info.size + REQUEST_OVERHEAD));
-        let drain_token = self.session.drain_token(info.turn);
-        self.memory = self.workers.run(Job {
-            handler,
-            registration: Registration { request, measurement, charge, _drain_token: drain_token },
-        });
-    }
-}
-
-/// A local or remote request, in the form needed to start its handler.
-struct ParsedRequest<'a> {
-    id: MessageId,
-    method: &'a [u8],
-    payload: Payload,
-    /// The encoded size in bytes.
-    size: usize,
-    received: Instant,
-    deadline: Option<Instant>,
-    metadata: Metadata,
-}
-
-impl<'a> ParsedRequest<'a> {
-    #[inline(always)]
-    fn from_message(message: &Message<'a>, received: Instant, deadline: Option<Instant>) -> Self {
-        Self {
-            id: MessageId::from_wire(message.id()),
-            method: message.method_bytes(),
-            size: message.size(),
-            received,
-            deadline,
-            metadata: message.with_metadata().map_or(Metadata::None, Metadata::Encoded),
-            payload: Payload::Encoded(message.payload()),
-        }
-    }
 }
 
 impl Dispatch for Dispatcher {
     fn let_next_stream_start(&mut self) {
-        self.handover.is_handing_over = true;
+        self.handover.begin();
     }
 
     fn close(&self) {
@@ -441,9 +270,8 @@ impl Dispatch for Dispatcher {
         {
             charge.set_bytes(0);
         }
-        if !self.handover.blockers.is_empty() {
-            self.handover.blockers.retain_mut(|event| event.as_mut().poll(cx).is_pending());
-        }
+
+        self.handover.poll_blockers(cx);
         loop {
             // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
             self.session.set_starting(false);
@@ -458,6 +286,7 @@ impl Dispatch for Dispatcher {
                 self.start_request(request, now, cx);
             }
         }
+
         if !self.waiting.is_empty() || self.reporter.is_active() || self.session.has_long_wait_for_limit() {
             let stream = SweepContext {
                 session: &self.session,
@@ -475,10 +304,11 @@ impl Dispatch for Dispatcher {
                 let _ = pin!(yield_now()).poll(cx);
             }
         }
-        if self.handover.is_handing_over && self.has_dispatched_all() {
-            self.handover.is_handing_over = false;
-            self.handover.dispatched.cancel();
+
+        if self.handover.is_in_progress() && self.has_dispatched_all() {
+            self.handover.complete();
         }
+
         if let Some(hold) = &mut self.drain_hold
             && hold.has_drain_begun()
             && hold.try_release(self.waiting.len(), self.next_turn)

@@ -1,0 +1,81 @@
+//! The channels that a node owns, and the tasks that serve them.
+
+use std::sync::{Arc, Weak};
+
+use tokio::runtime;
+
+use crate::link::channel::Channel;
+use crate::link::dial::claims::Listing;
+use crate::link::dial::{ChannelTaskFactory, MakeChannelTask};
+use crate::link::node::directory::Directory;
+use crate::util::ordered::OrderedMap;
+use crate::util::sync::Mutex;
+
+/// Opens the channels of a node on demand, and starts their tasks.
+pub(super) struct NodeChannels {
+    directory: Arc<Directory>,
+    /// The node's record of servers; `None` unless it is dialled.
+    pub(super) listing: Option<Arc<Listing>>,
+    /// The factory for channel tasks, and the runtime on which all of them run, even if an order key is first used on
+    /// another runtime. The tasks own the factory, so a closed node keeps no service or connector of the user.
+    task_factory: Option<(Weak<MakeChannelTask>, runtime::Handle)>,
+    /// The channels for order keys other than 0.
+    by_order_key: Mutex<OrderedMap<u8, Arc<Channel>>>,
+}
+
+impl NodeChannels {
+    /// Starts the main channel's task, unless there is no `task_factory`.
+    pub(super) fn start(
+        directory: Arc<Directory>,
+        main_channel: &Arc<Channel>,
+        task_factory: Option<&ChannelTaskFactory>,
+        listing: Option<Arc<Listing>>,
+    ) -> Box<Self> {
+        let task_factory = task_factory.map(|factory| (Arc::downgrade(factory), runtime::Handle::current()));
+        let channels = Box::new(Self { directory, listing, task_factory, by_order_key: Mutex::default() });
+
+        channels.spawn_channel_task(main_channel);
+        channels
+    }
+
+    /// Removes the node from its directory, and closes all of its channels.
+    pub(super) fn close(&self, main_channel: &Arc<Channel>) {
+        self.directory.remove(main_channel);
+
+        let by_order_key = std::mem::take(&mut *self.by_order_key.lock());
+        by_order_key.values().for_each(|channel| channel.close());
+        main_channel.close();
+    }
+
+    pub(super) fn get_or_open_channel(&self, main_channel: &Channel, order_key: u8) -> Arc<Channel> {
+        let open = || {
+            let channel = main_channel.new_for_order_key(order_key);
+            self.spawn_channel_task(&channel);
+            channel
+        };
+        self.by_order_key.lock().get_or_insert_with(order_key, open).clone()
+    }
+
+    fn spawn_channel_task(&self, channel: &Arc<Channel>) {
+        let Some((serve, runtime)) = &self.task_factory else { return };
+        let guard = CloseChannelOnDrop(channel.clone());
+        // In this order, the user's connector and services are not dropped here, under a lock.
+        let is_open = !channel.pool().closing().is_cancelled();
+        let Some(serve) = is_open.then(|| serve.upgrade()).flatten() else { return };
+        let (task, _runtime) = (serve(channel.clone()), runtime.enter());
+        self.directory.pool.spawn(async move {
+            task.await;
+            drop((serve, guard));
+        });
+    }
+}
+
+/// Closes a channel and fails its queued requests when its task ends or is dropped, even if the task never ran.
+struct CloseChannelOnDrop(Arc<Channel>);
+
+impl Drop for CloseChannelOnDrop {
+    fn drop(&mut self) {
+        self.0.on_task_dropped();
+        self.0.close_and_fail_queued(None);
+    }
+}
