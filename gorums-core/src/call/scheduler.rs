@@ -148,7 +148,9 @@ impl Scheduler {
 
     /// Records that an attempt has ended, and cancels its timeout.
     pub(super) fn end_attempt(&mut self, node: usize, has_succeeded: bool) {
-        if let Some(balanced) = self.stages.as_mut().and_then(|stages| stages.balanced.as_mut()) {
+        if let Some(stages) = &mut self.stages
+            && let Hedge::Balanced(balanced) = &mut stages.hedge
+        {
             balanced.end_request(node, has_succeeded);
         }
         if let Some(node) = self.nodes.get_mut(&node) {

@@ -77,7 +77,9 @@ enum Delay {
     /// A multiple of the first stage's highest latency, with a lower and an upper bound.
     Latency(u32, Duration, Duration),
     /// After the delay, only the next node is asked, not all others.
-    Failover(Hedge),
+    Failover {
+        is_idempotent: bool,
+    },
     /// Derived from the method's latency, and limited by its hedge budget.
     Balanced,
 }
@@ -175,12 +177,11 @@ impl Stage {
     /// Asks one node after the other, in their order, until one answers. If the request is not idempotent, no other node gets
     /// it while one may still handle it.
     pub(super) fn failover(is_idempotent: bool) -> Self {
-        let hedge = if is_idempotent { Hedge::OneByOne } else { Hedge::Never };
-        Self { delay: Delay::Failover(hedge), size: Some(1), in_order: true }
+        Self { delay: Delay::Failover { is_idempotent }, size: Some(1), in_order: true }
     }
 
     pub(super) fn is_failover(self) -> bool {
-        matches!(self.delay, Delay::Failover(_))
+        matches!(self.delay, Delay::Failover { .. })
     }
 
     /// Sets the number of nodes in the first stage. Defaults to the quorum size, which is also the minimum.
@@ -211,7 +212,7 @@ impl Stage {
         }
 
         match (self.delay, self.in_order) {
-            (Delay::Failover(_), _) => {}
+            (Delay::Failover { .. }, _) => {}
             (_, true) => sort_by_key(&mut order, |target| ranks[*target].is_unusable),
             (_, false) => sort_by_key(&mut order, |target| ranks[*target].key()),
         }
@@ -219,12 +220,12 @@ impl Stage {
 
         let (first, _) = selection.first_and_later_stages();
         let hedge = self.hedge(first.iter().map(|target| ranks[*target].latency));
-        if hedge == Hedge::AllAfter(Duration::ZERO)
+        if matches!(hedge, Hedge::AllAfter(Duration::ZERO))
             || !self.in_order && begin_trial_if_due(&selection, ranks, now)
         {
             selection.raise_wanted_node_count(usize::MAX);
         }
-        Stages::new(selection, hedge, None, now, deadline)
+        Stages::new(selection, hedge, now, deadline)
     }
 
     /// Chooses the nodes whose turn it is, among those in `order`.
@@ -246,7 +247,7 @@ impl Stage {
 
         let selection = self.select_quorum(call, order);
         balanced.take_turns(&turns, selection.first_and_later_stages().0);
-        Stages::new(selection, Hedge::Balanced, Some(balanced), now, deadline)
+        Stages::new(selection, Hedge::Balanced(balanced), now, deadline)
     }
 
     /// Selects a minimal quorum, preferring the nodes that come first in `order`.
@@ -271,8 +272,10 @@ impl Stage {
     fn hedge(self, first_stage_latencies: impl Iterator<Item = Option<Duration>>) -> Hedge {
         match self.delay {
             Delay::After(delay) => Hedge::AllAfter(delay),
-            Delay::Failover(hedge) => hedge,
-            Delay::Balanced => Hedge::Balanced,
+            Delay::Failover { is_idempotent: true } => Hedge::OneByOne,
+            Delay::Failover { is_idempotent: false } => Hedge::Never,
+            // A balanced call gets here only if it has no nodes, and therefore no balancer.
+            Delay::Balanced => Hedge::AllAfter(Duration::ZERO),
             Delay::Latency(multiple, least, most) => match first_stage_latencies.max().flatten() {
                 Some(slowest) => Hedge::AllAfter(slowest.saturating_mul(multiple).max(least).min(most)),
                 None => Hedge::AllAfter(Duration::ZERO),
@@ -300,6 +303,11 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
+
+    /// The delay after which `stage` asks all other nodes; `None` if it hedges differently.
+    fn delay_before_all(stage: Stage, latencies: [Option<Duration>; 3]) -> Option<Duration> {
+        if let Hedge::AllAfter(delay) = stage.hedge(latencies.into_iter()) { Some(delay) } else { None }
+    }
 
     #[test]
     fn a_first_stage_is_never_smaller_than_the_quorum_nor_larger_than_the_configuration() {
@@ -329,8 +337,8 @@ mod tests {
             (Stage::adaptive_within(u32::MAX, MS..=Duration::MAX), 7 * MS * u32::MAX),
             (Stage::adaptive_within(2, 30 * MS..=20 * MS), 20 * MS),
         ] {
-            assert_eq!(stage.hedge(first.into_iter()), Hedge::AllAfter(delay), "{stage:?}");
+            assert_eq!(delay_before_all(stage, first), Some(delay), "{stage:?}");
         }
-        assert_eq!(Stage::adaptive().hedge([None; 3].into_iter()), Hedge::AllAfter(Duration::ZERO));
+        assert_eq!(delay_before_all(Stage::adaptive(), [None; 3]), Some(Duration::ZERO));
     }
 }

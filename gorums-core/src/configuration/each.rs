@@ -50,7 +50,7 @@ impl ConfigurationExt {
 
         let short_pauses = members.pool().options().short_pauses;
         let name = std::any::type_name_of_val(&function);
-        let admission = Admission::new(members.clone(), name);
+        let admission = Admission::new(members.clone());
         let start = move |index: usize| -> BoxFuture<'static, _> {
             let node = &members.nodes()[index];
             Box::pin(function(

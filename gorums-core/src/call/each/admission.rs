@@ -16,8 +16,6 @@ pub(super) type NestedMethodRecorder = Arc<dyn Fn(&'static str) + Send + Sync>;
 /// The admission control state of one `each` call on a configuration.
 pub(crate) struct Admission {
     members: Arc<Members>,
-    /// The type name of the user's function. Admission control uses it in place of a method name.
-    function_type_name: &'static str,
     pub(super) is_essential: bool,
     /// The admission ticket and the deadline of the call. Taken when the call succeeds or fails.
     ticket_and_deadline: Option<(Ticket, Instant)>,
@@ -26,21 +24,16 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(members: Arc<Members>, function_type_name: &'static str) -> Self {
+    pub(crate) fn new(members: Arc<Members>) -> Self {
         let is_essential = members.call_options().and_then(|options| options.essential).unwrap_or(false);
-        Self {
-            members,
-            function_type_name,
-            is_essential,
-            ticket_and_deadline: None,
-            nested_method_recorder: None,
-        }
+        Self { members, is_essential, ticket_and_deadline: None, nested_method_recorder: None }
     }
 
     /// Admits or refuses a call that starts `now`. Returns the delay before the error if the call is refused, and
-    /// otherwise `None`.
+    /// otherwise `None`. The type name of the user's function takes the place of a method name.
     pub(super) fn admit_or_refusal_delay(
         &mut self,
+        function_type_name: &'static str,
         quorum: Option<Quorum>,
         now: Instant,
         deadline: Option<Instant>,
@@ -56,11 +49,16 @@ impl Admission {
         let nested_method = channels
             .clone()
             .any(Channel::reports_queue_delay)
-            .then(|| roster.overloaded_nested_method(&pool.admission_gates, self.function_type_name));
+            .then(|| roster.overloaded_nested_method(&pool.admission_gates, function_type_name));
         let reported_wait =
             nested_method.map_or(Duration::ZERO, |method| quorum_queue_delay(channels, method, needed));
-        let (method, is_essential) = (self.function_type_name, self.is_essential);
-        let call = Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential };
+        let call = Candidate {
+            method: function_type_name,
+            now,
+            deadline,
+            reported_queue_delay: reported_wait,
+            is_essential: self.is_essential,
+        };
         let ticket = roster.admit(&pool.admission_gates, &call);
         if ticket.is_refused() {
             for node in nodes {

@@ -126,9 +126,9 @@ impl RunState {
         let timeout = self.options.timeout.map_or(Timeout::Never, Timeout::After);
         self.outlasts_steps =
             self.first_channel().is_some_and(|channel| timeout > default_timeout(channel.pool()));
-        let admission = self.admission.as_mut();
-        if let Some(pause) =
-            admission.and_then(|admission| admission.admit_or_refusal_delay(quorum, now, deadline))
+        if let Some(admission) = &mut self.admission
+            && let Some(pause) =
+                admission.admit_or_refusal_delay(self.options.function_type_name, quorum, now, deadline)
         {
             self.refused_until = Some(now + pause);
         } else if self.options.stage.is_some() || self.options.retry.is_some() {

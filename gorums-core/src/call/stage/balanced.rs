@@ -228,3 +228,6 @@ impl HedgeDelays {
         next.min(self.last)
     }
 }
+
+#[cfg(test)]
+mod tests;

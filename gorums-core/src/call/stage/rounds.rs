@@ -8,12 +8,11 @@ use super::balanced::BalancedCall;
 use super::selection::{Order, Selection};
 
 /// Which nodes a call asks if those that it has asked are slow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::call) enum Hedge {
     /// All others, after this delay.
     AllAfter(Duration),
-    /// As many as the call's [`BalancedCall`] decides.
-    Balanced,
+    /// As many as the method's load and hedge budget allow.
+    Balanced(Box<BalancedCall>),
     /// The next one, when the last has had its share of the time that is left.
     OneByOne,
     /// None, because the request must not run twice.
@@ -24,8 +23,6 @@ pub(in crate::call) enum Hedge {
 pub(in crate::call) struct Stages {
     pub(in crate::call) selection: Selection,
     pub(in crate::call) hedge: Hedge,
-    /// Set if `hedge` is [`Hedge::Balanced`].
-    pub(in crate::call) balanced: Option<Box<BalancedCall>>,
     deadline: Option<Instant>,
     /// When more nodes are asked although none has failed.
     next_stage_at: Option<Instant>,
@@ -38,17 +35,10 @@ pub(in crate::call) struct Stages {
 }
 
 impl Stages {
-    pub(super) fn new(
-        selection: Selection,
-        hedge: Hedge,
-        balanced: Option<Box<BalancedCall>>,
-        now: Instant,
-        deadline: Option<Instant>,
-    ) -> Self {
+    pub(super) fn new(selection: Selection, hedge: Hedge, now: Instant, deadline: Option<Instant>) -> Self {
         let mut stages = Self {
             selection,
             hedge,
-            balanced,
             deadline,
             next_stage_at: None,
             round: 1,
@@ -60,22 +50,26 @@ impl Stages {
     }
 
     fn schedule_next_stage(&mut self, now: Instant) {
-        if let Some(balanced) = &mut self.balanced {
-            self.next_stage_at = balanced.begin_round(now);
-        } else if let Hedge::AllAfter(delay) = self.hedge {
-            // Leave half of the time to the other nodes.
-            let delay = self.deadline.map_or(delay, |deadline| delay.min((deadline - now) / 2));
-            self.next_stage_at = now.checked_add(delay);
+        match &mut self.hedge {
+            Hedge::AllAfter(delay) => {
+                // Leave half of the time to the other nodes.
+                let delay = self.deadline.map_or(*delay, |deadline| ((deadline - now) / 2).min(*delay));
+                self.next_stage_at = now.checked_add(delay);
+            }
+            Hedge::Balanced(balanced) => self.next_stage_at = balanced.begin_round(now),
+            Hedge::OneByOne | Hedge::Never => {}
         }
     }
 
     /// Takes the nodes to ask now. If the call needs more than are left, the back-off before its next round begins.
     pub(in crate::call) fn take_nodes_to_ask(&mut self, successes_and_failures: (usize, usize)) -> Order {
         let nodes = Order::from_slice(self.selection.take_nodes_to_ask(successes_and_failures));
-        if let Some(balanced) = self.balanced.as_mut().filter(|_| !nodes.is_empty()) {
+        if let Hedge::Balanced(balanced) = &mut self.hedge
+            && !nodes.is_empty()
+        {
             balanced.begin_requests(&nodes, Instant::now());
         }
-        if self.hedge == Hedge::OneByOne && !nodes.is_empty() {
+        if matches!(self.hedge, Hedge::OneByOne) && !nodes.is_empty() {
             // The deferred nodes get one share together.
             let others = self.selection.unasked_count() + self.selection.deferred().len().min(1);
             let now = Instant::now();
@@ -108,7 +102,7 @@ impl Stages {
             (self.round, self.backoff) = (self.round.saturating_add(1), None);
             self.recall(deferred, successes_and_failures);
             self.schedule_next_stage(Instant::now());
-        } else if let (Some(balanced), Some(due)) = (&self.balanced, due) {
+        } else if let (Hedge::Balanced(balanced), Some(due)) = (&self.hedge, due) {
             self.next_stage_at = balanced.hedge(&mut self.selection, due.max(Instant::now()));
         } else {
             let is_last_stage = matches!(self.hedge, Hedge::AllAfter(_));
@@ -121,7 +115,7 @@ impl Stages {
         for node in nodes {
             self.selection.recall(*node);
         }
-        if self.hedge == Hedge::OneByOne {
+        if matches!(self.hedge, Hedge::OneByOne) {
             // Silent nodes that the call has passed may have failed since. It still asks only one node at a time.
             self.selection.want_one_more_node(failures);
         }
