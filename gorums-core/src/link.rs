@@ -1,10 +1,10 @@
-//! Nodes, and the links to them: all that is between a call and the network.
+//! Nodes and the links to them: everything between a call and the network.
 //!
-//! Start with the [`router`], which decides where each message of a stream goes. It passes incoming requests on through
-//! [`router::serving`], so the link knows neither servers nor handlers.
+//! Start with the [`router`], which decides where each incoming message goes. The router hands requests over
+//! through [`router::serving`], so the link depends on neither servers nor handlers.
 //!
-//! Three types own the state of a link, each for its own lifetime: an [`endpoint`] for the node, a [`channel`] for
-//! each order key, and an [`outbox`] with its [driver](stream::driver) for each stream.
+//! Three types own a link's state, each with a different lifetime: an [`endpoint`] for the node, a
+//! [`channel`] for each order key, and an [`outbox`] with its [driver](stream::driver) for each stream.
 //!
 //! The modules form layers, which `ARCHITECTURE.md` lists.
 

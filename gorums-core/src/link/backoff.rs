@@ -1,4 +1,5 @@
-//! Exponential back-off with full jitter ("Exponential Backoff And Jitter", AWS Architecture Blog, 2015). Pure.
+//! Exponential back-off with full jitter, as described in "Exponential Backoff And Jitter" (AWS Architecture
+//! Blog, 2015). This module is pure logic.
 
 use std::time::Duration;
 
@@ -32,7 +33,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The wait after this many failures in a row, from 1 up. `jitter` is evenly distributed from 0 to 1.
+    /// Returns the delay after `failures` consecutive failures, counting from 1. `jitter` should be uniformly
+    /// distributed between 0 and 1.
     pub(crate) fn jittered_delay(&self, failures: u32, jitter: f64) -> Duration {
         let doublings = failures.saturating_sub(1).min(20);
         self.initial.saturating_mul(1 << doublings).min(self.max).mul_f64(jitter.clamp(0.0, 1.0))

@@ -1,4 +1,4 @@
-//! The calls in flight, as the link knows them: their options, their table, and what has become of each request.
+//! In-flight calls: their options, the call table, and the state of each request.
 
 pub(crate) mod entry;
 pub(crate) mod options;

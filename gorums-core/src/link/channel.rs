@@ -1,10 +1,10 @@
 //! A channel: the request queue, uploads and streams for one order key of a node.
 //!
-//! Callers put requests into the [queue](crate::link::queue), which always has room for requests that a live call holds. The
-//! driver of the current stream takes them out and writes them. The lock on the queue is held for a few statements only. No
-//! other lock is taken and no waker runs while it is held (I4).
+//! Callers push requests onto the [queue](crate::link::queue), which always has room for requests held by a
+//! live call. The current stream's driver dequeues and writes them. The queue's lock is held only briefly,
+//! and no other lock is taken and no waker runs while it is held (I4).
 //!
-//! The channel of the key 0 is the *main* one: its stream also carries calls back.
+//! The channel for key 0 is the *main* channel. Its stream also carries callbacks.
 
 mod backlog;
 mod closing;
@@ -46,14 +46,15 @@ pub(crate) struct Channel {
     order_key: u8,
     /// The number that identifies this channel within its pool.
     ordinal: Ordinal,
-    /// Whether the channel leads to the handlers of this process, without a network.
+    /// Whether the channel leads to this process's own handlers, bypassing the network.
     is_local: bool,
     created: Instant,
     /// The cached list of targets for calls that use only this channel.
     single_node_roster: OnceLock<Arc<Roster>>,
     queue: SharedQueue,
     drop_log: DropLog,
-    /// When the log may next show that the node has refused a one-way message, in milliseconds after the channel was created.
+    /// The earliest time for the next warning about a rejected one-way message, in milliseconds since
+    /// `created`.
     next_refusal_warning: AtomicU64,
     /// The outboxes of the current stream, and of retired streams that have not ended yet.
     stream_outboxes: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
@@ -62,27 +63,28 @@ pub(crate) struct Channel {
     liveness: Liveness,
     reported_load: ReportedLoad,
     closed_at: OnceLock<Instant>,
-    /// How many [`KeepOpenGuard`]s are keeping the stream open, even if the channel is closed.
+    /// The number of [`KeepOpenGuard`]s that keep the stream open even after the channel is closed.
     keep_open_guard_count: AtomicUsize,
     #[cfg(feature = "testing")]
     pub(crate) tag: crate::probe::ChannelTag,
 }
 
-/// Whether the channel has a stream, or needs one.
+/// Tracks whether the channel has a stream, and whether it needs one.
 #[derive(Default)]
 struct Liveness {
     connectivity: Mutex<Connectivity>,
     /// A copy of `connectivity` as a [`NodeState`](crate::NodeState), which calls can read without a lock. 0 is `Idle`.
     state: AtomicU8,
-    /// When data last arrived from the node, in milliseconds after the channel was created.
+    /// When data last arrived from the node, in milliseconds since the channel was created.
     last_received_millis: AtomicU64,
     /// Whether the channel should connect even if its queue is empty.
     is_connection_requested: AtomicBool,
-    /// Whether the dialler should skip its back-off and reconnect at once.
+    /// Whether the dialler should skip its back-off and reconnect immediately.
     is_redial_requested: AtomicBool,
-    /// Notified when a call asks for this channel while it has no stream. The main channel uses that of the endpoint instead.
+    /// Notified when a call needs this channel while it has no stream. The main channel uses the endpoint's
+    /// `demand` instead.
     demand: Notify,
-    /// The metadata that the node has refused, if that is why there is no stream.
+    /// The metadata that the node rejected, if that rejection is why the channel has no stream.
     refused_metadata: Mutex<Option<MetadataSnapshot>>,
 }
 
@@ -92,12 +94,12 @@ impl Channel {
         Arc::new(Self::from_endpoint(pool, Endpoint::new(id, address), 0, false))
     }
 
-    /// The main channel to the handlers of this process.
+    /// Creates the main channel to the local node.
     pub(crate) fn local(pool: Arc<Pool>, id: NodeId, address: Arc<str>) -> Arc<Self> {
         Arc::new(Self::from_endpoint(pool, Endpoint::new(id, address), 0, true))
     }
 
-    /// A new channel to the same node, for another order key.
+    /// Creates a channel to the same node for another order key.
     pub(crate) fn new_for_order_key(&self, key: u8) -> Arc<Self> {
         Arc::new(Self::from_endpoint(self.pool.clone(), self.endpoint.clone(), key, self.is_local))
     }
@@ -106,8 +108,10 @@ impl Channel {
         let (short_pauses, queue_limit) = (pool.options().short_pauses, pool.options().queue_limit);
         let queue = Queue::new(queue_limit).with_short_pauses(short_pauses);
         let queue = Arc::new(CachePadded(Mutex::new(queue)));
+
         let ordinal = pool.next_ordinal();
         endpoint.register_channel(order_key, ordinal, queue.clone());
+
         Self {
             pool,
             endpoint,
@@ -179,7 +183,7 @@ impl Channel {
         self.single_node_roster.get_or_init(|| Roster::new(vec![self.as_target_channel()]))
     }
 
-    /// Returns a snapshot of the node's counters. This scans all calls in flight.
+    /// Returns a snapshot of the node's counters. This scans all in-flight calls.
     pub(crate) fn stats(&self) -> NodeStats {
         self.endpoint
             .stats(self.endpoint.unanswered_call_count(&self.pool.pending().unanswered_calls_by_channel()))
@@ -196,17 +200,20 @@ impl Channel {
     pub(crate) fn end_stream(&self, outbox: &Outbox) {
         outbox.end();
         self.stream_outboxes.lock().retain(|other| other.epoch() != outbox.epoch());
+
         let is_last = self.stream_outboxes.lock().is_empty();
         for id in self.uploads.end_stream(outbox, is_last) {
             self.withdraw_or_cancel(id, None);
         }
     }
 
-    /// Frees spare memory, and forgets expired stragglers. Returns whether others may expire later.
+    /// Frees spare memory and removes expired stragglers. Returns whether any remaining work may expire
+    /// later.
     pub(crate) fn trim(self: &Arc<Self>) -> bool {
         let now = Instant::now();
         self.change_queue(now, Queue::trim);
         let has_uploads = self.uploads.drop_expired();
+
         let mut ledger = self.endpoint.ledger();
         ledger.expire(now);
         has_uploads || ledger.has_deadlines()
@@ -216,7 +223,7 @@ impl Channel {
         self.stream_outboxes.lock().clone().into_iter()
     }
 
-    /// Wakes the tasks that serve this channel, so that they notice a change of its state.
+    /// Wakes the tasks that serve this channel, so that they notice a state change.
     fn wake_tasks(&self) {
         wake(self.with_queue(Queue::take_driver_waker));
         self.stream_outboxes().for_each(|stream| stream.wake_driver());

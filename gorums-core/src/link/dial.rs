@@ -1,4 +1,5 @@
-//! Keeps a stream open for each channel to a node that this process dials: opens one, runs it, and starts again.
+//! Maintains a stream for each channel to a node that this process dials. Each channel's task opens a stream,
+//! runs it until it ends, and then reconnects.
 
 mod accept;
 pub(crate) mod claims;
@@ -36,21 +37,21 @@ use crate::transport::{Connector, TransportError};
 use crate::util::sync::{Mutex, watch};
 use crate::util::task::{self, Task, boxed};
 
-/// The pause before a dial while calls ask for the node. With its jitter, it is just under a second, so a restarted node is back
-/// before a rolling restart stops the next one.
+/// The delay between dials while calls need the node. Including jitter, it is just under a second, so a
+/// restarted node is reconnected before a rolling restart stops the next one.
 const PAUSE_ON_DEMAND: Duration = Duration::from_millis(850);
 const JITTER_ON_DEMAND: Duration = Duration::from_millis(100);
 
-/// What the user has given to a configuration for the nodes that it dials.
+/// The user-provided settings for the nodes that a configuration dials.
 #[derive(Clone, Default)]
 pub(crate) struct DialSettings {
-    /// Opens connections; `None` to use TCP.
+    /// The connector that opens connections, or `None` to use TCP.
     pub(crate) connector: Option<Arc<dyn Connector>>,
-    /// The services of this process that the nodes may call back.
+    /// The services that nodes may call back in this process.
     pub(crate) callbacks: Option<Arc<dyn Callbacks>>,
 }
 
-/// Makes the task that serves a channel.
+/// Creates the task that serves a channel.
 pub(crate) type ChannelTaskFactory = Arc<MakeChannelTask>;
 pub(super) type MakeChannelTask = dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync;
 
@@ -65,6 +66,7 @@ pub(crate) fn channel_task_factory(listing: Arc<Listing>, settings: DialSettings
         settings,
         secondary_channels: Mutex::default(),
     });
+
     Arc::new(move |channel| {
         let hold = (!channel.is_main()).then(|| node.listing.main_channel.keep_open());
         let mut dialler = Dialler::new(channel, node.clone());
@@ -80,11 +82,11 @@ struct Dialler {
     opener: Opener,
     redial_state: RedialState,
     renewal_state: RenewalState,
-    /// Whether calls have cut the last pause of the current outage short.
+    /// Whether demand from calls cut short the most recent back-off delay in this outage.
     has_dialled_on_demand: bool,
-    /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
+    /// A seeded generator for reproducible back-off jitter, or `None` to use the thread-local generator.
     jitter_rng: Option<fastrand::Rng>,
-    /// The tasks that run retired streams and old connections until their remaining calls have ended.
+    /// The tasks that keep retired streams and old connections running until their remaining calls end.
     drain_tasks: TaskTracker,
     /// Keeps the previous, retired stream open until the attempt to open its successor has ended.
     keep_retired_stream_open: Option<DropGuard>,
@@ -112,8 +114,10 @@ impl Dialler {
             let dialling: Pin<&mut (dyn Future<Output = ()> + Send)> = pin!(self.dial_and_serve_repeatedly());
             channel.pool().abort_signal.run_until_raised(dialling).await;
         }
+
         channel.close_and_fail_queued(None);
         self.publish_main_connection(MainConnection::Dialling);
+
         self.drain_tasks.close();
         self.drain_tasks.wait().await;
         if let Some(handling) = &self.opener.callback_handling {
@@ -128,9 +132,11 @@ impl Dialler {
             () = poll_fn(|cx| channel.poll_connection_needed(cx)) => {}
             () = channel.pool().closing().cancelled() => channel.close(),
         }
+
         loop {
             self.redial_state.record_dial_start(Instant::now());
             let postponed_for = self.apply_renewal_decision();
+
             let opened = tokio::select! {
                 biased;
                 () = channel.drained() => return,
@@ -138,14 +144,16 @@ impl Dialler {
                     self.wait_before_redial(pause, 0.0).await;
                     continue;
                 }
-                // Box the large future of `open`, so that its memory is freed once the stream is open.
+                // Box the large `open` future, so that its memory is freed once the stream is open.
                 opened = boxed(self.opener.open()) => opened,
             };
             self.keep_retired_stream_open = None;
+
             let ended = match opened {
                 Ok(stream) => boxed(self.serve(stream)).await,
                 Err(error) => Err(error),
             };
+
             let jitter = self.draw_jitter();
             let pause = match ended {
                 Ok(()) => self.redial_state.record_retirement(Instant::now(), jitter),
@@ -159,31 +167,38 @@ impl Dialler {
     async fn serve(&mut self, mut stream: Box<DialledStream>) -> Result<(), TransportError> {
         let (node, key, epoch) = (self.channel.id(), self.channel.order_key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
+
         self.has_dialled_on_demand = false;
         self.channel.clear_refused_metadata();
         self.redial_state.record_connected(Instant::now());
+
         let mut served = stream.serve().await;
         self.publish_main_connection(MainConnection::Dialling);
         if served.is_ok() {
             tracing::debug!(%node, key, epoch, "stream retires");
             stream.connection_state.retire_signal.cancel();
             served = boxed(stream.retire()).await;
-            // A server that retires each connection at once keeps its back-off. Other order keys only follow the main one.
+            // Keep the error if the main stream was short-lived, so that the back-off still applies to a
+            // server that retires every connection immediately. Other order keys just follow the main
+            // channel.
             if !self.channel.is_main() || self.redial_state.is_stream_stable(Instant::now()) {
                 served = served.map_err(|end| stream.ignore_status_after_close(end));
             }
         }
+
         let has_answered = stream.driver.transport().traffic().received > 0;
         if has_answered && !matches!(&served, Err(End::Lost(TransportError::WrongServer(_)))) {
             self.opener.tcp_dialler.confirm();
         }
-        // A node that answers pings but refuses the stream is treated like one that is down.
+        // A node that answers pings but rejects the stream is treated as down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
             self.redial_state.record_answer(Instant::now(), has_answered);
             self.renewal_state.record_accepted();
         }
+
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {
+            // The stream has retired. Let it drain in the background while the next one opens.
             let tried = CancellationToken::new();
             self.keep_retired_stream_open = Some(tried.clone().drop_guard());
             self.opener.mark_current_stream_draining();
@@ -195,6 +210,7 @@ impl Dialler {
             }));
             return Ok(());
         };
+
         if let (End::Lost(error), Some(sent)) = (&end, &self.opener.sent_metadata) {
             sent.record_failure(error);
         }
@@ -209,31 +225,34 @@ impl Dialler {
         task::spawn(Box::pin(self.drain_tasks.track_future(async { _ = draining.await })));
     }
 
-    /// Tells the node's other channels the state of the shared connection. Does nothing unless this is the main
-    /// channel.
+    /// Publishes the shared connection's state to the node's other channels. Does nothing unless this is the
+    /// main channel.
     fn publish_main_connection(&self, state: MainConnection) {
         if self.channel.is_main() {
             self.opener.node.main_connection.send_replace(state);
         }
     }
 
-    /// Waits before the next dial. The wait ends early if the channel has drained, calls ask for the node, a redial is requested, refused
-    /// metadata is renewed, or the main channel's connection changes.
+    /// Waits before the next dial. The wait ends early if the channel drains, calls need the node, a redial
+    /// is requested, rejected metadata is renewed, or the main channel's connection changes.
     async fn wait_before_redial(&mut self, pause: Duration, jitter: f64) {
         let pause_on_demand = PAUSE_ON_DEMAND + JITTER_ON_DEMAND.mul_f64(jitter);
-        // Dials on demand replace those of the back-off, so that their rates do not add up.
+        // On-demand dials replace the back-off's dials, so that the two rates do not add up.
         let pause =
             if mem::take(&mut self.has_dialled_on_demand) { pause.max(pause_on_demand) } else { pause };
+
         let least_pause = sleep(pause_on_demand);
         let demanded = async {
             self.channel.demanded().await;
             if pause == NEVER {
-                // This channel waits for the connection of the main one, which now knows of the demand.
+                // This channel is waiting for the main channel's connection, and `demanded` has already
+                // passed the demand on.
                 pending::<()>().await;
             }
             least_pause.await;
             self.has_dialled_on_demand = true;
         };
+
         let main_connection = &mut self.opener.main_connection;
         let is_back = tokio::select! {
             biased;
@@ -247,10 +266,11 @@ impl Dialler {
             () = self.channel.drained() => false,
             _ = main_connection.changed(), if !self.channel.is_main() => !matches!(*main_connection.borrow(), MainConnection::Down { .. }),
         };
+
         if is_back {
-            // Reopen the queue first, because callers stop doing so once the refusal is cleared.
+            // Reopen the queue first, because callers stop reopening it once the rejection is cleared.
             self.channel.resume_accepting();
-            // Both reasons may hold, and one dial serves them.
+            // A renewal and a redial request may both be pending, and one dial satisfies both.
             self.channel.clear_refused_metadata();
             self.channel.take_redial_request();
             self.redial_state.reset_backoff();
@@ -258,14 +278,14 @@ impl Dialler {
         }
     }
 
-    /// If a renewal has caused the next dial, decides whether it may start and whether requests fail
-    /// meanwhile. Returns the pause if the dial is postponed.
+    /// Decides whether a dial triggered by a renewal may start, and whether requests fail in the meantime.
+    /// Returns the delay if the dial is postponed.
     fn apply_renewal_decision(&mut self) -> Option<Duration> {
         let refused = self.renewal_state.take_renewal()?;
         let source = self.channel.disconnect_cause()?;
 
-        // If requests fail below, they do so despite the latest metadata. Treat it as refused, so that only
-        // its next change counts as a renewal.
+        // If requests fail below, they do so despite the latest metadata. Treat that metadata as rejected, so
+        // that only its next change counts as a renewal.
         let metadata = &self.channel.pool().options().headers;
         let source = StreamStatus::mark_outdated(source, refused.is_renewed(metadata));
         let latest = MetadataSnapshot::new(&metadata.borrow());
@@ -287,7 +307,7 @@ impl Dialler {
         }
     }
 
-    /// Marks the channel as down after a failed dial or a broken stream. Returns the pause before the next
+    /// Marks the channel as down after a failed dial or a broken stream. Returns the delay before the next
     /// attempt.
     fn handle_failure(&mut self, error: TransportError, jitter: f64) -> Duration {
         self.opener.tcp_dialler.record_failure();
@@ -331,9 +351,9 @@ impl Dialler {
         redial.delay
     }
 
-    /// Returns the redial decision and the refused metadata for a channel that failed because the main
-    /// channel's connection is down. It waits for that connection, and fails requests if the main channel
-    /// does.
+    /// Returns the redial decision and the rejected metadata for a channel that failed because the main
+    /// channel's connection is down. The channel waits for that connection, and fails requests only if the
+    /// main channel does.
     fn follow_main_channel(&self) -> (Redial, Option<MetadataSnapshot>) {
         match &*self.opener.main_connection.borrow() {
             MainConnection::Down { fail_fast, refused_metadata, .. } => {
@@ -353,7 +373,7 @@ impl Dialler {
         }
     }
 
-    /// Tells callers and the node's other channels that this one has no connection.
+    /// Notifies callers and the node's other channels that this channel is disconnected.
     fn mark_down(&self, source: Source, fail_fast: bool, refused_metadata: Option<MetadataSnapshot>) {
         if let Some(refused) = &refused_metadata {
             self.channel.mark_refused(&source, fail_fast, refused.clone());
@@ -364,7 +384,7 @@ impl Dialler {
         self.publish_main_connection(MainConnection::Down { source, fail_fast, refused_metadata });
     }
 
-    /// A random number from 0 to 1.
+    /// Returns a random number between 0 and 1.
     fn draw_jitter(&mut self) -> f64 {
         self.jitter_rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64)
     }

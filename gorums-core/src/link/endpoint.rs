@@ -28,11 +28,12 @@ pub(crate) struct Endpoint {
     pub(crate) id: NodeId,
     pub(crate) address: Arc<str>,
     pub(crate) counters: CachePadded<Counters>,
-    /// Notified when a call asks for the node while it is down.
+    /// Notified when a call needs the node while it is down.
     pub(crate) demand: Notify,
     straggler_ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
-    /// How many streams the node has accepted, for all order keys. Changed only under the lock of `connectivity`.
+    /// The number of streams that the node has accepted, across all order keys. Modified only while
+    /// `connectivity` is locked.
     opened_streams: AtomicU64,
     order_keys: Mutex<OrderedMap<u8, OrderKeyState>>,
 }
@@ -42,7 +43,7 @@ struct OrderKeyState {
     ordinal: Ordinal,
     queue: SharedQueue,
     is_lagging: bool,
-    /// How long requests wait at the node, by its latest report.
+    /// How long requests wait at the node, according to its latest report.
     reported_wait: Duration,
 }
 
@@ -71,7 +72,7 @@ impl Endpoint {
         );
     }
 
-    /// Lets the queues of all order keys accept requests again, if they fail them for lack of a connection.
+    /// Resumes every order key's queue that is failing requests because there is no connection.
     pub(crate) fn resume_failing_queues(&self) {
         for key in self.order_keys.lock().values() {
             let mut queue = key.queue.lock();
@@ -87,13 +88,15 @@ impl Endpoint {
         }
     }
 
-    /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
+    /// Records a channel's state. The node is connected if its main channel is, and lagging if any channel
+    /// is.
     pub(crate) fn record_connectivity(&self, key: u8, reported: &Connectivity) {
         self.connectivity.send_if_modified(|state| {
             let mut keys = self.order_keys.lock();
             if let Some(key) = keys.get_mut(&key) {
                 key.is_lagging = matches!(reported, Connectivity::Lagging);
             }
+
             if key == 0 {
                 *state = reported.clone();
             }
@@ -101,11 +104,12 @@ impl Endpoint {
                 let is_lagging = keys.values().any(|key| key.is_lagging);
                 *state = if is_lagging { Connectivity::Lagging } else { Connectivity::Up };
             }
+
             key == 0 || state.is_up()
         });
     }
 
-    /// Counts a new stream, and wakes the watchers of [`connectivity`](Self::connectivity).
+    /// Counts a new stream, and notifies the [`connectivity`](Self::connectivity) watchers.
     pub(crate) fn record_opened_stream(&self) {
         self.connectivity.send_if_modified(|_| {
             self.opened_streams.fetch_add(1, Relaxed);
@@ -125,7 +129,7 @@ impl Endpoint {
         (&*self.connectivity.borrow()).into()
     }
 
-    /// When the current outage of the node began.
+    /// Returns when the node's current outage began.
     pub(crate) fn down_since(&self) -> Option<Instant> {
         self.connectivity.borrow().down_since()
     }
@@ -134,12 +138,14 @@ impl Endpoint {
         self.connectivity.borrow().is_up()
     }
 
-    /// Returns how many calls wait for this node, by adding up the counts in `calls_by_channel` for the node's channels.
+    /// Returns how many calls are waiting for this node, by summing its channels' counts in
+    /// `calls_by_channel`.
     pub(crate) fn unanswered_call_count(&self, calls_by_channel: &OrderedMap<Ordinal, usize>) -> usize {
         self.order_keys.lock().values().filter_map(|key| calls_by_channel.get(&key.ordinal)).sum()
     }
 
-    /// Returns a snapshot of the node's counters. `pending_calls` is the number of calls that wait for the node.
+    /// Returns a snapshot of the node's counters. `pending_calls` is the number of calls waiting for the
+    /// node.
     pub(crate) fn stats(&self, pending_calls: usize) -> NodeStats {
         let (mut counts, mut wait) = (QueueCounts::default(), Duration::ZERO);
         let mut missed = {
@@ -147,12 +153,14 @@ impl Endpoint {
             ledger.expire(Instant::now());
             ledger.missed_count()
         };
+
         for key in self.order_keys.lock().values() {
             let queue = key.queue.lock();
             counts = counts + queue.counts();
             wait = wait.max(key.reported_wait);
             missed += queue.missed_one_way_count();
         }
+
         let counted = self.counters.snapshot();
         NodeStats { queue: counts, pending: pending_calls, missed: missed + counted.missed, wait, ..counted }
     }

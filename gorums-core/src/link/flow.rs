@@ -1,8 +1,10 @@
-//! Flow control for each call, in bytes: the sender of a stream spends [`Credit`], and the receiver's [`Window`] returns
-//! it as the messages are read. So the task that reads a connection never waits for one call. Both types are pure.
+//! Per-call flow control, measured in bytes. The sender spends [`Credit`], and the receiver's [`Window`]
+//! returns it as messages are read. As a result, the task that reads a connection never has to wait for a
+//! single call. Both types are pure logic.
 //!
-//! The ends of handlers are in [`handlers`]. Those of callers are in [`uploads`](crate::link::uploads), and in the [entry](crate::link::calls::entry) of a call.
-//! [`requests`] applies the same to the requests of all calls on a stream.
+//! The handler's side is in [`handlers`]. The caller's side is in [`uploads`](crate::link::uploads) and in
+//! each call's [entry](crate::link::calls::entry). [`requests`] applies the same scheme to all the requests
+//! on a stream.
 
 pub(crate) mod handlers;
 pub(crate) mod requests;
@@ -11,22 +13,22 @@ use std::mem;
 
 use bytes::Bytes;
 
-/// The largest size, in bytes, to which one flow-control window grows.
+/// The maximum size of a single flow-control window, in bytes.
 pub(crate) const MAX_WINDOW: usize = 16 << 20;
-/// The total bytes up to which flow-control windows may grow, divided equally among the nodes of one call or the
-/// uploads of one stream.
+/// The combined size limit for flow-control windows, in bytes. It is divided equally among one call's nodes,
+/// or one stream's uploads.
 const TOTAL_WINDOW_BYTES: usize = 24 << 20;
 /// The smallest credit, in bytes, that is worth sending in a message.
 const MIN_GRANT: usize = 256 << 10;
 /// Unread payloads below this size are copied, so that they do not keep a large receive buffer alive.
 const COPY_BELOW_BYTES: usize = 16 << 10;
 
-/// The bytes that a sender may still send. The last message may overdraw the credit, so that a message of any length
-/// gets through.
+/// The number of bytes that a sender may still send. The last message may overdraw the credit, so that
+/// messages of any length can be sent.
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
     remaining_bytes: i64,
-    /// The receiver was told that the credit is used up.
+    /// Whether the receiver has been notified that the credit is exhausted.
     is_exhaustion_reported: bool,
 }
 
@@ -40,8 +42,8 @@ impl Credit {
 
     pub(crate) fn add(&mut self, credit: u64) {
         self.remaining_bytes = self.remaining_bytes.saturating_add_unsigned(credit);
-        // Allow another "blocked" signal only once the credit is positive. Otherwise, tiny grants from a peer that does
-        // not read would pile up such signals.
+        // Allow another "blocked" signal only once the credit is positive. Otherwise, a peer that sends tiny
+        // grants without reading would cause these signals to pile up.
         self.is_exhaustion_reported &= !self.has_remaining();
     }
 
@@ -57,18 +59,19 @@ impl Credit {
         self.remaining_bytes > 0
     }
 
-    /// Whether to tell the receiver that a message waits for credit. True once each time that the credit runs out.
+    /// Returns whether to notify the receiver that a message is waiting for credit. This is true only once
+    /// each time the credit runs out.
     pub(crate) fn take_blocked_signal(&mut self) -> bool {
         !self.has_remaining() && !mem::replace(&mut self.is_exhaustion_reported, true)
     }
 }
 
-/// The receiver's side of flow control: it limits how many bytes a sender may be ahead of the reader.
+/// The receiving side of flow control, which limits how many bytes the sender may be ahead of the reader.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     size_bytes: usize,
     unread_bytes: usize,
-    /// Bytes of the window that have become free, but were not yet granted to the sender.
+    /// Bytes that have been freed in the window, but not yet granted to the sender.
     ungranted_credit: usize,
     is_sender_blocked: bool,
 }
@@ -82,7 +85,7 @@ impl Window {
         self.unread_bytes
     }
 
-    /// Whether unread data fills the window, so that the sender has no credit left.
+    /// Returns whether the window is full of unread data, which means that the sender has no credit left.
     pub(crate) fn is_full(&self) -> bool {
         self.unread_bytes >= self.size_bytes
     }
@@ -102,8 +105,9 @@ impl Window {
         self.is_sender_blocked = true;
     }
 
-    /// Returns the credit to grant now, if any. If the sender is blocked although everything was read, the window is
-    /// too small and doubles. `window_count` is the number of windows that share `TOTAL_WINDOW_BYTES`.
+    /// Returns the credit to grant now, if any. If the sender is blocked even though everything has been
+    /// read, the window is too small, so it doubles. `window_count` is the number of windows that share
+    /// `TOTAL_WINDOW_BYTES`.
     pub(crate) fn take_due_credit(&mut self, window_count: usize) -> Option<u64> {
         if self.unread_bytes == 0 && mem::take(&mut self.is_sender_blocked) {
             let more = (TOTAL_WINDOW_BYTES / window_count.max(1))
@@ -113,10 +117,11 @@ impl Window {
             self.size_bytes += more;
             self.ungranted_credit += more;
         }
+
         (self.ungranted_credit >= MIN_GRANT).then(|| mem::take(&mut self.ungranted_credit) as u64)
     }
 
-    /// Grants a blocked sender unlimited credit, once.
+    /// Grants unlimited credit to a blocked sender. Returns the grant only the first time.
     pub(crate) fn grant_unlimited(&mut self) -> Option<u64> {
         (self.is_sender_blocked && mem::replace(&mut self.size_bytes, usize::MAX) != usize::MAX)
             .then_some(u64::MAX)

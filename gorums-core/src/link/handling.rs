@@ -1,8 +1,8 @@
 //! The context that calls inherit from the handler that makes them, such as its deadline and cancellation (guarantee
 //! G8).
 //!
-//! Only the task of the handler has this information, while it runs. Work that a handler hands to another task inherits
-//! nothing.
+//! This context is available only in the handler's own task, while the handler is running. Work that a
+//! handler passes to another task inherits nothing.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -19,11 +19,12 @@ use crate::link::channel::Channel;
 use crate::link::trace_context;
 
 thread_local! {
-    /// The request whose handler runs on this thread at the moment. Tokio's task-locals would do, at five times the cost.
+    /// The request whose handler is currently running on this thread. A Tokio task-local would also work, but
+    /// costs five times as much.
     static CURRENT: RefCell<Option<Arc<dyn CurrentRequest>>> = const { RefCell::new(None) };
 }
 
-/// The request that a running handler serves, as seen by the calls which that handler makes.
+/// The request that a running handler is serving, as seen by the calls that the handler makes.
 pub(crate) trait CurrentRequest: Send + Sync {
     #[cfg(feature = "testing")]
     fn id(&self) -> crate::probe::RequestId;
@@ -34,22 +35,22 @@ pub(crate) trait CurrentRequest: Send + Sync {
 
     fn deadline(&self) -> Option<Instant>;
 
-    /// Returns a token that is cancelled when the request's caller no longer waits for it.
+    /// Returns a token that is cancelled when the request's caller stops waiting for it.
     fn cancellation(&self) -> CancellationToken;
 
-    /// The metadata of the request, if it has any.
+    /// Returns the request's metadata, if it has any.
     fn metadata(&self) -> Option<MetadataMap>;
 
-    /// The channel that leads back to the sender of the request.
+    /// Returns the channel back to the request's sender.
     fn channel(&self) -> &Arc<Channel>;
 
-    /// Whether the request holds the turn, so that no other request of the same sender can start.
+    /// Returns whether the request holds the turn, which prevents the sender's other requests from starting.
     fn holds_turn(&self) -> bool;
 
-    /// Records that the handler has begun to wait for a call of its own.
+    /// Records that the handler has started waiting for a nested call.
     fn on_nested_call_start(&self);
 
-    /// Records that the handler no longer waits for one of its own calls.
+    /// Records that the handler has stopped waiting for a nested call.
     fn on_nested_call_end(&self);
 }
 
@@ -85,7 +86,8 @@ pub(crate) fn run_with_current_request<T>(
     run()
 }
 
-/// Sets the current request of this thread. When dropped, even by a panic of the handler, it restores the previous one.
+/// Sets this thread's current request, and restores the previous one when dropped, even if the handler
+/// panics.
 struct CurrentRequestGuard<'a>(&'a mut Option<Arc<dyn CurrentRequest>>);
 
 impl<'a> CurrentRequestGuard<'a> {
@@ -113,12 +115,12 @@ fn with_current_request<T>(read: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(read)).ok().flatten()
 }
 
-/// Whether a handler runs on this thread.
+/// Returns whether a handler is running on this thread.
 pub(crate) fn is_in_handler() -> bool {
     with_current_request(|_| Some(())).is_some()
 }
 
-/// The request whose handler runs on this thread, if any.
+/// Returns the id of the request whose handler is running on this thread, if any.
 #[cfg(feature = "testing")]
 pub(crate) fn current_request_id() -> Option<crate::probe::RequestId> {
     with_current_request(|current| Some(current.id()))
@@ -126,15 +128,15 @@ pub(crate) fn current_request_id() -> Option<crate::probe::RequestId> {
 
 /// The deadline and cancellation that a call inherits from the handler that makes it.
 pub(crate) struct InheritedContext {
-    /// When the caller of the handler stops waiting.
+    /// The time at which the handler's caller stops waiting.
     pub(crate) deadline: Option<Instant>,
-    /// Cancelled when the caller of the handler has gone.
+    /// Cancelled when the handler's caller stops waiting.
     pub(crate) cancellation: Option<CancellationToken>,
     pub(crate) nested_call_guard: NestedCallGuard,
 }
 
-/// Returns the deadline and cancellation that a call inherits from the current handler, if there is one. They apply
-/// only if the call `ends_with_handler`, and the handler's request is not one-way.
+/// Returns the deadline and cancellation that a call inherits from the current handler, if there is one. They
+/// apply only if `ends_with_handler` is set and the handler's request is not one-way.
 #[inline]
 pub(crate) fn inherit_from_handler(ends_with_handler: bool) -> Option<InheritedContext> {
     with_current_request(|current| {
@@ -147,8 +149,8 @@ pub(crate) fn inherit_from_handler(ends_with_handler: bool) -> Option<InheritedC
     })
 }
 
-/// Marks a handler that waits for a call of its own. Such a handler does not count towards its node's limit of
-/// handlers. Otherwise, handlers that wait for one another's nodes could use up all limits, and wait for ever.
+/// Marks a handler as waiting for a nested call, so that it does not count towards its node's handler limit.
+/// Otherwise, handlers that call one another's nodes could exhaust every limit and deadlock.
 pub(crate) struct NestedCallGuard(Arc<dyn CurrentRequest>);
 
 impl NestedCallGuard {
@@ -157,7 +159,7 @@ impl NestedCallGuard {
         Self(handler)
     }
 
-    /// Whether the marked handler runs on this thread.
+    /// Returns whether the marked handler is the one running on this thread.
     pub(crate) fn is_of_current_handler(&self) -> bool {
         with_current_request(|current| Some(Arc::ptr_eq(current, &self.0))).unwrap_or(false)
     }
@@ -169,8 +171,9 @@ impl Drop for NestedCallGuard {
     }
 }
 
-/// Until when a call that has just succeeded may wait for nodes that it does not need; `None` unless the caller of the current
-/// handler waits with a deadline. Half of the time is left to the handler, so that its reply does not come too late.
+/// Returns the latest time until which a successful call may wait for nodes that it does not need. This
+/// leaves the current handler half of its remaining time, so that its reply is not late. Returns `None`
+/// unless the handler's caller is waiting with a deadline.
 pub(crate) fn limit_for_optional_wait() -> Option<Instant> {
     let deadline = with_current_request(|current| current.deadline().filter(|_| !current.is_one_way()))?;
     Some(deadline - (deadline - Instant::now()) / 2)
@@ -197,8 +200,8 @@ pub(crate) fn possible_self_deadlock() -> Option<(Arc<Channel>, Status)> {
     })
 }
 
-/// A likely cause of a timeout: the calling handler still holds the turn on this channel, or the node has reported that
-/// one of its limits delays requests.
+/// Returns a likely cause of a timeout: either the calling handler still holds the turn on this channel, or
+/// the node has reported that one of its limits is delaying requests.
 pub(crate) fn likely_timeout_cause(channel: &Arc<Channel>) -> Option<Source> {
     with_current_request(|current| {
         let own = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();
@@ -216,6 +219,7 @@ pub(crate) fn detach_from_handler<T: 'static>(
     else {
         return trace_context::in_current_scope(make_future());
     };
+
     let work = run_with_current_request(&request, make_future);
     Box::pin(scope(request, work))
 }

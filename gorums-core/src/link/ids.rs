@@ -1,4 +1,4 @@
-//! The numbers by which a link identifies its channels, streams, targets and queued requests.
+//! Identifiers for a link's channels, streams, targets and queued requests.
 
 use std::num::NonZeroU64;
 
@@ -24,7 +24,7 @@ impl Target {
         Self(index as u32)
     }
 
-    /// The targets of a call to `node_count` nodes, in order.
+    /// Returns the targets of a call to `node_count` nodes, in order.
     #[inline]
     pub(crate) fn all(node_count: usize) -> impl Iterator<Item = Self> {
         (0..node_count).map(Self::at)
@@ -36,21 +36,22 @@ impl Target {
     }
 }
 
-/// Identifies a request within its queue. Places rise in queue order, and a request keeps its place when it is resent.
+/// Identifies a request within its queue. Places increase in queue order, and a request keeps its place when
+/// it is resent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(NonZeroU64);
 
-// No queue lives to accept 2^63 requests.
+// No queue will ever accept 2^63 requests.
 sort_key!(Place, 63, |place| place.0.get());
 
 impl Place {
-    /// The place of a request that a queue accepts after `earlier` others.
+    /// Returns the place for a request that is accepted after `earlier` other requests.
     #[inline]
     pub(crate) fn after(earlier: u64) -> Self {
         Self(NonZeroU64::MIN.saturating_add(earlier))
     }
 
-    /// How many requests the queue had accepted before this one.
+    /// Returns how many requests the queue accepted before this one.
     #[inline]
     pub(crate) fn requests_before(self) -> u64 {
         self.0.get() - 1

@@ -1,4 +1,4 @@
-//! A node: a cheap handle to one process that can be called.
+//! [`Node`], a cheap handle to a process that can be called.
 
 mod channels;
 pub(crate) mod directory;
@@ -55,14 +55,14 @@ impl std::ops::Deref for Node {
 }
 
 impl Handle {
-    /// The identity that the server reported when it last accepted a stream. `None` if it has not accepted one yet, if
-    /// this process did not dial it, or if it reports no identity, as with Go nodes.
+    /// Returns the identity that the server reported when it last accepted a stream. Returns `None` if it has
+    /// not accepted one yet, if this process did not dial it, or if it reports no identity, as with Go nodes.
     pub fn identity(&self) -> Option<ServerIdentity> {
         let node = self.base_node.as_deref().unwrap_or(self);
         node.owned_channels.as_ref()?.listing.as_ref()?.last_seen_server()
     }
 
-    /// The node's main channel, even if this handle has another order key.
+    /// Returns the node's main channel, even if this handle uses another order key.
     pub(crate) fn main_channel(&self) -> &Arc<Channel> {
         self.base_node.as_ref().map_or(&self.channel, Node::channel)
     }
@@ -70,18 +70,18 @@ impl Handle {
 
 /// Additional methods for [`Node`], which dereferences to this type. Service methods with the same names take
 /// precedence.
-// Closes the channel when the last handle to the node is gone, unless the channel has another owner.
+// Dropping the last handle closes the channel, unless the channel has another owner.
 pub struct Handle {
     channel: Arc<Channel>,
     owned_channels: Option<Box<NodeChannels>>,
     /// The original handle, if this one was derived from it with an order key or call options.
     base_node: Option<Node>,
-    /// Replaces the options of the pool for calls on this handle.
+    /// Overrides the pool's call options for calls on this handle.
     call_options: Option<Arc<CallOptions>>,
 }
 
 impl Node {
-    /// A node whose channels close with its last handle.
+    /// Creates a node that owns its channels, so that they close when its last handle is dropped.
     pub(crate) fn owning_channel(
         directory: Arc<Directory>,
         channel: Arc<Channel>,
@@ -93,8 +93,8 @@ impl Node {
         Self::new(Handle { channel, owned_channels: Some(channels), base_node: None, call_options: None })
     }
 
-    /// Creates a handle that does not own its channel. The channel closes with its stream, and not with the last
-    /// handle.
+    /// Creates a handle that does not own its channel. The channel closes when its stream ends, rather than
+    /// when the last handle is dropped.
     pub(crate) fn borrowing_channel(channel: Arc<Channel>) -> Self {
         Self::new(Handle { channel, owned_channels: None, base_node: None, call_options: None })
     }
@@ -119,7 +119,7 @@ impl Node {
     /// # let configuration = gorums::Configuration::builder().nodes(["10.0.0.1:8080"]).connect_lazy()?;
     /// const BULK: u8 = 1;
     /// let node = &configuration.nodes()[0];
-    /// let for_bulk = node.with_order_key(BULK); // calls on `node` do not wait for calls on it
+    /// let for_bulk = node.with_order_key(BULK); // calls on `node` do not wait for calls on `for_bulk`
     /// assert_eq!(node, &for_bulk);
     /// # Ok(()) }
     /// ```
@@ -134,7 +134,7 @@ impl Node {
         self.with_channel_and_options(channel, self.handle.call_options.clone())
     }
 
-    /// The same node with the same order key, whose calls have these options.
+    /// Returns a handle with the same node and order key, whose calls use `options`.
     pub(crate) fn with_call_options(&self, options: Arc<CallOptions>) -> Self {
         self.with_channel_and_options(self.channel().clone(), Some(options))
     }
@@ -148,17 +148,17 @@ impl Node {
         Self::new(Handle { channel, owned_channels: None, base_node, call_options })
     }
 
-    /// The options of calls on this handle that do not set their own.
+    /// Returns the default options for calls on this handle.
     pub(crate) fn default_options(&self) -> Option<&CallOptions> {
         self.handle.call_options.as_deref().or(self.channel().pool().options().call_options.as_deref())
     }
 
-    /// The order key of this handle, if it has one of its own.
+    /// Returns this handle's order key, if it has its own.
     pub(crate) fn order_key(&self) -> Option<u8> {
         self.handle.base_node.as_ref().map(|_| self.channel().order_key())
     }
 
-    /// The original handle of the node, which uses the main channel.
+    /// Returns the node's original handle, which uses the main channel.
     fn base_node(&self) -> &Self {
         self.handle.base_node.as_ref().unwrap_or(self)
     }
@@ -170,7 +170,7 @@ impl Node {
         Fault::unsent(kind, channel.disconnect_cause()).into_node_error(self)
     }
 
-    /// Ends the back-off of a node whose last dial has failed, because the next one may now be accepted.
+    /// Skips the back-off if the node's last dial failed, because the next one may now be accepted.
     pub(crate) fn redial_if_unreachable(&self) {
         if self.connect_error().is_some() {
             self.main_channel().request_redial();
@@ -181,12 +181,12 @@ impl Node {
         self.channel().counters()
     }
 
-    /// The id of the node.
+    /// Returns the node's id.
     pub fn id(&self) -> NodeId {
         self.channel().id()
     }
 
-    /// The node's address, as given.
+    /// Returns the node's address, exactly as it was configured.
     ///
     /// This is `local` for a [local node](crate::ConfigurationBuilder::local_node), and for this process's own entry in
     /// the [peers](crate::ServerHandle::peers), because they have no address.
@@ -194,7 +194,7 @@ impl Node {
         self.channel().address()
     }
 
-    /// The moving average of this node's reply latency; `None` until the first reply.
+    /// Returns the moving average of this node's reply latency, or `None` until the first reply.
     ///
     /// If a [staged](crate::QuorumCall::staged) call ends before this node replies, the time spent waiting counts as a
     /// sample, provided it exceeds the average. The result of a [latency probe](crate::Stage#latency-probes) replaces the
@@ -203,24 +203,24 @@ impl Node {
         self.counters().latency()
     }
 
-    /// The most recent call or connection error, if any.
+    /// Returns the most recent call or connection error, if any.
     pub fn last_error(&self) -> Option<NodeErrorKind> {
         self.counters().last_error()
     }
 
-    /// The number of calls awaiting a reply from this node.
+    /// Returns the number of calls awaiting a reply from this node.
     ///
     /// This scans all in-flight calls on related configurations, so its cost grows with their number.
     pub fn pending(&self) -> usize {
         self.stats().pending
     }
 
-    /// Whether the node is currently connected.
+    /// Returns whether the node is currently connected.
     pub fn is_connected(&self) -> bool {
         self.channel().endpoint().is_up()
     }
 
-    /// The current connection state.
+    /// Returns the current connection state.
     pub fn state(&self) -> NodeState {
         self.channel().endpoint().state()
     }
@@ -232,7 +232,7 @@ impl Node {
         Box::pin(stream::unfold(Some((self.channel().endpoint().connectivity(), None)), next_state))
     }
 
-    /// Why the node is [unreachable](NodeState::Unreachable); `None` if it is not.
+    /// Returns why the node is [unreachable](NodeState::Unreachable), or `None` if it is not.
     pub fn connect_error(&self) -> Option<Arc<dyn std::error::Error + Send + Sync>> {
         self.main_channel().disconnect_cause()
     }

@@ -1,7 +1,8 @@
-//! The outbox of a stream: the replies and control messages that wait to be written. The driver shares it with the
-//! handlers.
+//! A stream's outbox, which holds the replies and control messages waiting to be written. The driver and the
+//! handlers share it.
 //!
-//! A handler holds the outbox of the stream on which its request came. So a reply can leave on no other stream (I3).
+//! Each handler holds the outbox of the stream that carried its request, so its reply cannot be sent on any
+//! other stream (I3).
 
 pub(crate) mod overdue;
 
@@ -22,26 +23,30 @@ use crate::util::sync::Mutex;
 use crate::wire;
 use crate::wire::signal::Signal;
 
-/// How many cancellations wait for the peer's headers; further requests end only at their deadlines. The limit is needed
-/// because a Go node that never replies sends no headers either.
+/// The maximum number of cancellations that can wait for the peer's headers. Beyond that, cancelled requests
+/// run until their deadlines. The limit is needed because a Go node that never replies never sends headers
+/// either.
 const MAX_DEFERRED_CANCELLATIONS: usize = 16_384;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// The number of the stream among those of its channel.
+    /// The stream's sequence number within its channel.
     epoch: Epoch,
     state: Mutex<OutboxState>,
-    /// The bytes of messages in `state`. This copy can be read without the lock before each request starts.
+    /// The size of the messages in `state`, in bytes. This copy lets it be checked before each request
+    /// without locking.
     queued_bytes: AtomicUsize,
-    /// Notified when messages were taken out, and when the driver gets its turn at overdue ones.
+    /// Notified when messages are taken, and when the driver starts running while messages are overdue.
     room_freed: Notify,
     /// Whether the peer uses credit-based flow control for streamed replies.
     supports_credit: AtomicBool,
-    /// Whether an upload has data ready to send on this stream. Written under the lock of the channel's uploads.
+    /// Whether an upload has data ready to send on this stream. Written only while the channel's uploads are
+    /// locked.
     has_sendable_upload: AtomicBool,
     /// Whether a streaming handler has added a reply since the messages were last taken.
     has_streamed_reply: AtomicBool,
-    /// Whether handlers give way to the messages, which must then wait no longer.
+    /// Whether the messages are overdue. If so, handlers give way to the driver, which must not delay the
+    /// messages any further.
     is_overdue: AtomicBool,
     flows: Flows,
 }
@@ -52,7 +57,8 @@ struct OutboxState {
     messages: Buffer,
     age: BatchAge,
     driver_waker: Option<Waker>,
-    /// Whether the driver is being polled. If it is not, and has left no waker, it waits in a run queue.
+    /// Whether the driver is being polled. If it is not, and has not registered a waker, it is waiting in a
+    /// run queue.
     is_driver_running: bool,
     /// Set by a wake-up, so that a running driver checks for work again before it sleeps.
     was_woken: bool,
@@ -68,7 +74,7 @@ impl Outbox {
         Self { epoch, ..Self::default() }
     }
 
-    /// An outbox that reserves this many bytes for its first messages.
+    /// Creates an outbox that reserves `bytes` bytes for its first messages.
     #[cfg(feature = "grpc")]
     pub(crate) fn expecting(bytes: usize) -> Self {
         let state = OutboxState { messages: Buffer::expecting(bytes), ..OutboxState::default() };
@@ -79,16 +85,18 @@ impl Outbox {
         self.epoch
     }
 
-    /// Lets `encode` append a message, unless the stream has ended. No limit is checked here, because no new handlers
-    /// start while the outbox is full.
+    /// Appends a message by calling `encode`, unless the stream has ended. There is no limit to check here,
+    /// because no new handlers start while the outbox is full.
     #[inline]
     pub(crate) fn push(&self, encode: impl FnOnce(&mut BytesMut)) {
         let mut state = self.state.lock();
         if state.has_ended {
             return;
         }
+
         state.messages.append(encode);
         self.queued_bytes.store(state.messages.len(), Relaxed);
+
         if let Some(driver) = state.driver_waker.take() {
             drop(state);
             driver.wake();
@@ -108,7 +116,8 @@ impl Outbox {
         &self.flows
     }
 
-    /// How a handler that is about to run has to give way to [overdue] replies; `None` if it may run.
+    /// Returns how a handler that is about to run must give way to [overdue] replies, or `None` if it may run
+    /// now.
     #[inline]
     pub(crate) fn must_give_way(&self, given: &mut GivenWay) -> Option<GiveWay> {
         if self.len() == 0 { None } else { self.check_age(given) }
@@ -116,19 +125,22 @@ impl Outbox {
 
     fn check_age(&self, given: &mut GivenWay) -> Option<GiveWay> {
         let mut state = self.state.lock();
-        // A driver that sleeps although there are messages waits for the peer.
+        // If the driver is asleep despite pending messages, it is waiting for the peer, so giving way would
+        // not help.
         if state.driver_waker.is_some() || state.messages.len() == 0 {
             return None;
         }
+
         let now = Instant::now();
         if !state.age.record_overtaking(now) {
             return None;
         }
+
         self.is_overdue.store(true, Relaxed);
         if state.is_driver_running { None } else { state.age.next_step(given, now) }
     }
 
-    /// Waits until the driver gets its turn at the overdue replies, or handlers have slept for them long enough.
+    /// Waits until the driver runs to write the overdue replies, or the batch's sleep deadline passes.
     pub(crate) async fn wait_for_overdue_batch(&self) {
         let driver_runs = self.room_freed.notified();
         let deadline = {
@@ -136,6 +148,7 @@ impl Outbox {
             let is_driver_queued = !state.is_driver_running && state.driver_waker.is_none();
             state.age.sleep_deadline.filter(|_| is_driver_queued && self.is_overdue())
         };
+
         if let Some(deadline) = deadline {
             let _ = timeout_at(deadline, driver_runs).await;
         }
@@ -179,12 +192,14 @@ impl Outbox {
         state.supports_cancel = Some(supports_cancel);
         let deferred = mem::take(&mut state.deferred_cancellations);
         drop(state);
+
         for id in deferred {
             self.cancel(id);
         }
     }
 
-    /// Tells the peer to stop working on a request, as soon as it is known to understand that.
+    /// Asks the peer to stop working on a request. The cancellation is deferred until the peer is known to
+    /// support it.
     pub(crate) fn cancel(&self, id: MessageId) {
         let mut state = self.state.lock();
         match state.supports_cancel {
@@ -199,12 +214,12 @@ impl Outbox {
         }
     }
 
-    /// Forgets a cancellation that still waits for the peer's headers.
+    /// Discards a cancellation that is still waiting for the peer's headers.
     pub(crate) fn forget_deferred_cancellation(&self, id: MessageId) {
         self.state.lock().deferred_cancellations.retain(|deferred| *deferred != id);
     }
 
-    /// Bytes that wait to be written.
+    /// Returns the number of bytes waiting to be written.
     pub(crate) fn len(&self) -> usize {
         self.queued_bytes.load(Relaxed)
     }
@@ -214,11 +229,12 @@ impl Outbox {
         self.state.lock().messages.trim();
     }
 
-    /// Takes the messages that wait, if there are any.
+    /// Takes the pending messages, if there are any.
     pub(crate) fn take(&self) -> Option<BytesMut> {
         if self.len() == 0 {
             return None;
         }
+
         let mut state = self.state.lock();
         let messages = state.messages.take();
         state.age.begin_next_batch();
@@ -226,6 +242,7 @@ impl Outbox {
         self.has_streamed_reply.store(false, Relaxed);
         self.queued_bytes.store(0, Relaxed);
         drop(state);
+
         self.room_freed.notify_waiters();
         Some(messages)
     }
@@ -241,24 +258,25 @@ impl Outbox {
         }
     }
 
-    /// Notes that the driver is running and needs no wake-up. It calls [`park`](Self::park) before it sleeps again, and
-    /// [`record_yield`](Self::record_yield) before it yields.
+    /// Records that the driver is running and does not need waking. The driver must call [`park`](Self::park)
+    /// before it sleeps again, and [`record_yield`](Self::record_yield) before it yields.
     pub(crate) fn unpark(&self) {
         let mut state = self.state.lock();
         (state.driver_waker, state.was_woken, state.is_driver_running) = (None, false, true);
         drop(state);
+
         if self.is_overdue() {
             self.room_freed.notify_waiters();
         }
     }
 
-    /// Notes that the driver goes back into a run queue.
+    /// Records that the driver is yielding to the runtime.
     pub(crate) fn record_yield(&self) {
         self.state.lock().is_driver_running = false;
     }
 
-    /// Registers the driver's waker, and returns true if the driver may sleep. Returns false if it was woken meanwhile,
-    /// or the outbox has grown beyond `seen_len` bytes.
+    /// Registers the driver's waker, and returns true if the driver may sleep. Returns false if it was woken
+    /// in the meantime, or the outbox has grown beyond `seen_len` bytes.
     pub(crate) fn park(&self, waker: &Waker, seen_len: usize) -> bool {
         let mut state = self.state.lock();
         let may_wait = !mem::take(&mut state.was_woken) && state.messages.len() <= seen_len;

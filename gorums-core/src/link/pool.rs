@@ -1,4 +1,4 @@
-//! Owns what the nodes of related configurations share: the calls in flight, the options, the tasks.
+//! The state shared by the nodes of related configurations: in-flight calls, options and tasks.
 
 mod clock;
 #[cfg(feature = "_metrics")]
@@ -35,14 +35,14 @@ use crate::util::task::AbortSignal;
 /// The settings that all nodes of a pool share, including the defaults for calls.
 #[derive(Clone)]
 pub(crate) struct PoolOptions {
-    /// The default timeout of calls.
+    /// The default call timeout.
     pub(crate) timeout: Duration,
     pub(crate) queue_limit: usize,
-    /// Whether calls leave a slow node behind sooner.
+    /// Whether calls give up on a slow node sooner.
     pub(crate) short_pauses: bool,
-    /// Whether calls are refused when their nodes are overloaded.
+    /// Whether calls are rejected when their nodes are overloaded.
     pub(crate) admission_control: bool,
-    /// The user's back-off; `None` for the default, which calls to the node cut short.
+    /// The user's back-off, or `None` for the default. Calls to a node can cut the default back-off short.
     pub(crate) backoff: Option<Backoff>,
     pub(crate) connect_timeout: Duration,
     /// How long a closed channel may take to write its queued requests.
@@ -54,10 +54,10 @@ pub(crate) struct PoolOptions {
     pub(crate) headers: tokio::sync::watch::Receiver<MetadataMap>,
     /// A seed that makes the back-off jitter reproducible; `None` for random jitter.
     pub(crate) jitter_seed: Option<u64>,
-    /// The default options of calls. Each call can override them.
+    /// The default call options, which each call can override.
     pub(crate) call_options: Option<Arc<CallOptions>>,
     pub(crate) propagator: Option<Arc<dyn Propagator>>,
-    /// The name under which metrics are published, and how often.
+    /// The name under which metrics are published, and the publishing interval.
     #[cfg(feature = "_metrics")]
     pub(crate) metrics: Option<(String, Duration)>,
 }
@@ -90,12 +90,13 @@ pub(crate) struct Pool {
     options: PoolOptions,
     pub(crate) admission_gates: Gates,
     balancers: Balancers,
-    /// Limits the warnings about the metadata of requests, across all streams.
+    /// Rate-limits warnings about request metadata across all streams.
     pub(crate) metadata_warnings: LogLimit,
     pub(crate) last_sent_metadata: LastSentMetadata,
     next_ordinal: AtomicU32,
     tasks: TaskTracker,
-    /// The runtime on which the pool was made. Callers may use others, which end long before the pool does.
+    /// The runtime on which the pool was created. Callers may use other runtimes that shut down long before
+    /// the pool does.
     home_runtime: Option<Handle>,
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
@@ -111,6 +112,7 @@ impl Pool {
         let pending = PendingTable::new(initiator);
         #[cfg(feature = "_metrics")]
         let pending = if options.metrics.is_some() { pending.with_histograms() } else { pending };
+
         Arc::new(Self {
             pending_calls: pending,
             #[cfg(feature = "_metrics")]
@@ -129,13 +131,14 @@ impl Pool {
         })
     }
 
-    /// A pool for tests without connections.
+    /// Creates a pool for tests that need no connections.
     #[cfg(any(test, feature = "bench"))]
     pub(crate) fn for_tests() -> Arc<Self> {
         Self::new(Initiator::Client, PoolOptions::default())
     }
 
-    /// Whether this pool belongs to a server, so that its nodes are clients that have dialled this process.
+    /// Returns whether this pool belongs to a server, in which case its nodes are clients that dialled this
+    /// process.
     pub(crate) fn is_inbound(&self) -> bool {
         self.pending_calls.initiator() == Initiator::Server
     }
@@ -148,12 +151,12 @@ impl Pool {
         &self.options
     }
 
-    /// The balancer for this method's balanced stages.
+    /// Returns the balancer for this method's balanced stages.
     pub(crate) fn balancer(&self, method: &'static str) -> SharedBalancer {
         self.balancers.of_method(method, self.options.jitter_seed)
     }
 
-    /// The metrics of the pool; `None` unless the user has enabled them.
+    /// Returns the pool's metrics, or `None` if the user has not enabled them.
     #[cfg(feature = "_metrics")]
     pub(crate) fn metrics(&self) -> Option<&Metrics> {
         self.metrics.as_ref()
@@ -171,35 +174,38 @@ impl Pool {
         self.home_runtime.as_ref()
     }
 
-    /// Lets new tasks run on the pool's own runtime, until the guard is dropped. It is for work that has to outlive a call.
+    /// Enters the pool's own runtime, so that new tasks are spawned there until the guard is dropped. Use
+    /// this for work that must outlive a call.
     pub(crate) fn enter_home_runtime(&self) -> Option<EnterGuard<'_>> {
         self.home_runtime().map(Handle::enter)
     }
 
-    /// How many of the pool's background tasks are running.
+    /// Returns the number of running background tasks.
     #[cfg(feature = "testing")]
     pub(crate) fn task_count(&self) -> usize {
         self.tasks.len()
     }
 
-    /// The token that is cancelled when the pool begins to close.
+    /// Returns the token that is cancelled when the pool starts closing.
     pub(crate) fn closing(&self) -> &CancellationToken {
         &self.close_token
     }
 
-    /// Closes every node, and waits until all tasks and connections have ended. Queued requests are still written
-    /// within the drain timeout, and calls in flight end as `Closed`.
+    /// Closes every node, and waits until all tasks and connections have ended. Queued requests are still
+    /// written within the drain timeout, and in-flight calls fail with `Closed`.
     pub(crate) async fn close(&self) {
         self.close_token.cancel();
         self.tasks.close();
         self.tasks.wait().await;
+
         #[cfg(feature = "_metrics")]
         if let Some(metrics) = &self.metrics {
             metrics.publish(&self.pending_calls);
         }
     }
 
-    /// Closes every node at once. Queued requests are not written, and calls in flight end as `Closed`.
+    /// Closes every node immediately. Queued requests are not written, and in-flight calls fail with
+    /// `Closed`.
     pub(crate) async fn abort(&self) {
         self.close_token.cancel();
         self.abort_signal.raise();
@@ -211,6 +217,7 @@ impl Pool {
     pub(crate) fn publish_metrics(self: &Arc<Self>) {
         let Some((_, every)) = self.options.metrics else { return };
         let (pool, closing) = (Arc::downgrade(self), self.close_token.clone());
+
         crate::util::task::spawn(Box::pin(async move {
             let mut ticks = crate::observe::metrics::Ticks::new(every);
             while closing.run_until_cancelled(ticks.tick()).await.is_some() {
@@ -222,7 +229,7 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// Signals that the pool is closed, so that tasks which wait for this signal, such as the metrics publisher, end.
+    /// Signals that the pool is closed, which stops tasks such as the metrics publisher.
     fn drop(&mut self) {
         self.close_token.cancel();
     }

@@ -1,6 +1,7 @@
-//! The queue of requests that wait to be written to one node: bounded, in order, and counted.
+//! A bounded, ordered queue of the requests waiting to be written to one node.
 //!
-//! It has no I/O, and reads the clock only for blocked calls. [`Channel`](crate::link::channel::Channel) keeps it behind a lock.
+//! The queue does no I/O, and reads the clock only for blocked calls.
+//! [`Channel`](crate::link::channel::Channel) keeps it behind a lock.
 
 mod buffer;
 mod detach;
@@ -39,30 +40,30 @@ const EAGER_SEND_LIMIT_FACTOR: usize = 16;
 enum AcceptState {
     #[default]
     Open,
-    /// The node has been down for a while. Requests without `wait_for_ready` fail at once.
+    /// The node has been down for a while. Requests without `wait_for_ready` fail immediately.
     Down(Option<Source>),
-    /// The queue takes no more requests. The cause is `None` if the user has closed it.
+    /// The queue accepts no more requests. The cause is `None` if the user closed it.
     Closed(Option<Source>),
 }
 
-/// What became of a request that was offered.
+/// The outcome of offering a request to the queue.
 #[derive(Debug)]
 pub(crate) enum Push {
-    /// The request was queued. The waker is that of the driver, if it has to be woken.
+    /// The request was queued. Contains the driver's waker, if the driver needs to be woken.
     Queued(Option<Waker>),
-    /// The overflow policy has dropped these requests: the offered one, or older ones in its place.
+    /// The overflow policy dropped these requests: the offered one, or older ones to make room for it.
     Dropped(Vec<Outgoing>, Option<Waker>),
     /// The request was rejected with this error.
     Refused(NodeErrorKind, Option<Source>),
 }
 
-/// The requests that wait to be written on one channel. The fields that every request changes come first, so that
-/// threads exchange few cache lines.
+/// The requests waiting to be written on one channel. The fields that every request modifies come first, to
+/// minimize the cache lines that move between threads.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(crate) struct Queue {
     driver_waker: Option<Waker>,
-    /// When the first request entered the empty queue. `None` after a requeue, whose requests are older.
+    /// When the queue last became non-empty. `None` after a requeue, because requeued requests are older.
     non_empty_since: Option<Instant>,
     /// Whether the driver is waiting for window or credit from the peer. New requests do not wake it then, because it
     /// could not send them.
@@ -77,12 +78,12 @@ pub(crate) struct Queue {
     driver_holds_batch: bool,
     /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
     withdrawn_from_batch: Vec<MessageId>,
-    /// Where the queue ended at the last attempt to open a stream.
+    /// The end of the queue at the time of the last attempt to open a stream.
     end_at_opening: Option<Place>,
 }
 
 impl Queue {
-    /// A queue for up to `max_detached_bytes` bytes of requests that no caller awaits.
+    /// Creates a queue that holds up to `max_detached_bytes` bytes of requests that no caller awaits.
     pub(crate) fn new(max_detached_bytes: usize) -> Self {
         let mut queue = Self::default();
         queue.backlog.work.limit = max_detached_bytes;
@@ -101,7 +102,8 @@ impl Queue {
         counts
     }
 
-    /// How many one-way messages the queue has dropped or expired. The ledger counts all other missed requests.
+    /// Returns how many one-way messages were dropped or expired in the queue. The ledger counts all other
+    /// missed requests.
     pub(crate) fn missed_one_way_count(&self) -> u64 {
         self.missed_one_way_count
     }
@@ -114,8 +116,8 @@ impl Queue {
         self.backlog.work.is_empty()
     }
 
-    /// Whether the queue has room for a request. A request with `Overflow::Wait` always fits, because its waiting call
-    /// holds the memory.
+    /// Returns whether the queue has room for a request. A request with `Overflow::Wait` always fits, because
+    /// its waiting call holds the memory.
     #[inline]
     fn fits(&self, request: &Outgoing) -> bool {
         if request.overflow == Overflow::Wait {
@@ -144,19 +146,22 @@ impl Queue {
             request.overflow == Overflow::Wait || matches!(request.awaits, Awaits::Reply | Awaits::Replies);
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
         self.backlog.work.append(request);
+
         // Skip the budget while the backlog is short, to keep one-way messages cheap.
         if !is_held && self.backlog.load().is_backlog_long() {
             self.backlog.update(Event::Added { work: request.memory_size(), started: now }, now);
         }
+
         if self.driver_awaits_window { None } else { self.driver_waker.take() }
     }
 
-    /// Queues a request. Without room, it first removes expired requests, and then applies the overflow policy.
-    /// Unless the request is local, it can still be offered to another queue.
+    /// Queues a request. If there is no room, this first removes expired requests, and then applies the
+    /// overflow policy. Unless the request is local, it can still be offered to another queue afterwards.
     #[inline(always)]
     pub(crate) fn push(&mut self, request: &mut Outgoing, now: Instant) -> Push {
         self.counts.offered += 1;
         request.place = None;
+
         let refusal = match &self.accept_state {
             AcceptState::Open => None,
             AcceptState::Down(_) if request.wait_for_ready => None,
@@ -167,12 +172,14 @@ impl Queue {
             self.counts.failed += 1;
             return Push::Refused(kind, source);
         }
+
         if self.backlog.work.is_empty() {
             self.non_empty_since = Some(now);
         }
         if self.fits(request) || self.fits_after_expiry(request, now) {
             return Push::Queued(self.append(request, now));
         }
+
         match request.overflow {
             Overflow::DropNewest => self.record_dropped(vec![request.without_body()], None),
             Overflow::DropOldest => self.replace_oldest(request, now),
@@ -185,6 +192,7 @@ impl Queue {
 
     fn replace_oldest(&mut self, request: &mut Outgoing, now: Instant) -> Push {
         let mut dropped = self.backlog.work.drop_oldest_one_way(request.memory_size());
+
         let mut waker = None;
         if self.fits(request) {
             waker = self.append(request, now);
@@ -203,8 +211,8 @@ impl Queue {
     /// Counts queued requests that will not be sent.
     fn record_failed(&mut self, requests: &[Outgoing]) {
         self.counts.failed += requests.len() as u64;
-        // Select the failed requests whose calls have no entry to receive an error. Those calls learn of the failure
-        // when they call `detach`.
+
+        // Some calls have no entry to receive the error. They learn of the failure when they call `detach`.
         let will_ask = |request: &&Outgoing| match request.holder {
             Holder::BlockedCall => true,
             Holder::Call => !request.is_awaited(),
@@ -216,15 +224,15 @@ impl Queue {
         }
     }
 
-    /// Counts expired requests as failed, and untracked one-way messages also as missed. Calls and the ledger are not
-    /// notified, because they notice deadlines by themselves.
+    /// Counts expired requests as failed, and also counts untracked one-way messages as missed. Calls and the
+    /// ledger are not notified, because they track deadlines themselves.
     fn record_expired(&mut self, requests: &[Outgoing]) {
         self.record_failed(requests);
         self.missed_one_way_count +=
             requests.iter().filter(|request| request.is_untracked_one_way()).count() as u64;
     }
 
-    /// Forgets a failed request whose call has yet to learn of the failure. Returns whether there was such a request.
+    /// Removes a failure that has not been reported to its call yet. Returns whether there was one.
     fn take_unreported_failure(&mut self, id: MessageId, place: Option<Place>) -> bool {
         self.unreported_failures.remove(&(id, place)).is_some()
     }
@@ -242,45 +250,51 @@ impl Queue {
         self.withdrawn_from_batch.shrink_to_fit();
     }
 
-    /// The total size of the queued requests, in bytes.
+    /// Returns the total size of the queued requests, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.backlog.work.bytes()
     }
 
-    /// How many more bytes of requests that no caller awaits fit within the limit.
+    /// Returns how many more bytes of detached requests fit within the limit.
     pub(crate) fn room_in_backlog(&self) -> usize {
         self.backlog.work.limit.saturating_sub(self.backlog.work.detached_bytes())
     }
 
-    /// Whether a request may have spent over 1% of its remaining time in the queue, so that the timeout encoded in its
-    /// message has to be updated.
+    /// Returns whether any request may have spent more than 1% of its remaining time in the queue. If so, the
+    /// timeout encoded in its message needs updating.
     pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {
-        // Fast path: a wait of up to 100 microseconds is far below the resolution of timers, so the timeouts are still
-        // accurate.
+        // Fast path: a wait of up to 100 microseconds is far below the timer resolution, so the timeouts are
+        // still accurate.
         if self.non_empty_since.is_some_and(|since| now <= since + Duration::from_micros(100)) {
             return false;
         }
+
         let is_stale =
             |deadline: Instant| self.non_empty_since.is_none_or(|since| now - since > (deadline - now) / 100);
         self.backlog.work.earliest_deadline.is_some_and(is_stale)
     }
 
-    /// Takes requests that together have at most `max_bytes` bytes, or the first one alone if it is longer. Those whose
-    /// deadlines have passed by `now` have [nobody](Holder::Nobody) as their holder, and are not to be sent.
-    /// Returns the bytes of the copied requests. Call [`unblock_calls`](Self::unblock_calls) afterwards.
+    /// Moves up to `max_bytes` bytes of requests into `taken`, or just the first request if it is longer than
+    /// that. Returns the bytes of the requests that were copied into the queue's buffer.
+    ///
+    /// Requests that have expired by `now` are marked with [`Holder::Nobody`], and must not be sent. Call
+    /// [`unblock_calls`](Self::unblock_calls) afterwards.
     pub(crate) fn take(
         &mut self,
         max_bytes: usize,
         taken: &mut VecDeque<Outgoing>,
         now: Instant,
     ) -> BytesMut {
-        // The driver has finished the previous batch, so forget which of its requests were cancelled.
+        // The driver has finished the previous batch, so its withdrawals no longer matter.
         self.withdrawn_from_batch.clear();
+
         let has_backlog = self.backlog.work.detached_bytes() > 0;
         let may_be_late = !self.is_empty() && self.backlog.work.may_have_expired_requests(now);
+
         let copied = self.backlog.work.take(max_bytes, taken);
         self.counts.sent += taken.len() as u64;
         self.driver_holds_batch = true;
+
         if may_be_late {
             for request in taken.iter_mut().filter(|request| request.is_past_deadline(now)) {
                 self.counts.sent -= 1;
@@ -288,6 +302,7 @@ impl Queue {
                 request.holder = Holder::Nobody;
             }
         }
+
         if has_backlog {
             let is_backlog =
                 |request: &&Outgoing| matches!(request.holder, Holder::Queue | Holder::BlockedCall);
@@ -297,7 +312,7 @@ impl Queue {
         copied
     }
 
-    /// Takes the request at the front.
+    /// Removes and returns the first request.
     #[cfg(test)]
     pub(crate) fn pop(&mut self) -> Option<Outgoing> {
         let mut taken = VecDeque::new();
@@ -306,13 +321,14 @@ impl Queue {
         if let Body::Copied(_) = request.body {
             request.body = Body::Short(copied);
         }
+
         self.counts.sent += 1;
         self.driver_holds_batch = true;
         Some(request)
     }
 
-    /// Checks whether the call withdrew this request after the driver had dequeued it. If so, counts it as failed
-    /// instead of sent, and returns true: it must not be written.
+    /// Returns whether the call withdrew this request after the driver dequeued it. If so, the request is
+    /// counted as failed instead of sent, and must not be written.
     pub(crate) fn fail_if_withdrawn(&mut self, id: MessageId) -> bool {
         let is_withdrawn = self.withdrawn_from_batch.contains(&id);
         if is_withdrawn {
@@ -322,22 +338,21 @@ impl Queue {
         is_withdrawn
     }
 
-    /// Records that the driver has finished with the requests that it dequeued, and forgets which of them their
-    /// calls had cancelled meanwhile.
+    /// Records that the driver has finished with its batch, and clears that batch's withdrawals.
     fn forget_dequeued_batch(&mut self) {
         self.driver_holds_batch = false;
         self.withdrawn_from_batch.clear();
     }
 
-    /// Returns the unanswered requests of a broken stream to the front of the queue, in their original order, so that
-    /// they are resent first.
+    /// Moves a broken stream's unanswered requests back to the front of the queue, in their original order,
+    /// so that they are resent first.
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
         self.forget_dequeued_batch();
         self.non_empty_since = None;
         self.counts.sent -= self.backlog.work.requeue(requests) as u64;
     }
 
-    /// Withdraws a request that was not sent yet. Returns false if it is not in the queue.
+    /// Withdraws a request that has not been sent yet. Returns false if it is not in the queue.
     pub(crate) fn withdraw(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let Some(index) = self.backlog.work.find(id, place) else {
             let is_lost = self.take_unreported_failure(id, place);
@@ -346,6 +361,7 @@ impl Queue {
             }
             return is_lost;
         };
+
         let withdrawn = self.backlog.work.withdraw_at(index);
         self.counts.failed += 1;
         if withdrawn.holder == Holder::BlockedCall {
@@ -361,7 +377,7 @@ impl Queue {
         failed
     }
 
-    /// Refuses requests without `wait_for_ready` from now on. Removes and returns those that are queued.
+    /// Starts rejecting requests without `wait_for_ready`. Removes and returns any that are already queued.
     pub(crate) fn start_failing_fast(&mut self, source: Option<Source>) -> Vec<Outgoing> {
         if !self.is_closed() {
             self.accept_state = AcceptState::Down(source);
@@ -371,7 +387,8 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready)
     }
 
-    /// Notes that the requests queued so far precede the metadata of the stream that is being opened.
+    /// Records the end of the queue when a stream is opened, to identify the requests that predate its
+    /// metadata.
     pub(crate) fn mark_opening(&mut self) {
         self.end_at_opening = Some(self.backlog.work.next_place());
     }
@@ -382,8 +399,8 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready && request.place < end)
     }
 
-    /// Whether requests can stay queued for now: the queue is open, and at most half full. The other half is for
-    /// the requests that arrive before the driver can empty it.
+    /// Returns whether requests can stay queued for now, which requires the queue to be open and at most half
+    /// full. The other half is reserved for requests that arrive before the driver can drain it.
     pub(crate) fn can_hold_requests(&self) -> bool {
         let load = self.backlog.load();
         let is_half_full =
@@ -399,7 +416,7 @@ impl Queue {
         if let AcceptState::Closed(cause) = &self.accept_state { cause.clone() } else { None }
     }
 
-    /// Accepts all requests again, and resets the budget, because there is a new connection or soon will be.
+    /// Accepts all requests again and resets the budget, because a connection is available or soon will be.
     pub(crate) fn resume_accepting(&mut self) {
         self.backlog.budget.reset();
         if self.is_failing_fast() {
@@ -407,7 +424,7 @@ impl Queue {
         }
     }
 
-    /// Refuses all further requests. Queued ones may still be written.
+    /// Rejects all further requests. Requests that are already queued may still be written.
     pub(crate) fn close(&mut self, cause: Option<Source>) -> Option<Waker> {
         if !self.is_closed() {
             self.accept_state = AcceptState::Closed(cause);
@@ -423,13 +440,15 @@ impl Queue {
         self.fail_matching(&|_| true)
     }
 
-    /// Notes that the driver is running. It needs no wake-up, because it checks the queue before it waits again.
+    /// Records that the driver is running. It does not need waking, because it checks the queue before it
+    /// waits again.
     pub(crate) fn unpark(&mut self) {
         self.driver_waker = None;
         self.driver_awaits_window = false;
     }
 
-    /// Parks a driver that waits for the peer's window. New requests do not wake it, but other events do.
+    /// Parks a driver that is waiting for the peer's window. New requests do not wake it, but other events
+    /// do.
     pub(crate) fn park_until_window(&mut self, waker: &Waker) {
         self.park(waker);
         self.driver_awaits_window = true;

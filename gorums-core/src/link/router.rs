@@ -1,16 +1,20 @@
-//! The [`MessageRouter`], through which every message of a stream arrives. It has three duties:
+//! The [`MessageRouter`], which handles every message that arrives on a stream. It has three
+//! responsibilities:
 //!
-//! 1. **It routes by sequence number.** Both ends start calls on one stream, and the high bit of a [`MessageId`] says which one did.
-//!    [`route`](MessageRouter::route) takes a message with an id of this end for a reply, and delivers it to its call in the
-//!    [table of calls](crate::link::calls::pending). Any other message is a request or a control message of the peer.
-//! 2. **It serializes local dispatch.** The own node has a router too. Its [loopback](crate::link::stream::loopback) passes requests to
-//!    [`route_request`](MessageRouter::route_request), so they take turns like those of any other sender.
-//! 3. **It keeps FIFO order.** One task, the [driver](crate::link::stream::driver), owns the router, which passes requests to its
-//!    [`Dispatch`] in the order of their arrival. That starts a handler when the previous one has returned or released its turn
-//!    (`server/dispatch.rs`).
+//! 1. **It routes by sequence number.** Both ends start calls on the same stream, and the high bit of a
+//!    [`MessageId`] identifies which one did. If this end started the call, [`route`](MessageRouter::route)
+//!    treats the message as a reply, and delivers it through the [call table](crate::link::calls::pending).
+//!    Any other message is a request or a control message from the peer.
+//! 2. **It serializes local dispatch.** The local node has a router too. Its
+//!    [loopback](crate::link::stream::loopback) transport passes requests to
+//!    [`route_request`](MessageRouter::route_request), so they take turns like any other sender's requests.
+//! 3. **It preserves FIFO order.** One task, the [driver](crate::link::stream::driver), owns the router,
+//!    which passes requests to its [`Dispatch`] as they arrive. The dispatcher starts a handler only when the
+//!    previous one has returned or released its turn (`server/dispatch.rs`).
 //!
-//! `ARCHITECTURE.md` follows each duty through the other modules. This file has the routing itself. Its parts have the [`credit`]
-//! for requests, the [`retirement`] of the stream, the [`signals`] of streaming calls and uploads, and [`oversized`] messages.
+//! `ARCHITECTURE.md` traces each responsibility through the other modules. This file contains the routing
+//! itself. The submodules handle request [`credit`], stream [`retirement`], the [`signals`] for streaming
+//! calls and uploads, and [`oversized`] messages.
 
 mod credit;
 mod oversized;
@@ -47,12 +51,13 @@ pub(crate) struct MessageRouter {
     max_metadata_size: usize,
     /// Starts the handlers for the peer's requests; `None` if this end serves no requests.
     pub(super) dispatcher: Option<Box<dyn Dispatch>>,
-    /// The bytes of requests that were discarded since this end stopped taking requests; `None` before that. They count
-    /// as waiting, so flow control makes the peer keep further requests for its next connection.
+    /// The bytes of requests discarded since this end stopped accepting them, or `None` if it still accepts
+    /// them. These bytes count as waiting, so flow control makes the peer hold further requests for its next
+    /// connection.
     dropped_request_bytes: Option<usize>,
-    /// The [weight](portion) of the messages that were routed in this pass of the driver.
+    /// The total [weight](portion) of the messages routed in the driver's current pass.
     pub(super) batch_weight: usize,
-    /// The headers of the peer have arrived.
+    /// Whether the peer's headers have arrived.
     has_peer_headers: bool,
     pub(super) credit: RequestCredit,
     pub(super) retirement: Retirement,
@@ -78,7 +83,8 @@ impl MessageRouter {
         }
     }
 
-    /// Routes one message, which is a part of `data`. An error means that the peer does not speak the protocol.
+    /// Routes one message, which is a slice of `data`. An error means that the peer has violated the
+    /// protocol.
     #[inline(always)]
     pub(crate) fn route(
         &mut self,
@@ -89,10 +95,12 @@ impl MessageRouter {
     ) -> Result<(), DecodeError> {
         let mut message = Message::unread(data, message);
         message.read()?;
+
         let size = message.size();
         let id = MessageId::from_wire(message.id());
         let limit = self.max_metadata_size;
         let is_too_large = message.metadata_size() > limit;
+
         if id.initiator() == self.local_end {
             if is_too_large && message.status_code().is_none() {
                 return Err(DecodeError::Metadata { limit });
@@ -123,16 +131,17 @@ impl MessageRouter {
         }
     }
 
-    /// Routes an error, or the end of a stream of replies.
+    /// Routes an error or the end of a reply stream.
     #[inline(never)]
     fn route_status(&self, id: MessageId, code: Code, message: &Message<'_>, now: Instant) {
-        // No call has the sequence number 0, so such a status answers a probe of the stream and can be ignored.
+        // No call uses sequence number 0, so a status with that number answers the stream probe and can be
+        // ignored.
         if id.sequence() != 0 {
             self.channel.deliver_status(id, message.method(), code, || self.status_of(message), now);
         }
     }
 
-    /// The status of an error reply, with its metadata.
+    /// Returns an error reply's status, including its metadata.
     #[cold]
     fn status_of(&self, message: &Message<'_>) -> Status {
         let fits = message.metadata_size() <= self.max_metadata_size.max(wire::MAX_STATUS_METADATA);
@@ -140,7 +149,7 @@ impl MessageRouter {
         message.status().unwrap_or_default().join(metadata.unwrap_or_default())
     }
 
-    /// Routes a request, which is handled after those before it.
+    /// Routes a request, which will be handled after all earlier ones.
     pub(crate) fn route_request(&mut self, request: Request, cx: &mut Context<'_>) {
         if let Some(dropped_request_bytes) = &mut self.dropped_request_bytes {
             *dropped_request_bytes += request.size;
@@ -153,7 +162,8 @@ impl MessageRouter {
         }
     }
 
-    /// Routes a request that no handler will get, because this end has none or discards requests.
+    /// Routes a request that will not reach a handler, because this end has no handlers or is discarding
+    /// requests.
     #[cold]
     fn route_unserved_request(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
         self.credit.window.record_arrival(message.size());
@@ -178,7 +188,7 @@ impl MessageRouter {
         true
     }
 
-    /// Cancels a request that the peer has sent, because its caller no longer waits for it.
+    /// Cancels one of the peer's requests, because its caller has stopped waiting.
     fn cancel(&mut self, id: MessageId) {
         if let Some(flow) = self.outbox.flows().get(id.sequence()) {
             flow.cancel();
@@ -195,9 +205,11 @@ impl MessageRouter {
         if announces(headers, wire::FEATURE_CREDIT) {
             self.outbox.set_supports_credit();
         }
+
         if let Some(report) = LoadReport::from_headers(headers).filter(|_| !self.is_retired()) {
             self.channel.set_load_report(report);
         }
+
         self.outbox.set_supports_cancel(announces(headers, wire::FEATURE_CANCEL));
         if let Some(dispatcher) = &self.dispatcher {
             dispatcher.apply_peer_headers(headers);
@@ -221,7 +233,7 @@ impl MessageRouter {
         self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.has_too_many_waiting_requests())
     }
 
-    /// Frees what only past requests have needed.
+    /// Frees spare memory left over from past requests.
     pub(crate) fn trim(&mut self) {
         self.outbox.trim();
         if let Some(dispatcher) = &mut self.dispatcher {

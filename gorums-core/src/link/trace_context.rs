@@ -1,4 +1,5 @@
-//! The W3C trace context that calls inherit from a request, and how it follows detached work into another task.
+//! Propagates a request's W3C trace context to the calls it makes, including from detached work in other
+//! tasks.
 //!
 //! Detached work gets a copy of the context rather than the request itself, so it neither keeps the request's memory alive nor
 //! inherits its deadline.
@@ -64,6 +65,7 @@ mod tests {
         own.insert(TRACEPARENT, "parent".parse().unwrap());
         let mut inherited = own.clone();
         inherited.insert("tracestate", "vendor=caller".parse().unwrap());
+
         for (mut metadata, entries) in [(Some(own), 1), (None, 2)] {
             DETACHED.sync_scope(inherited.clone(), || copy_from_scope(&mut metadata));
             assert_eq!(metadata.unwrap().len(), entries);

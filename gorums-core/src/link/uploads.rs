@@ -1,7 +1,8 @@
-//! The uploads on one channel. Calls push their chunks, and drivers take them as far as there is credit.
+//! The uploads on one channel. Calls push chunks, and drivers take them as credit allows.
 //!
-//! An upload is opened by an ordinary request. It belongs to the stream on which its first credit arrives, and stays
-//! there when that stream retires. All uploads of a channel share one [backlog](crate::backlog).
+//! An upload starts with an ordinary request. It is bound to the stream on which its first credit arrives,
+//! and stays on that stream even if it retires. All of a channel's uploads share one
+//! [backlog](crate::backlog).
 
 mod lane;
 mod lanes;
@@ -22,19 +23,20 @@ use crate::backlog::{Backlog, Detach, Waits, Work};
 use crate::id::{MessageId, NodeId};
 use crate::link::outbox::Outbox;
 
-/// How many bytes of an upload are read ahead of its fastest node.
+/// The number of bytes that an upload reads ahead of its fastest node.
 pub(crate) const READ_AHEAD: usize = 512 << 10;
-/// How many bytes of a running upload are kept for its slowest node, unless the chunks are large.
+/// The number of bytes that a running upload buffers for its slowest node, unless the chunks are large.
 const BASE_BACKLOG_LIMIT: usize = 8 << 20;
-/// The least number of chunks kept for the slowest node. A fast node takes two at once, so a smaller backlog would fill at once.
+/// The minimum number of chunks buffered for the slowest node. A fast node takes two at a time, so a smaller
+/// backlog would fill up immediately.
 const MIN_BACKLOG_CHUNKS: usize = 5;
 /// For large chunks, the wait budget's backlog limit is this multiple of the bytes last appended to an upload. This
 /// keeps a node from counting as slow merely because it alternates between two uploads.
 const BACKLOG_LIMIT_IN_CHUNK_BATCHES: usize = 8;
 /// Bytes added to the size of each upload, so that the backlog and the budget also account for the number of small uploads.
 const UPLOAD_OVERHEAD_BYTES: usize = 4 << 10;
-/// A longer pause between the pushes of two uploads counts as idle time, because a running upload may wait for its source.
-/// It is about the time of the largest chunk at 10 MB/s.
+/// A longer gap between two uploads' pushes counts as idle time, because a running upload may be waiting for
+/// its source. This is roughly the time needed to send the largest chunk at 10 MB/s.
 const MAX_BUSY_GAP: Duration = Duration::from_millis(500);
 
 /// One encoded message of an upload. Nodes that get the same chunk share its bytes.
@@ -44,7 +46,7 @@ pub(crate) struct Chunk {
     pub(crate) credit_cost: usize,
 }
 
-/// How many bytes of a running upload are kept for its slowest node, if its largest chunk has this cost.
+/// Returns how many bytes a running upload buffers for its slowest node, given the cost of its largest chunk.
 pub(crate) fn backlog_limit(largest_chunk_cost: usize) -> usize {
     BASE_BACKLOG_LIMIT.max(MIN_BACKLOG_CHUNKS * largest_chunk_cost)
 }
@@ -54,15 +56,17 @@ pub(crate) struct Uploads(SharedBacklog<UploadTable>);
 #[derive(Default)]
 struct UploadTable {
     lanes: Lanes,
-    /// The upload that was served last. Uploads take turns.
+    /// The upload that was served most recently, for round-robin scheduling.
     last_served_upload: Option<MessageId>,
-    /// When a call last pushed chunks or reached its quorum. The budget knows the callers' pace up to this time.
+    /// When a call last pushed chunks or reached its quorum. The budget has measured the offered load up to
+    /// this time.
     pace_measured_until: Option<Instant>,
     /// The size, in bytes, of the most recent push of chunks.
     last_push_len: usize,
-    /// The bytes that removed lanes had yet to count for the callers' pace. They are added to its next sample.
+    /// Bytes from removed lanes that were not yet counted towards the offered load. They are added to the
+    /// next sample.
     uncounted_bytes: usize,
-    /// The limit on the bytes of detached uploads.
+    /// The limit on the total size of detached uploads, in bytes.
     queue_limit: usize,
 }
 
@@ -91,7 +95,7 @@ impl Uploads {
         })
     }
 
-    /// Wakes the calls of all running uploads.
+    /// Wakes the callers of all running uploads.
     pub(crate) fn wake_callers(&self) {
         self.0.change(|backlog, _| {
             for id in backlog.work.lanes.ids_where(&|lane| lane.caller_waker.is_some()) {
@@ -101,7 +105,8 @@ impl Uploads {
         });
     }
 
-    /// Appends chunks to an upload. `previous_push_at` is when the call last pushed chunks, which tells the budget the callers' pace.
+    /// Appends chunks to an upload. `previous_push_at` is when the call last pushed chunks, which the budget
+    /// uses to measure the offered load.
     pub(crate) fn push(
         &self,
         id: MessageId,
@@ -114,10 +119,12 @@ impl Uploads {
             if bytes > 0 {
                 table.last_push_len = bytes;
             }
+
             let started = table.callers_busy_since(previous_push_at);
             table.lanes.change(id, |lane| {
                 let work = lane.take_consumed_by_quorum(chunks)
                     + if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
+
                 lane.backlog_bytes += bytes;
                 for chunk in chunks {
                     lane.chunks.push_back(chunk.clone());
@@ -141,8 +148,8 @@ impl Uploads {
         })
     }
 
-    /// Applies `change`, records the event that it returns, and wakes the stream's driver if the upload can send.
-    /// Returns false if there is no event, because there is no such upload.
+    /// Applies `change`, records the event that it returns, and wakes the stream's driver if the upload can
+    /// send. Returns false if `change` returns no event, for example because the upload does not exist.
     fn change_lane(&self, id: MessageId, change: impl FnOnce(&mut UploadTable) -> Option<Event>) -> bool {
         let changed = self.0.change(|backlog, now| {
             change(&mut backlog.work).map(|event| backlog.record_for_lane(id, event, now))
@@ -151,22 +158,26 @@ impl Uploads {
         changed.is_some()
     }
 
-    /// Dequeues some chunks of the next upload that is ready to send on `stream`. Also returns the upload's id if they
-    /// are its first chunks.
+    /// Dequeues some chunks from the next upload that is ready to send on `stream`. If they are the upload's
+    /// first chunks, this also returns its id.
     pub(crate) fn take_sendable_chunks(&self, stream: &Outbox) -> (Vec<Bytes>, Option<MessageId>) {
         let (mut pieces, mut begun) = (Vec::new(), None);
+
         let mut take_turn = |id, lane: &mut Lane| {
             let before = lane.backlog_bytes;
             pieces = lane.take_sendable_chunks(id);
             let sent = before - lane.backlog_bytes;
             begun = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
             lane.unconfirmed_bytes += sent;
-            // Nobody may be polling the call, which would otherwise end the stall.
+
+            // End the stall here, because the call that would otherwise end it may not be polled.
             if lane.state == LaneState::BlocksQuorum && lane.chunks.is_empty() {
                 lane.state = LaneState::Running;
             }
+
             (lane.take_progress(), lane.has_last_chunk && lane.chunks.is_empty(), lane.caller_waker.take())
         };
+
         self.0.change(|backlog, now| {
             let table = &mut backlog.work;
             table.last_served_upload = table.lanes.next_sendable(stream, table.last_served_upload);
@@ -182,6 +193,7 @@ impl Uploads {
                 }
                 backlog.record(Event::Taken(work), now);
             }
+
             stream.set_has_uploads(backlog.work.lanes.next_sendable(stream, None).is_some());
         });
         (pieces, begun)
@@ -189,7 +201,7 @@ impl Uploads {
 
     /// Drops the unsent chunks of an upload, and wakes its call.
     pub(crate) fn remove(&self, id: MessageId) {
-        // Most requests are no uploads, and need not read the clock.
+        // Most requests are not uploads, so check first to avoid reading the clock.
         if self.0.lock().work.lanes.get(id).is_some() {
             self.0.change(|backlog, now| {
                 backlog.remove_lane(id).inspect(|_| backlog.record(Event::Other, now))
@@ -197,7 +209,8 @@ impl Uploads {
         }
     }
 
-    /// Records that a quorum of other nodes waits for this upload. Returns whether the node lags, and should be dropped.
+    /// Records that a quorum of other nodes is waiting for this upload. Returns whether the node is lagging
+    /// and should be dropped.
     pub(crate) fn record_stall(&self, id: MessageId, round_trip: Duration) -> bool {
         self.0.change(|backlog, now| {
             backlog.budget.set_round_trip(round_trip);
@@ -206,7 +219,7 @@ impl Uploads {
         })
     }
 
-    /// Records that the quorum of this upload does not wait for the node.
+    /// Records that this upload's quorum is no longer waiting for the node.
     pub(crate) fn end_stall(&self, id: MessageId) {
         self.change_lane(id, |table| {
             table.lanes.get(id).filter(|lane| lane.state == LaneState::BlocksQuorum)?;
@@ -214,7 +227,8 @@ impl Uploads {
         });
     }
 
-    /// Records that a running upload has gone on without the node, so that later ones do not wait as long.
+    /// Records that a running upload has continued without the node, so that later uploads do not wait as
+    /// long.
     pub(crate) fn forfeit_patience(&self) {
         self.0.change(|backlog, now| {
             backlog.record(Event::Other, now);
@@ -222,7 +236,8 @@ impl Uploads {
         });
     }
 
-    /// How long a node that keeps up may need to take some chunks of each upload. An upload can wait that long for its turn.
+    /// Returns how long a healthy node may need to give every upload one turn, which is also how long an
+    /// upload may have to wait for its turn.
     pub(crate) fn time_for_one_turn_each(&self) -> Duration {
         let backlog = self.0.lock();
         backlog.budget.time_allowed_for(backlog.work.lanes.summary().next_turn_bytes)
@@ -231,7 +246,8 @@ impl Uploads {
     /// Lets the rest of an upload outlive its successful call. If the call is blocked, `caller` is woken when it should try again.
     pub(crate) fn detach(&self, id: MessageId, caller: &Waker) -> Detach {
         self.0.change(|backlog, now| {
-            // The quorum has now consumed the whole upload. A blocked call has recorded that on its first try.
+            // The quorum has now consumed the whole upload. A blocked call already recorded that on its first
+            // attempt.
             let table = &mut backlog.work;
             let is_repeat = table
                 .lanes
@@ -242,6 +258,7 @@ impl Uploads {
                     table.lanes.change(id, |lane| mem::take(&mut lane.bytes_ahead_of_quorum)).unwrap_or(0);
                 backlog.record(Event::Added { work, started }, now);
             }
+
             let lanes = &mut backlog.work.lanes;
             let Some(lane) = lanes.get(id).filter(|lane| lane.state != LaneState::Detached) else {
                 return Detach::Accepted;
@@ -249,14 +266,15 @@ impl Uploads {
             if !lane.has_last_chunk || lane.has_expired {
                 return Detach::Dropped;
             }
+
             let key = (lane.number, id);
             lanes.change(id, |lane| (lane.state, lane.caller_waker) = (LaneState::BlocksCaller, None));
             backlog.detach(key, Waits::UnlessLagging, caller, Event::Other, now)
         })
     }
 
-    /// Whether an unexpired upload still needs `stream`. An upload that has had no credit yet is not bound to a stream,
-    /// and is assumed to need the current one.
+    /// Returns whether any unexpired upload still needs `stream`. An upload that has not received credit yet
+    /// is not bound to a stream, and is assumed to need the current one.
     pub(crate) fn needs_stream(&self, stream: &Outbox, is_current: bool) -> bool {
         let needs = |lane: &Lane| lane.uses_stream(stream) || is_current && lane.stream.is_none();
         self.0.lock().work.lanes.iter().any(|lane| needs(lane) && !lane.is_past_deadline(Instant::now()))
@@ -264,8 +282,8 @@ impl Uploads {
 
     /// Drops the uploads of a stream that has ended.
     ///
-    /// If no other stream is left, this also returns the detached uploads that have no stream yet. They have to be given up,
-    /// because their opening requests may be lost.
+    /// If this was the last stream, returns the detached uploads that are not bound to a stream yet. They
+    /// must be abandoned, because their opening requests may have been lost.
     pub(crate) fn end_stream(&self, stream: &Outbox, is_last_stream: bool) -> Vec<MessageId> {
         self.0.change(|backlog, now| {
             for id in backlog.work.lanes.ids_where(&|lane| lane.uses_stream(stream)) {
@@ -292,17 +310,18 @@ impl Backlog<UploadTable> {
         Some(lane)
     }
 
-    /// Records that the node's handlers have consumed these bytes.
+    /// Records that the node's handlers have consumed `bytes` bytes.
     fn record_confirmed(&mut self, bytes: usize) {
         self.patience.iter_mut().for_each(|patience| patience.trial_bytes += bytes);
     }
 
-    /// Records an event of an upload. Returns its stream if the upload can send now.
+    /// Records an event for an upload. Returns the upload's stream if it can send now.
     fn record_for_lane(&mut self, id: MessageId, event: Event, now: Instant) -> Option<Arc<Outbox>> {
         if let Event::Taken(bytes) = event {
             self.record_confirmed(bytes);
         }
         self.record(event, now);
+
         let stream = self.work.lanes.get(id).filter(|lane| lane.can_send())?.stream.clone()?;
         stream.set_has_uploads(true);
         Some(stream)
@@ -318,8 +337,8 @@ impl Backlog<UploadTable> {
 }
 
 impl UploadTable {
-    /// Returns the start of the time that counts for a push. While another upload was running, the callers were busy even
-    /// before the previous push of this one.
+    /// Returns the start of the interval that a push is measured over. If another upload was running, the
+    /// callers were already busy before this upload's previous push.
     fn callers_busy_since(&self, previous_push_at: Instant) -> Instant {
         let is_busy = self.lanes.summary().busy > 0;
         self.pace_measured_until
@@ -329,20 +348,22 @@ impl UploadTable {
 }
 
 impl Work for UploadTable {
-    /// The number of the lane, and the id of its call.
+    /// The lane's number and its call's id.
     type Key = (u64, MessageId);
     const NAME: &'static str = "uploads";
 
     fn load(&self) -> Load {
         let (backlog, has_blocked_calls) =
             (self.lanes.summary().backlog_bytes, !self.lanes.summary().stalled.is_empty());
-        // Each upload has a limit of its own, so concurrent ones can hold more. Their progress is uneven in proportion.
+
+        // Each upload has its own limit, so concurrent uploads can hold more in total, and their progress is
+        // correspondingly less even.
         let backlog_limit =
             BASE_BACKLOG_LIMIT.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len).max(backlog);
         Load { backlog, backlog_limit, has_blocked_calls, is_paid_by_patience: false }
     }
 
-    /// There is room for an upload if it is the only detached one, or all of them fit within the limit.
+    /// Detaches an upload if it would be the only detached one, or if all of them fit within the limit.
     fn try_detach(&mut self, (_, id): Self::Key) -> bool {
         let Some(lane) = self.lanes.get(id).filter(|lane| !lane.has_expired) else { return true };
         let held = self.lanes.summary().detached_bytes;

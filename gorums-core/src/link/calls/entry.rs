@@ -1,6 +1,8 @@
-//! The shared state of one call in flight: a [record](Record) for each node, and the replies that the caller has not taken yet.
+//! The shared state of one in-flight call: a [record](Record) for each node, and the replies that the caller
+//! has not taken yet.
 //!
-//! Pure: no lock, no clock, no I/O. The table in [`pending`](crate::link::calls::pending) keeps entries behind locks.
+//! This module uses no locks, clock or I/O. The table in [`pending`](crate::link::calls::pending) keeps the
+//! entries behind locks.
 
 mod record;
 mod staged;
@@ -25,7 +27,7 @@ use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::quorum::tally::{Outcome, Tally};
 use crate::util::task::register_waker;
 
-/// An entry keeps room for up to this many replies for its next call.
+/// A vacant entry keeps its reply buffer for the next call, unless the capacity exceeds this limit.
 const MAX_KEPT_REPLY_CAPACITY: usize = 16;
 
 /// A reply or failure that has not been decoded yet.
@@ -38,23 +40,24 @@ pub(crate) struct RawReply {
 /// What the caller waits for.
 #[derive(Debug)]
 pub(crate) enum Mode {
-    /// One reply from each target; the caller is woken for each.
+    /// One reply from each target. The caller is woken for every reply.
     Each,
     /// One reply from each target; the caller is woken once, when the tally is decided.
     Counted(Tally),
-    /// No replies: a request ends when it is handed to the transport. The caller is woken when a quorum of requests was handed over, or all
-    /// have ended. The call does not fail earlier, because that would withdraw the message from the other nodes.
+    /// No replies: a request ends when it is handed to the transport. The caller is woken once a quorum of
+    /// requests has been handed over, or all of them have ended. The call does not fail early, because that
+    /// would withdraw the message from the other nodes.
     Handover(Tally),
     /// Any number of replies from each target. `mailbox` limits the unread replies; without it, flow control pauses the
     /// nodes until the caller reads.
     Streaming { mailbox: Option<(usize, MailboxOverflow)> },
 }
 
-/// An answer of a node.
+/// A node's answer to a request.
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Reply(Payload),
-    /// A streamed reply from a handler in this process, and the length that it would have if it were encoded.
+    /// A streamed reply from a local handler, along with the length it would have if encoded.
     Update(Payload, usize),
     Failure(Fault),
     /// The node has ended its stream of replies without an error.
@@ -64,26 +67,27 @@ pub(crate) enum Incoming {
 /// The result of a change to an entry.
 #[derive(Debug, Default)]
 pub(crate) struct EntryUpdate {
-    /// False if the change came too late, and was ignored.
+    /// False if the change was ignored because it arrived too late.
     pub(crate) was_applied: bool,
-    /// The caller, to be woken once no lock is held.
+    /// The caller's waker, which must be called only after all locks are released.
     pub(crate) caller_to_wake: Option<Waker>,
 }
 
-/// The shared state of one call in flight. A vacant entry keeps its allocations for the next call.
+/// The shared state of one in-flight call. A vacant entry keeps its allocations for the next call.
 ///
-/// The most used fields come first, because threads pass an entry back and forth, and pay for each cache line.
+/// The most frequently used fields come first, because an entry bounces between threads and each cache line
+/// adds to that cost.
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Entry {
     roster: Option<Arc<Roster>>,
-    /// How many requests have not ended yet.
+    /// The number of requests that have not ended yet.
     unfinished_requests: u32,
     /// Whether the call has failed because its unread streamed replies exceeded the mailbox limit.
     is_mailbox_overrun: bool,
     /// Whether the pool's shared clock has already woken the caller to set its own timer for the deadline.
     has_deadline_timer: bool,
-    /// The call has its quorum, and its caller reads the stragglers.
+    /// Whether the call has reached its quorum and the caller is now reading the stragglers.
     has_succeeded: bool,
     records: Records,
     mode: Mode,
@@ -93,14 +97,14 @@ pub(crate) struct Entry {
     /// When the last answer arrived.
     pub(crate) last_answer_at: Option<Instant>,
     unread_replies: VecDeque<RawReply>,
-    /// How many streamed replies were replaced by newer ones.
+    /// The number of streamed replies that were replaced by newer ones.
     replaced_reply_count: usize,
-    /// The flow control of a streaming call.
+    /// The flow-control state of a streaming call.
     reply_windows: Option<Box<streamed::Windows>>,
 }
 
 impl Entry {
-    /// An entry without a call.
+    /// Creates an entry that holds no call.
     pub(crate) fn vacant() -> Self {
         Self {
             roster: None,
@@ -120,13 +124,14 @@ impl Entry {
         }
     }
 
-    /// Begins a call, and reuses the memory of the previous one.
+    /// Initializes the entry for a new call, reusing the previous call's memory.
     #[inline(always)]
     pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
         debug_assert!(
             self.records.is_empty() && self.unread_replies.is_empty(),
             "the previous call was not cleared"
         );
+
         self.roster = roster;
         let size = self.target_channels().len();
         self.unfinished_requests = size as u32;
@@ -135,6 +140,7 @@ impl Entry {
         } else {
             self.records.resize(size, Record::QUEUED);
         }
+
         self.mode = mode;
         self.last_answer_at = None;
         self.start_times = StartTimes::at(started);
@@ -153,7 +159,7 @@ impl Entry {
         self.has_succeeded
     }
 
-    /// Whether the call still waits for the node of this channel.
+    /// Returns whether the call is still waiting for an answer on the given channel.
     pub(crate) fn awaits_answer_on(&self, ordinal: Ordinal) -> bool {
         self.target_of(ordinal).is_some_and(|target| self.progress(target).is_unfinished())
     }
@@ -170,7 +176,8 @@ impl Entry {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Returns the caller's waker if the deadline is at or before `horizon`. It does so only once, because the caller then sets a timer.
+    /// Returns the caller's waker if the deadline is at or before `horizon`. The waker is returned only once,
+    /// because the caller then sets its own timer.
     pub(crate) fn waker_once_if_deadline_near(&mut self, horizon: Instant) -> Option<Waker> {
         (self.is_past_deadline(horizon) && !mem::replace(&mut self.has_deadline_timer, true))
             .then(|| self.caller_waker())
@@ -181,21 +188,25 @@ impl Entry {
         self.caller_waker.clone()
     }
 
-    /// Makes the entry vacant. Drop the returned values with no lock held.
+    /// Makes the entry vacant. The returned value must not be dropped while a lock is held.
     #[inline]
     pub(crate) fn clear(&mut self) -> impl Sized + use<> {
         debug_assert_eq!(
             self.unfinished_requests as usize,
             self.records.iter().filter(|one| one.progress.is_unfinished()).count()
         );
+
         self.records.clear();
         (self.reply_windows, self.has_succeeded) = (None, false);
         (self.replaced_reply_count, self.is_mailbox_overrun, self.has_deadline_timer, self.deadline) =
             (0, false, false, None);
-        // Drop only encoded replies under the lock. Dropping local values or the sources of errors may run user code.
+
+        // Only encoded replies are safe to drop under the lock. Dropping a local value or an error's source
+        // may run user code.
         while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.unread_replies.front() {
             self.unread_replies.pop_front();
         }
+
         let frees_replies =
             self.unread_replies.capacity() > MAX_KEPT_REPLY_CAPACITY || !self.unread_replies.is_empty();
         let replies = frees_replies.then(|| mem::take(&mut self.unread_replies));
@@ -206,7 +217,7 @@ impl Entry {
         self.roster.as_ref().map_or(&[], |roster| roster.target_channels())
     }
 
-    /// The target that uses the channel with this ordinal.
+    /// Returns the target that uses the given channel.
     pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
         self.roster.as_ref()?.target_of(ordinal)
     }
@@ -221,7 +232,7 @@ impl Entry {
 
     #[inline]
     fn record_mut(&mut self, target: Target) -> &mut Record {
-        // Index through a slice, because the indexing of `SmallVec` is not inlined.
+        // Index through a slice, because `SmallVec`'s indexing is not inlined.
         &mut (*self.records)[target.index()]
     }
 
@@ -229,30 +240,30 @@ impl Entry {
         matches!(self.mode, Mode::Handover(_))
     }
 
-    /// How many nodes have not replied successfully, including those that were not asked.
+    /// Returns how many nodes have not replied successfully, including those that were never contacted.
     #[inline]
     pub(crate) fn count_without_reply(&self) -> usize {
         self.records().iter().filter(|record| record.progress != Progress::Replied).count()
     }
 
-    /// Whether any request is still held back, queued, or waiting for its reply.
+    /// Returns whether any request is still held back, queued, or waiting for its reply.
     pub(crate) fn has_unfinished_requests(&self) -> bool {
         self.unfinished_requests > 0
     }
 
-    /// Whether the call waits for a reply on the stream `epoch` of this channel.
+    /// Returns whether the call is waiting for a reply on the given channel and stream.
     pub(crate) fn awaits_reply_on_stream(&self, ordinal: Ordinal, epoch: Epoch) -> bool {
         self.target_sent_on(ordinal, epoch).is_some()
     }
 
-    /// The target whose reply the call waits for on the stream `epoch` of this channel.
+    /// Returns the target whose reply is expected on the given channel and stream, if any.
     pub(super) fn target_sent_on(&self, ordinal: Ordinal, epoch: Epoch) -> Option<Target> {
         self.target_of(ordinal).filter(|target| self.progress(*target) == Progress::Sent(epoch))
     }
 
-    /// Whether this call could count one server's reply twice, because the server has moved from `previous_node` to
-    /// `current_node`. True if the call started by `released_at`, has an answer from the former, and may also count
-    /// one from the latter.
+    /// Returns whether this call could count the same server twice, now that the server has moved from
+    /// `previous_node` to `current_node`. That is the case if the call started no later than `released_at`,
+    /// has an answer from `previous_node`, and may also count one from `current_node`.
     pub(crate) fn may_count_server_twice(
         &self,
         current_node: &Arc<Endpoint>,
@@ -263,25 +274,27 @@ impl Entry {
             let index = self.target_channels().iter().position(|one| Arc::ptr_eq(&one.endpoint, endpoint))?;
             Some(self.records[index].progress)
         };
+
         self.start_times.call_started_at <= released_at
             && matches!(progress_at(previous_node), Some(Progress::Replied | Progress::Failed))
             && progress_at(current_node)
                 .is_some_and(|progress| !self.is_streaming() || progress.is_in_flight())
     }
 
-    /// The channels on which the call waits for an answer.
+    /// Returns the channels on which the call is waiting for an answer.
     pub(crate) fn channels_in_flight(&self) -> impl Iterator<Item = Ordinal> {
         let requests = self.target_channels().iter().zip(&self.records);
         requests.filter(|(_, record)| record.progress.is_in_flight()).map(|(channel, _)| channel.ordinal)
     }
 
-    /// If exactly one request has not ended, and it is queued or sent, returns its target.
+    /// Returns the target of the only unfinished request, if there is exactly one and it is queued or sent.
     pub(crate) fn sole_unfinished_target(&self) -> Option<Target> {
         let in_flight = || self.records.iter().position(|record| record.progress.is_in_flight());
         (self.unfinished_requests == 1).then(in_flight).flatten().map(Target::at)
     }
 
-    /// Wakes the caller for each further reply, because it reads the stragglers of a call that has succeeded.
+    /// Marks the call as successful. From now on, the caller is woken for every reply, so that it can read
+    /// the stragglers.
     pub(crate) fn begin_reading_stragglers(&mut self) {
         self.has_succeeded = true;
         if matches!(self.mode, Mode::Counted(_)) {
@@ -289,7 +302,7 @@ impl Entry {
         }
     }
 
-    /// Records that the request is about to go out on the stream `epoch`.
+    /// Records that the request is about to be written to stream `epoch`.
     #[inline(always)]
     pub(crate) fn mark_sent(&mut self, target: Target, epoch: Epoch) -> EntryUpdate {
         if !self.progress(target).is_in_flight() {
@@ -298,12 +311,14 @@ impl Entry {
         if self.is_one_way() {
             return self.end_with_result(target, Ok(Payload::default()));
         }
+
         self.record_mut(target).progress = Progress::Sent(epoch);
         EntryUpdate { was_applied: true, caller_to_wake: None }
     }
 
-    /// Marks a request of the broken stream `epoch` as queued again. Returns false if the call no longer waits for a reply on that
-    /// stream: the node has answered, or a later attempt with the same id is under way.
+    /// Marks a request as queued again after stream `epoch` has broken. Returns false if the call no longer
+    /// expects a reply on that stream, because the node has answered or a later attempt with the same id is
+    /// in progress.
     pub(crate) fn mark_requeued(&mut self, ordinal: Ordinal, epoch: Epoch, may_have_run: bool) -> bool {
         let Some(target) = self.target_sent_on(ordinal, epoch) else { return false };
         self.record_mut(target).progress = Progress::Queued;
@@ -313,7 +328,8 @@ impl Entry {
         true
     }
 
-    /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
+    /// Records that an upload's first chunk is being sent to a node. From now on, any error from that node is
+    /// ambiguous.
     pub(crate) fn record_chunks_sent(&mut self, ordinal: Ordinal) {
         if let Some(target) = self.target_of(ordinal) {
             self.mark_may_have_run(target, AmbiguityCause::ChunksSent);
@@ -327,17 +343,19 @@ impl Entry {
         record.ambiguity = record.ambiguity.max(ambiguity);
     }
 
-    /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
+    /// Applies a node's answer. The answer is ignored unless the request was sent and has not ended.
     #[inline(always)]
     pub(crate) fn deliver(&mut self, target: Target, incoming: Incoming, now: Instant) -> EntryUpdate {
         if !matches!(self.progress(target), Progress::Sent(_)) {
             return EntryUpdate::default();
         }
+
         if matches!(incoming, Incoming::Reply(_)) && self.start_times.measures_latency {
             let node = &self.target_channels()[target.index()];
             node.endpoint.counters.record_reply(self.start_times.of_request(node.ordinal), now);
         }
         self.last_answer_at = Some(now);
+
         match (incoming, &self.mode) {
             (Incoming::Failure(fault), _) if self.may_be_from_cancelled_attempt(target, &fault) => {
                 EntryUpdate::default()
@@ -366,8 +384,9 @@ impl Entry {
         }
     }
 
-    /// Takes the next reply, or registers `waker` for it. With a tally, replies are held back until it is decided.
-    /// `None` means that all replies were taken, and the call needs no more.
+    /// Takes the next reply, or registers `waker` if none is ready. If the call has a tally, replies are held
+    /// back until the tally is decided. Returns `None` once every reply has been taken and the call needs no
+    /// more.
     #[inline]
     pub(crate) fn poll_reply(&mut self, waker: &Waker) -> Poll<Option<RawReply>> {
         if self.should_wake_caller() {
@@ -377,7 +396,7 @@ impl Entry {
         Poll::Pending
     }
 
-    /// Whether the caller should be woken: it has a reply to take, or its tally is decided.
+    /// Returns whether the caller should be woken, because a reply is ready or the tally is decided.
     #[inline]
     fn should_wake_caller(&self) -> bool {
         self.unfinished_requests == 0
@@ -404,11 +423,13 @@ impl Entry {
         }
     }
 
-    /// Moves a request to its final state. All requests end here, so that each ends exactly once.
+    /// Moves a request to its final state. Every request ends through this method, which ensures that it ends
+    /// exactly once.
     #[inline]
     fn end_request(&mut self, target: Target, end: Progress) {
         let progress = &mut self.record_mut(target).progress;
         debug_assert!(progress.is_unfinished() && !end.is_unfinished(), "{progress:?} cannot end as {end:?}");
+
         *progress = end;
         self.unfinished_requests -= 1;
     }
@@ -421,9 +442,11 @@ impl Entry {
             Err(fault) => self.record_fault(target, fault),
         };
         self.end_request(target, end);
+
         if let Mode::Counted(tally) | Mode::Handover(tally) = &mut self.mode {
             tally.count(result.is_ok());
         }
+
         self.unread_replies.push_back(RawReply { target, result });
         EntryUpdate {
             was_applied: true,
@@ -431,12 +454,14 @@ impl Entry {
         }
     }
 
-    /// Makes the fault ambiguous if the request may have run, and notes it as the node's last error. Returns the request's final state.
+    /// Marks the fault as ambiguous if the request may have run, and records it as the node's last error.
+    /// Returns the request's final state.
     #[cold]
     fn record_fault(&self, target: Target, fault: &mut Fault) -> Progress {
         if matches!(fault.kind, NodeErrorKind::Skipped) {
             return Progress::Skipped;
         }
+
         self.records[target.index()].mark_ambiguous_if_in_doubt(fault);
         self.target_channels()[target.index()].endpoint.counters.record_failure(fault.kind.clone());
         if fault.is_missed() { Progress::Undelivered } else { Progress::Failed }

@@ -1,10 +1,14 @@
-//! Options of calls, for one call or for all calls on a configuration.
+//! Call options, which apply to a single call or to every call on a configuration.
 //!
-//! To add one, add a field and a method to [`CallOptions`], and the field to [`CallOptions::with_defaults`]. Single calls get
-//! a method from [`common_options`], those with one reply from each node from [`single_reply_options`], one-way calls in
-//! `call/oneway.rs`, and streaming calls in `call/streaming.rs`. Options act on requests in `call/request.rs`.
-//! For interceptors to see it, add a method to
-//! [`NodeRequest`](crate::NodeRequest), which has the options of its call.
+//! To add an option:
+//!
+//! 1. Add a field and a setter to [`CallOptions`], and merge the field in [`CallOptions::with_defaults`].
+//! 2. Add a per-call setter. It belongs in [`common_options`] if it applies to all calls, in
+//!    [`single_reply_options`] for calls with one reply per node, in `call/oneway.rs` for one-way calls, or
+//!    in `call/streaming.rs` for streaming calls.
+//! 3. Apply the option to requests in `call/request.rs`.
+//! 4. To expose it to interceptors, add a getter to [`NodeRequest`](crate::NodeRequest), which holds its
+//!    call's options.
 
 mod methods;
 mod retry;
@@ -201,6 +205,7 @@ impl CallOptions {
 fn merge_metadata(own: Option<Box<MetadataMap>>, defaults: Option<&MetadataMap>) -> Option<Box<MetadataMap>> {
     let Some(defaults) = defaults else { return own };
     let Some(own) = own else { return Some(Box::new(defaults.clone())) };
+
     let mut headers = own.into_headers();
     let defaults = defaults.as_ref();
     for key in defaults.keys() {
@@ -211,6 +216,7 @@ fn merge_metadata(own: Option<Box<MetadataMap>>, defaults: Option<&MetadataMap>)
             headers.append(key, value.clone());
         }
     }
+
     Some(Box::new(MetadataMap::from_headers(headers)))
 }
 
@@ -230,7 +236,9 @@ mod tests {
     fn what_is_said_about_a_call_is_stronger() {
         let second = Duration::from_secs(1);
         let configuration = CallOptions::new().timeout(second).wait_for_ready(true).order_key(7);
+
         let call = CallOptions::new().timeout(2 * second).with_defaults(&configuration);
+
         assert!(matches!(call.timeout, Some(Timeout::After(timeout)) if timeout == 2 * second));
         assert_eq!((call.wait_for_ready, call.order_key), (Some(true), Some(7)));
         assert!(call.retry.is_none() && call.overflow.is_none());
@@ -240,9 +248,11 @@ mod tests {
     fn metadata_is_joined_and_keys_of_the_call_win() {
         let configuration =
             CallOptions::new().metadata(metadata(&[("tenant", "a"), ("tenant", "b"), ("user", "c")]));
+
         let call = CallOptions::new()
             .metadata(metadata(&[("user", "d"), ("trace", "e")]))
             .with_defaults(&configuration);
+
         let headers = call.metadata.unwrap().into_headers();
         let values =
             |key| headers.get_all(key).iter().map(|value| value.to_str().unwrap()).collect::<Vec<_>>();

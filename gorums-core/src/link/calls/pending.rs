@@ -1,10 +1,14 @@
-//! The calls in flight of one pool, found by message id.
+//! The call table, which holds a pool's in-flight calls and looks them up by message id.
 //!
-//! Ids are slots with a generation: `generation << 20 | slot`. A slot may be reused at once, and a reply that
-//! comes late meets a newer generation and finds nothing, so no entry outlives its call (I1, G4). The first slots
-//! lie in segments that are never freed, each behind a lock of its own that is held for a few statements. The others lie in [`pages`].
-//! The id also tells [whether its call was one-way](PendingTable::is_one_way), however late an answer comes.
-//! Lock order: one slot, or the free slots, never both.
+//! An id combines a slot number with a generation: `generation << 20 | slot`. A slot can be reused
+//! immediately, because a late reply no longer matches the slot's generation and is ignored. No entry
+//! therefore outlives its call (I1, G4). An id also records [whether its call was
+//! one-way](PendingTable::is_one_way), so this is known however late an answer arrives.
+//!
+//! The first slots are stored in segments that are never freed. Each of these slots has its own lock, which
+//! is held only briefly. The remaining slots are stored in [`pages`].
+//!
+//! Lock order: hold either one slot or the free list, never both.
 
 mod free;
 mod pages;
@@ -31,30 +35,31 @@ use crate::util::task::wake;
 
 const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
-/// A reserved slot number for the ids of one-way messages that have no entry in the table.
+/// A reserved slot number for one-way messages that have no entry in the table.
 const NO_SLOT: u64 = MAX_SLOTS as u64;
-/// The highest bit of a generation. It is set while the slot has a one-way call.
+/// The highest bit of a generation, which is set while the slot holds a one-way call.
 const ONE_WAY: u64 = 1 << (u64::BITS - 2 - SLOT_BITS);
 /// The number of slots in a segment. Loom models use a single slot, so that they have fewer states to
 /// explore.
 const SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
-/// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
+/// When more calls than this are in flight, only one in this many is timed, which is enough for an average.
 const LATENCY_SAMPLING_INTERVAL: usize = 8;
-/// These segments have 4,032 slots, which take about 1 MiB.
+/// The number of segments. Together they hold 4,032 slots, which take about 1 MiB.
 const SEGMENT_COUNT: usize = 63;
-/// The slots in segments, which are never freed.
+/// The number of slots that are stored in segments, and so are never freed.
 const PERMANENT_SLOTS: u32 = SEGMENT_SLOTS * SEGMENT_COUNT as u32;
 
 #[derive(Debug)]
 pub(crate) struct PendingTable {
     initiator: Initiator,
-    /// Draws whether the latencies of a call go into histograms; `None` without metrics.
+    /// Randomly decides whether a call's latencies are recorded in histograms. `None` if metrics are
+    /// disabled.
     histogram_sampler: Option<fn() -> bool>,
     segments: [OnceLock<Segment>; SEGMENT_COUNT],
     pages: Pages,
     free_slots: CachePadded<Mutex<FreeSlots>>,
     one_way_id_counter: CachePadded<AtomicU64>,
-    /// Notified when a call changes whose slot [is watched](Slot::is_watched).
+    /// Notified when the call in a [watched](Slot::is_watched) slot changes.
     watched_call_changed: Notify,
 }
 
@@ -65,7 +70,7 @@ type Segment = Box<[CachePadded<Mutex<Slot>>; SEGMENT_SLOTS as usize]>;
 struct Slot {
     generation: u64,
     is_occupied: bool,
-    /// Whether a stream that drains waits for the next change of this call.
+    /// Whether a draining stream is waiting for this call to change.
     is_watched: bool,
     /// The state of the slot's current call. The next call in this slot reuses its allocations.
     entry: Entry,
@@ -73,7 +78,7 @@ struct Slot {
     previous_call_start: Option<StartTimes>,
 }
 
-/// An answer that no call has accepted: its call has ended, or was never made.
+/// An answer that was not delivered, because its call has ended or never existed.
 #[derive(Debug, Default)]
 pub(crate) struct LateAnswer {
     /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
@@ -103,20 +108,23 @@ impl PendingTable {
         self.initiator
     }
 
-    /// How many calls are in flight.
+    /// Returns the number of in-flight calls.
     pub(crate) fn calls_in_flight(&self) -> usize {
         self.free_slots.lock().in_use
     }
 
-    /// Registers a call, which `init_entry` puts into its entry; `None` when there are a million calls in flight.
+    /// Registers a call, using `init_entry` to fill in its entry. Returns `None` if the table is full, at
+    /// about a million calls.
     #[inline]
     pub(crate) fn register(&self, init_entry: impl FnOnce(&mut Entry)) -> Option<MessageId> {
         let (index, open) = {
             let mut free = self.free_slots.lock();
             (free.take()?, free.in_use)
         };
+
         let mut slot = self.lock_or_allocate_slot(index);
         init_entry(&mut slot.entry);
+
         if self.histogram_sampler.is_some_and(|is_sampled| is_sampled()) {
             slot.entry.sample_latency();
         } else if open > LATENCY_SAMPLING_INTERVAL
@@ -124,6 +132,7 @@ impl PendingTable {
         {
             slot.entry.skip_latency_unless_staged();
         }
+
         slot.is_occupied = true;
         if slot.entry.is_one_way() {
             slot.generation |= ONE_WAY;
@@ -131,29 +140,32 @@ impl PendingTable {
         Some(MessageId::new(self.initiator, slot.generation << SLOT_BITS | u64::from(index)))
     }
 
-    /// An id for a one-way call that nobody waits for.
+    /// Returns an id for a one-way call that is not awaited.
     pub(crate) fn next_one_way_id(&self) -> MessageId {
         let generation = self.one_way_id_counter.fetch_add(1, Relaxed);
         MessageId::new(self.initiator, generation << SLOT_BITS | NO_SLOT)
     }
 
-    /// Whether a table has given this id to a one-way call.
+    /// Returns whether `id` was issued to a one-way call.
     pub(crate) fn is_one_way(id: MessageId) -> bool {
         u64::from(Self::slot_index(id)) == NO_SLOT || Self::generation(id) & ONE_WAY != 0
     }
 
-    /// Removes the entry of a call. Just before that, it runs `before_removal` on the entry, under the entry's lock.
+    /// Removes a call's entry, after running `before_removal` on it under the entry's lock.
     #[inline]
     pub(crate) fn end<T>(&self, id: MessageId, before_removal: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock_call_slot(id)?;
         let result = before_removal(&mut slot.entry);
+
         slot.previous_call_start = slot.entry.take_start_times();
         let kept = slot.entry.clear();
         slot.is_occupied = false;
         slot.generation = (slot.generation & !ONE_WAY) + 1;
         self.unlock_changed(slot);
+
         // Dropping these values may run user code, so no lock may be held.
         drop(kept);
+
         let shrunk_to = self.free_slots.lock().give_back(Self::slot_index(id));
         if let Some(kept_slots) = shrunk_to {
             self.pages.free_unused(kept_slots);
@@ -161,7 +173,8 @@ impl PendingTable {
         Some(result)
     }
 
-    /// Marks a request as handed to a connection. False if nobody waits for it any more at this node.
+    /// Marks a request as handed to a connection. Returns false if the call is no longer waiting for this
+    /// node.
     #[inline(always)]
     pub(crate) fn mark_sent(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch) -> bool {
         self.update_request_and_wake(
@@ -172,7 +185,7 @@ impl PendingTable {
         )
     }
 
-    /// Delivers an answer of a node to its call.
+    /// Delivers a node's answer to its call.
     #[inline(always)]
     pub(crate) fn deliver(
         &self,
@@ -187,17 +200,19 @@ impl PendingTable {
             let started = slot.previous_call_start.as_ref().filter(|_| is_previous);
             return Err(LateAnswer { request_start: started.map(|started| started.of_request(ordinal)) });
         }
+
         let Some(target) = slot.entry.target_of(ordinal) else { return Err(LateAnswer::default()) };
         let effect = slot.entry.deliver(target, incoming(), now);
         if !effect.was_applied {
             return Err(LateAnswer::default());
         }
+
         self.unlock_changed(slot);
         wake(effect.caller_to_wake);
         Ok(())
     }
 
-    /// Whether a call still waits for a node.
+    /// Returns whether the call is still waiting for an answer on the given channel.
     pub(crate) fn awaits_answer(&self, id: MessageId, ordinal: Ordinal) -> bool {
         self.with_entry(id, |entry| entry.awaits_answer_on(ordinal)).unwrap_or(false)
     }
@@ -207,12 +222,12 @@ impl PendingTable {
         self.update_request_and_wake(id, ordinal, |entry, target| entry.fail(target, fault))
     }
 
-    /// Gives up the current attempt at a node. True if its request was sent.
+    /// Times out the current attempt on the given channel. Returns whether its request had been sent.
     pub(crate) fn time_out_attempt(&self, id: MessageId, ordinal: Ordinal) -> bool {
         self.update_request_and_wake(id, ordinal, Entry::time_out_attempt)
     }
 
-    /// Fails the unanswered requests that these `calls` have sent on the stream `epoch` of the channel `ordinal`.
+    /// Fails the unanswered requests that `calls` sent on the given channel and stream.
     pub(crate) fn fail_sent(&self, calls: &SentCalls, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
         for &index in &calls.slots {
             let Some(mut slot) = self.lock_slot(index) else { continue };
@@ -224,8 +239,8 @@ impl PendingTable {
         }
     }
 
-    /// Counts the calls that wait for an answer on each channel, in one scan of the table. Channels without such calls
-    /// are omitted.
+    /// Counts the unanswered calls on each channel, in a single scan of the table. Channels with no
+    /// unanswered calls are omitted.
     pub(crate) fn unanswered_calls_by_channel(&self) -> OrderedMap<Ordinal, usize> {
         let mut owed = OrderedMap::default();
         for slot in self.occupied_slots() {
@@ -236,13 +251,15 @@ impl PendingTable {
         owed
     }
 
-    /// Whether `predicate` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
+    /// Returns whether any in-flight call matches `predicate`. Calls past their deadline are ignored, even if
+    /// their handles are still alive.
     pub(crate) fn any_unexpired_call(&self, predicate: &dyn Fn(&Entry) -> bool) -> bool {
         let now = Instant::now();
         self.occupied_slots().any(|slot| !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
     }
 
-    /// Waits until each call that is in flight now has ended, is past its deadline, or no longer passes `is_awaited`.
+    /// Waits until every call currently in flight has ended, passed its deadline, or stopped matching
+    /// `is_awaited`.
     pub(crate) async fn wait_for_calls(&self, is_awaited: impl Fn(&Entry) -> bool) {
         let watch = |index| {
             let mut slot = self.lock_occupied_slot(index).filter(|slot| is_awaited(&slot.entry))?;
@@ -251,6 +268,7 @@ impl PendingTable {
             (!slot.entry.is_past_deadline(Instant::now()))
                 .then(|| (self.watched_call_changed.notified(), deadline))
         };
+
         let used = self.free_slots.lock().used_slots();
         for index in used {
             while let Some((changed, deadline)) = watch(index) {
@@ -262,7 +280,7 @@ impl PendingTable {
         }
     }
 
-    /// Calls `select` for each call in flight, and wakes the wakers that it returns.
+    /// Runs `select` on each in-flight call, and wakes every waker it returns.
     pub(crate) fn wake_selected_callers(&self, select: &dyn Fn(&mut Entry) -> Option<Waker>) {
         for mut slot in self.occupied_slots() {
             let waker = select(&mut slot.entry);
@@ -271,7 +289,7 @@ impl PendingTable {
         }
     }
 
-    /// Takes the next reply of a call, or registers `waker` for it.
+    /// Takes a call's next reply, or registers `waker` if none is ready.
     #[inline(always)]
     pub(crate) fn poll_reply(&self, id: MessageId, waker: &Waker) -> Poll<Option<RawReply>> {
         match self.lock_call_slot(id) {
@@ -280,7 +298,7 @@ impl PendingTable {
         }
     }
 
-    /// Runs `change` on the entry of a call, under its lock. Returns `None` if the call has ended.
+    /// Runs `change` on a call's entry, under its lock. Returns `None` if the call has ended.
     pub(crate) fn with_entry<T>(&self, id: MessageId, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock_call_slot(id)?;
         let result = change(&mut slot.entry);
@@ -307,6 +325,7 @@ impl PendingTable {
         let Some(mut slot) = self.lock_call_slot(id) else { return false };
         let Some(target) = slot.entry.target_of(ordinal) else { return false };
         let effect = change(&mut slot.entry, target);
+
         self.unlock_changed(slot);
         wake(effect.caller_to_wake);
         effect.was_applied
@@ -321,13 +340,14 @@ impl PendingTable {
         id.sequence() >> SLOT_BITS
     }
 
-    /// The slot of a call, if it is still in flight.
+    /// Locks a call's slot, or returns `None` if the call has ended.
     fn lock_call_slot(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
         let slot = self.lock_slot_of(id)?;
         (slot.generation == Self::generation(id) && slot.is_occupied).then_some(slot)
     }
 
-    /// The slot to which a message id points, even if its call has ended; `None` if this table has no such slot.
+    /// Locks the slot that `id` refers to, even if its call has ended. Returns `None` if this table has no
+    /// such slot.
     fn lock_slot_of(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
         if id.initiator() == self.initiator { self.lock_slot(Self::slot_index(id)) } else { None }
     }
@@ -339,7 +359,7 @@ impl PendingTable {
         Some(map_to_whole(segment.get()?[offset].lock()))
     }
 
-    /// Locks the slots of the calls in flight, one after the other.
+    /// Locks the slot of each in-flight call in turn.
     fn occupied_slots(&self) -> impl Iterator<Item = MappedMutexGuard<'_, Slot>> {
         let used = self.free_slots.lock().used_slots();
         used.into_iter().filter_map(|index| self.lock_occupied_slot(index))
@@ -353,12 +373,13 @@ impl PendingTable {
         if index >= PERMANENT_SLOTS {
             return self.pages.lock_or_allocate(index);
         }
+
         let (segment, offset) = segment_and_offset(index);
         let slots = self.segments[segment].get_or_init(new_segment);
         map_to_whole(slots[offset].lock())
     }
 
-    /// Marks all slots as used, so that tests can see how a full table refuses calls.
+    /// Marks all slots as used, so that tests can check how a full table rejects calls.
     #[cfg(test)]
     pub(crate) fn mark_all_slots_used(&self) {
         self.free_slots.lock().in_use = MAX_SLOTS as usize;
@@ -366,7 +387,8 @@ impl PendingTable {
 }
 
 impl Slot {
-    /// A vacant slot. Its generations start after `last_generation`, so no id is 0, and none of a freed slot is given again.
+    /// Creates a vacant slot. Its generations start after `last_generation`, so no id is 0, and a freed
+    /// slot's ids are never reissued.
     fn after(last_generation: u64) -> Self {
         Self {
             generation: last_generation + 1,
@@ -383,7 +405,7 @@ fn new_segment() -> Segment {
     Box::new(std::array::from_fn(|_| CachePadded(Mutex::new(Slot::after(0)))))
 }
 
-/// The segment of a slot, and its offset there.
+/// Returns a slot's segment and its offset within that segment.
 fn segment_and_offset(index: u32) -> (usize, usize) {
     ((index / SEGMENT_SLOTS) as usize, (index % SEGMENT_SLOTS) as usize)
 }

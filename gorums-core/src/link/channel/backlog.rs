@@ -1,4 +1,4 @@
-//! Connects the [backlog](crate::backlog) of a channel's queue with its timer, and with the state of the node.
+//! Connects a channel's [backlog](crate::backlog) to its timer and to the node's state.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -21,17 +21,19 @@ impl Channel {
         })
     }
 
-    /// Runs `change`, and then wakes the calls and the timer that it affects.
+    /// Runs `change` on the queue, then wakes the affected calls and starts the backlog's timer if needed.
     pub(super) fn change_queue<T>(self: &Arc<Self>, now: Instant, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let (output, woken) = (change(&mut queue), queue.backlog.settle(|| now));
         queue.backlog.start_timer(self, self.pool.home_runtime(), now);
         drop(queue);
+
         wake_all(&woken);
         output
     }
 
-    /// Runs a `change` that can only make room, and so needs no new timer. Then wakes the calls that it lets in.
+    /// Runs a `change` that can only free up room, and so needs no new timer. Then wakes the calls that it
+    /// unblocked.
     pub(crate) fn make_room<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let (output, admitted) = self.with_queue(|queue| (change(queue), queue.unblock_calls()));
         wake_all(&admitted);
@@ -50,7 +52,9 @@ impl Owner for Channel {
         if is_at_rest {
             self.trim();
         }
-        // A reconnect also ends a lag, but it has set the state already, and is logged elsewhere.
+
+        // A reconnect also ends lagging, but in that case the state is already set and the event is logged
+        // elsewhere.
         check.lag_change = check.lag_change.filter(|is_lagging| *is_lagging || self.is_lagging());
         if let Some(is_lagging) = check.lag_change {
             let state = if is_lagging { Connectivity::Lagging } else { Connectivity::Up };

@@ -1,4 +1,4 @@
-//! How a channel is closed, drains, and ends.
+//! Closing and draining a channel.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::link::endpoint::state::Connectivity;
 use crate::link::ids::Epoch;
 use crate::link::queue::Queue;
 
-/// A delay that stands for "never", but can be added to an `Instant` without overflow.
+/// A delay that stands in for "never", but can be added to an `Instant` without overflow.
 pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
 )]
 struct RuntimeGone;
 
-/// Keeps the stream of a closed main channel open while another order key still needs it, up to the drain timeout.
+/// Keeps a closed main channel's stream open while another order key still needs it, up to the drain timeout.
 pub(crate) struct KeepOpenGuard(Arc<Channel>);
 
 impl Drop for KeepOpenGuard {
@@ -33,7 +33,7 @@ impl Drop for KeepOpenGuard {
 }
 
 impl Channel {
-    /// Closes the queue to new requests. The driver still tries to write the queued ones, and then ends.
+    /// Closes the queue to new requests. The driver still tries to write the queued requests before it stops.
     pub(crate) fn close(&self) {
         self.close_because(None);
     }
@@ -46,19 +46,20 @@ impl Channel {
         self.wake_tasks();
     }
 
-    /// Closes the channel because its task was dropped, and gives a runtime shutdown as the cause. Does nothing for
-    /// a closing pool, a server's pool, or during a panic.
+    /// Closes the channel because its task was dropped, reporting a runtime shutdown as the cause. Does
+    /// nothing if the pool is closing or belongs to a server, or if the thread is panicking.
     pub(crate) fn on_task_dropped(&self) {
         if !self.pool.closing().is_cancelled() && !self.pool.is_inbound() && !std::thread::panicking() {
             self.close_because(Some(Arc::new(RuntimeGone)));
         }
     }
 
-    /// Closes the channel for good, and fails its queued requests. `stream_error` is the error of the last stream, if that
-    /// stream broke.
+    /// Closes the channel permanently and fails its queued requests. If the last stream broke, `stream_error`
+    /// is its error.
     pub(crate) fn close_and_fail_queued(&self, stream_error: Option<&Source>) {
         self.close();
         self.set_connectivity(Connectivity::Closed);
+
         let kind = if stream_error.is_some() { NodeErrorKind::Unavailable } else { NodeErrorKind::Closed };
         let (failed, cause) = self.with_queue(|queue| (queue.clear(), queue.close_cause()));
         self.fail_unsent(failed, &kind, stream_error.or(cause.as_ref()));
@@ -68,15 +69,16 @@ impl Channel {
         self.closed_at.get().is_some()
     }
 
-    /// The time at which a closed channel stops trying to write its queued requests; `None` while the channel is open.
+    /// Returns when a closed channel stops trying to write its queued requests, or `None` if the channel is
+    /// open.
     pub(crate) fn drain_deadline(&self) -> Option<Instant> {
         let closed_at = *self.closed_at.get()?;
         closed_at.checked_add(self.pool.options().drain_timeout).or_else(|| closed_at.checked_add(NEVER))
     }
 
-    /// Whether a call or a straggler waits for a reply on the stream `epoch`.
+    /// Returns whether any call or straggler is waiting for a reply on stream `epoch`.
     pub(crate) fn awaits_replies_on(&self, epoch: Epoch) -> bool {
-        // Records move from their calls to the ledger, so look in that order.
+        // Check the calls before the ledger, because records move in that direction.
         self.pool.pending().any_unexpired_call(&|entry| entry.awaits_reply_on_stream(self.ordinal, epoch))
             || self.endpoint.ledger().awaits_reply_on(self.ordinal, epoch, Instant::now())
     }
@@ -90,13 +92,15 @@ impl Channel {
         self.keep_open_guard_count.load(SeqCst) > 0
     }
 
-    /// Resolves when the channel or its pool is closed, and no stream is needed any more or the time to drain is over.
+    /// Waits until the channel or its pool is closed, and then until the stream is no longer needed or the
+    /// drain deadline passes.
     pub(crate) async fn drained(&self) {
         tokio::select! {
             biased;
             () = poll_fn(|cx| self.poll_queue_until(cx, Queue::is_closed)) => {}
             () = self.pool.closing().cancelled() => self.close(),
         }
+
         if let Some(end) = self.drain_deadline().filter(|end| Instant::now() < *end) {
             let unused =
                 poll_fn(|cx| self.poll_queue_until(cx, |queue| queue.is_empty() && !self.is_kept_open()));

@@ -1,4 +1,4 @@
-//! Whether a channel has a stream, and whether it needs one.
+//! Tracks whether a channel has a stream, and whether it needs one.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,9 +12,9 @@ use crate::error::{NodeErrorKind, Source};
 use crate::link::endpoint::state::{Connectivity, NodeState};
 use crate::link::queue::Queue;
 
-/// A node counts as responsive for this long, plus a round trip, after data has arrived from it.
+/// A node counts as responsive for this long, plus one round trip, after data last arrived from it.
 const MAX_SILENCE_WHILE_RESPONSIVE: Duration = Duration::from_millis(50);
-/// The resolution, in milliseconds, of the time at which data last arrived.
+/// The resolution of the `last_received_millis` timestamp, in milliseconds.
 const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 
 impl Channel {
@@ -22,10 +22,13 @@ impl Channel {
     pub(super) fn mark_connected(&self) {
         self.resume_accepting();
         self.set_connectivity(Connectivity::Up);
-        // Only now, so that the queue takes the messages with which a program reacts to the new connection.
+
+        // Announce the stream only now, so that the queue accepts any messages that the application sends in
+        // response.
         self.endpoint.record_opened_stream();
         self.take_redial_request();
-        // With `short_pauses`, the budget of a stalled upload begins only now.
+
+        // With `short_pauses`, a stalled upload's budget only starts to run once the node is connected.
         if self.pool().options().short_pauses {
             self.uploads().wake_callers();
         }
@@ -38,6 +41,7 @@ impl Channel {
             let failed = self.with_queue(|queue| queue.start_failing_fast(Some(source.clone())));
             self.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
         }
+
         let since = self.liveness.connectivity.lock().down_since().unwrap_or_else(Instant::now);
         self.set_connectivity(Connectivity::Down { source, since });
     }
@@ -55,7 +59,7 @@ impl Channel {
         }
     }
 
-    /// Why there is no connection, if the last attempt failed.
+    /// Returns why the channel is disconnected, if the last connection or attempt failed.
     pub(crate) fn disconnect_cause(&self) -> Option<Source> {
         match &*self.liveness.connectivity.lock() {
             Connectivity::Down { source, .. } => Some(source.clone()),
@@ -68,17 +72,18 @@ impl Channel {
         state == NodeState::Connected as u8 || state == NodeState::Lagging as u8
     }
 
-    /// Whether the node is connected and does not lag.
+    /// Returns whether the node is connected and not lagging.
     pub(super) fn keeps_up(&self) -> bool {
         self.liveness.state.load(Relaxed) == NodeState::Connected as u8
     }
 
-    /// Whether the node lags on this channel, so that calls which have their quorum do not wait for it.
+    /// Returns whether the node is lagging on this channel. Calls that have reached their quorum do not wait
+    /// for a lagging node.
     pub(crate) fn is_lagging(&self) -> bool {
         self.liveness.state.load(Relaxed) == NodeState::Lagging as u8
     }
 
-    /// Whether the node is connected, does not lag, and is local or has recently sent data.
+    /// Returns whether the node is connected, not lagging, and either local or has recently sent data.
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
         let last_received = Duration::from_millis(self.liveness.last_received_millis.load(Relaxed));
         let until = self.created + (last_received + MAX_SILENCE_WHILE_RESPONSIVE);
@@ -96,27 +101,28 @@ impl Channel {
         }
     }
 
-    /// Asks for a connection although nothing waits to be sent.
+    /// Requests a connection even if there is nothing to send.
     pub(crate) fn request_connection(&self) {
         self.liveness.is_connection_requested.store(true, Relaxed);
         self.wake_tasks();
     }
 
-    /// Ready when the channel needs a connection, or has been closed.
+    /// Polls until the channel needs a connection or is closed.
     pub(crate) fn poll_connection_needed(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.poll_queue_until(cx, |queue| {
             !queue.is_empty() || queue.is_closed() || self.liveness.is_connection_requested.load(Relaxed)
         })
     }
 
-    /// Records that a call needs this channel, which has no stream. The main channel learns of it too, because the others need its
-    /// connection.
+    /// Records that a call needs this channel while it has no stream. The main channel is notified too,
+    /// because the other channels share its connection.
     pub(crate) fn record_demand(&self) {
         self.endpoint.demand.notify_one();
         self.liveness.demand.notify_one();
     }
 
-    /// Resolves when a call waits for this channel, or has failed for lack of it. On the main channel, calls with any order key count.
+    /// Waits until a call is queued on this channel, or has failed because the channel is down. For the main
+    /// channel, calls with any order key count.
     pub(crate) async fn demanded(&self) {
         let demand = if self.is_main() { &self.endpoint.demand } else { &self.liveness.demand };
         tokio::select! {
@@ -124,13 +130,15 @@ impl Channel {
             () = demand.notified() => {}
             () = poll_fn(|cx| self.poll_queue_until(cx, |queue| !queue.is_empty())) => {}
         }
+
         if !self.is_main() {
             self.endpoint.demand.notify_one();
         }
     }
 
-    /// Lets requests wait instead of failing, because there is a new connection or soon will be. The channels of the other order keys
-    /// follow the main one at once, because a call may come before their tasks have run.
+    /// Makes requests wait instead of failing, because a connection is available or soon will be. Resuming
+    /// the main channel immediately resumes the other order keys too, because a call may arrive before their
+    /// tasks run.
     pub(crate) fn resume_accepting(&self) {
         self.with_queue(Queue::resume_accepting);
         if self.is_main() {
@@ -138,8 +146,8 @@ impl Channel {
         }
     }
 
-    /// Makes a disconnected channel dial again at once, for example because the node has just dialled this process.
-    /// Requests wait for that dial instead of failing.
+    /// Makes a disconnected channel redial immediately, for example because the node has just dialled this
+    /// process. Requests wait for that attempt instead of failing.
     pub(crate) fn request_redial(&self) {
         if !self.is_up() {
             self.liveness.is_redial_requested.store(true, Relaxed);
@@ -153,7 +161,7 @@ impl Channel {
         self.liveness.is_redial_requested.swap(false, Relaxed)
     }
 
-    /// Ready when a redial was requested. Clears the request.
+    /// Polls until a redial is requested, and clears the request.
     pub(crate) fn poll_redial_requested(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.poll_queue_until(cx, |_| self.take_redial_request())
     }
@@ -176,6 +184,7 @@ mod tests {
                 channel.mark_disconnected(Arc::new(std::io::Error::other("refused")), true);
             }
             assert!(secondary.with_queue(|queue| queue.is_failing_fast()));
+
             resume(main);
             assert!(!secondary.with_queue(|queue| queue.is_failing_fast()));
         }

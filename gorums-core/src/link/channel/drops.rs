@@ -1,4 +1,5 @@
-//! Logs the messages that a full queue drops: the first drop at once, and further ones in periodic summaries.
+//! Logs the messages that a full queue drops. The first drop is logged immediately, and later ones in
+//! periodic summaries.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
@@ -16,18 +17,18 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The state that limits how often a channel logs dropped messages.
 #[derive(Debug, Default)]
 pub(crate) struct DropLog {
-    /// How many dropped messages have been reported in the log.
+    /// The number of dropped messages that have already been logged.
     logged_drops: AtomicU64,
     /// Whether a task is running that will log further drops at the end of the current interval.
     is_log_task_running: AtomicBool,
 }
 
-/// Called after the queue has dropped a message. Logs the drop and starts the periodic log task, unless that task is
-/// already running.
+/// Logs a dropped message and starts the periodic log task. Does nothing if that task is already running.
 pub(crate) fn on_message_dropped(channel: &Arc<Channel>) {
     let is_log_task_running = &channel.drop_log.is_log_task_running;
     if !is_log_task_running.load(SeqCst) && !is_log_task_running.swap(true, SeqCst) {
         log_new_drops(channel);
+
         let _runtime = channel.pool().enter_home_runtime();
         channel
             .pool()
@@ -53,6 +54,7 @@ async fn log_drops_periodically(channel: Weak<Channel>, mut connectivity: watch:
         let closed = connectivity.wait_for(|state| matches!(state, Connectivity::Closed));
         let closed = timeout(LOG_INTERVAL, closed).await.is_ok();
         let Some(channel) = channel.upgrade() else { return };
+
         // Clear the flag before counting the drops, so that a concurrent drop is either counted here or starts a new
         // log task.
         let is_log_task_running = &channel.drop_log.is_log_task_running;

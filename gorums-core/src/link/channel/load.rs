@@ -1,4 +1,4 @@
-//! The load reports that a node sends, and the wait that a quorum call has to expect from them.
+//! Stores the load reports that nodes send, and uses them to estimate how long a quorum call will wait.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -15,7 +15,7 @@ use crate::wire::LoadReport;
 #[derive(Default)]
 pub(super) struct ReportedLoad {
     report: Mutex<LoadReport>,
-    /// Whether `report` says that requests queue at the node. Calls check this flag to avoid locking `report`.
+    /// Whether `report` shows a queueing delay at the node. Calls check this flag to avoid locking `report`.
     has_queue_delay: AtomicBool,
 }
 
@@ -29,7 +29,7 @@ struct HandlerLimitReached {
     limit: u64,
 }
 
-/// The cause of a timeout in the node's own words.
+/// The cause of a timeout, as reported by the node.
 #[derive(Debug, thiserror::Error)]
 #[error("the node reports that {}", OneLine(.0))]
 struct ReportedDelay(String);
@@ -37,24 +37,26 @@ struct ReportedDelay(String);
 impl Channel {
     pub(crate) fn set_load_report(&self, report: LoadReport) {
         self.endpoint.set_reported_wait(self.order_key, Duration::from_micros(report.longest_wait));
+
         self.reported_load
             .has_queue_delay
             .store(report.turn_wait > 0 || !report.method_waits.is_empty(), Relaxed);
         *self.reported_load.report.lock() = report;
     }
 
-    /// Whether the node's latest load report says that requests of any method queue there before they are handled.
+    /// Returns whether the node's latest load report shows a queueing delay for any method.
     pub(crate) fn reports_queue_delay(&self) -> bool {
         self.reported_load.has_queue_delay.load(Relaxed)
     }
 
-    /// The queueing delay that the node reports for this method, plus a round trip. Zero if it reports no delay.
+    /// Returns the queueing delay that the node reports for `method`, plus one round trip. Returns zero if
+    /// the node reports no delay.
     pub(crate) fn expected_reply_delay(&self, method: Option<&str>) -> Duration {
         let wait = self.reported_load.report.lock().wait(method);
         if wait.is_zero() { wait } else { wait.saturating_add(self.counters().round_trip()) }
     }
 
-    /// Why requests wait at the node, if it has given a reason.
+    /// Returns the reason the node gave for delaying requests, if any.
     pub(crate) fn reported_delay_cause(&self) -> Option<Source> {
         let report = self.reported_load.report.lock();
         if report.handler_limit > 0 {
@@ -65,11 +67,12 @@ impl Channel {
     }
 }
 
-/// Admission uses the wait of the slowest node, capped at this multiple of the quorum's wait. So nodes of similar speed
-/// all keep up, while a very slow minority cannot get all calls refused.
+/// Admission control uses the slowest node's wait, capped at this multiple of the quorum's wait. This lets
+/// nodes of similar speed all keep up, but prevents a very slow minority from getting every call rejected.
 const MAX_SLOWEST_TO_QUORUM_WAIT_RATIO: u32 = 2;
 
-/// Estimates, from the nodes' load reports, the wait of a call that needs `quorum_size` of these channels.
+/// Estimates how long a call that needs `quorum_size` of these channels will wait, based on the nodes' load
+/// reports.
 #[inline]
 pub(crate) fn quorum_queue_delay<'a>(
     channels: impl Iterator<Item = &'a Channel> + Clone,
@@ -79,16 +82,19 @@ pub(crate) fn quorum_queue_delay<'a>(
     if !channels.clone().any(Channel::reports_queue_delay) {
         return Duration::ZERO;
     }
-    // A slow minority reports a wait all the time. It must not make every call take the locks below.
+
+    // A slow minority reports a delay all the time, which must not force every call to take the locks below.
     let without_wait =
         channels.clone().filter(|channel| channel.keeps_up() && !channel.reports_queue_delay());
     if without_wait.count() >= quorum_size.max(1) {
         return Duration::ZERO;
     }
+
     // Leave out disconnected nodes: they report no wait, but cannot contribute to a quorum.
     let connected = channels.filter(|channel| channel.is_up());
     let mut waits: Vec<_> = connected.map(|channel| channel.expected_reply_delay(method)).collect();
     sort_by_key(&mut waits, |wait| *wait);
+
     let of_quorum = waits.get(quorum_size.saturating_sub(1)).copied().unwrap_or_default();
     waits
         .last()

@@ -1,4 +1,5 @@
-//! Counts and logs the one-way messages that a node refuses. No caller waits for such an answer, so nothing else would show it.
+//! Counts and logs the one-way messages that a node rejects. No caller waits for these errors, so they would
+//! otherwise go unnoticed.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -10,11 +11,12 @@ use super::Channel;
 use crate::id::MessageId;
 use crate::link::calls::pending::PendingTable;
 
-/// A channel warns of refused messages at most this often.
+/// The minimum interval between a channel's warnings about rejected messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Channel {
-    /// Accounts for an error that neither a call nor the ledger has expected. `method` is empty if the node has not read it.
+    /// Handles an error that neither a call nor the ledger was expecting. `method` is empty if the node did
+    /// not read it.
     #[cold]
     pub(super) fn record_if_refused_one_way(
         &self,
@@ -27,6 +29,7 @@ impl Channel {
             return;
         }
         self.record_missed(&"it refused a one-way message");
+
         let age = (now - self.created).as_millis() as u64;
         if age >= self.next_refusal_warning.load(Relaxed) {
             self.next_refusal_warning.store(age + WARNING_INTERVAL.as_millis() as u64, Relaxed);

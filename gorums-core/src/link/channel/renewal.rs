@@ -1,5 +1,5 @@
-//! Shares the metadata that a node has refused between a channel's dialler and its callers, so that whoever
-//! runs first notices a renewal. See `link/dial/renewal.rs` for an overview.
+//! Shares the metadata that a node has rejected between a channel's dialler and its callers, so that
+//! whichever runs first notices a renewal. See `link/dial/renewal.rs` for an overview.
 
 use std::future::pending;
 
@@ -8,11 +8,11 @@ use crate::error::{NodeErrorKind, Source};
 use crate::link::pool::MetadataSnapshot;
 
 impl Channel {
-    /// Like [`mark_disconnected`](Self::mark_disconnected), for a node that has refused some metadata. If
-    /// that metadata has already been renewed, no request fails.
+    /// Marks the channel as [disconnected](Self::mark_disconnected) because the node rejected its metadata.
+    /// If the metadata has already been renewed, no requests fail.
     pub(crate) fn mark_refused(&self, source: &Source, fail_fast: bool, refused: MetadataSnapshot) {
-        // From here on, callers take the lock below, so either this method or the next caller sees a
-        // concurrent renewal.
+        // Once the channel is disconnected, callers take the lock below, so either this method or the next
+        // caller sees a concurrent renewal.
         self.mark_disconnected(source.clone(), false);
 
         let mut current = self.liveness.refused_metadata.lock();
@@ -28,7 +28,7 @@ impl Channel {
         *self.liveness.refused_metadata.lock() = None;
     }
 
-    /// Resolves when the metadata differs from what the node has refused.
+    /// Waits until the metadata differs from what the node rejected.
     pub(crate) async fn metadata_renewed(&self) {
         let refused = self.liveness.refused_metadata.lock().clone();
         if let Some(refused) = refused {
@@ -46,14 +46,14 @@ impl Channel {
         pending::<()>().await;
     }
 
-    /// Lets requests wait for another dial if the metadata has been renewed. The dialler notices that too,
-    /// but a call may be faster.
+    /// Makes requests wait for a redial if the metadata has been renewed. The dialler also notices the
+    /// renewal, but a call may get there first.
     #[cold]
     pub(super) fn redial_if_metadata_is_renewed(&self) {
         let latest = &self.pool().options().headers;
 
-        // Hold the lock until the queue accepts requests, because a concurrent caller will find nothing to
-        // take.
+        // Hold the lock until the queue accepts requests again. Otherwise, a concurrent caller would find no
+        // rejected metadata, and fail on the queue.
         let mut refused = self.liveness.refused_metadata.lock();
         if refused.take_if(|refused| refused.is_renewed(latest)).is_some() {
             self.resume_accepting();

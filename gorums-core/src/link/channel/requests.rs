@@ -1,7 +1,8 @@
-//! The way of a request through its channel: it is offered, sent and answered, or it is withdrawn or fails.
+//! A request's path through its channel: it is offered, sent and answered, unless it is withdrawn or fails.
 //!
-//! Each step updates the record of the request. That record is in the entry of its call or, if the call has already succeeded,
-//! in the [ledger](crate::link::endpoint::ledger) of the node. Always look in this order, because records move from the first to the second.
+//! Each step updates the request's record. The record is in the call's entry or, if the call has already
+//! succeeded, in the node's [ledger](crate::link::endpoint::ledger). Always check the entry first, because
+//! records move from the entry to the ledger.
 
 use std::cell::LazyCell;
 use std::fmt::Display;
@@ -29,12 +30,13 @@ impl Channel {
         if !self.is_up() {
             self.redial_if_metadata_is_renewed();
         }
+
         let pushed = self.queue.lock().push(request, now);
         match pushed {
             Push::Queued(waker) => wake(waker),
             Push::Dropped(dropped, waker) => {
                 wake(waker);
-                // A dropped message may have been longer than the one that took its place.
+                // The dropped messages may have freed more room than their replacement needs.
                 self.make_room(|_| ());
                 self.complete_dropped_one_way(&dropped);
                 drops::on_message_dropped(self);
@@ -50,26 +52,28 @@ impl Channel {
         Ok(())
     }
 
-    /// Records that a request from the queue goes out on the stream `epoch`. Returns whether a caller waits for it, or
-    /// `None` if it must not be sent: it has expired, or was withdrawn at the last moment.
+    /// Records that a dequeued request is being sent on stream `epoch`. Returns whether a caller is waiting
+    /// for it, or `None` if it must not be sent because it has expired or was withdrawn at the last moment.
     #[inline(always)]
     pub(crate) fn mark_sent(&self, request: &Outgoing, epoch: Epoch) -> Option<bool> {
         if request.holder == Holder::Nobody {
             return None;
         }
+
         if request.is_awaited() && self.pool.pending().mark_sent(request.id, self.ordinal, epoch) {
             return Some(true);
         }
         if request.is_awaited() && self.queue.lock().fail_if_withdrawn(request.id) {
             return None;
         }
+
         if request.awaits != Awaits::Nothing {
             self.endpoint.ledger().mark_sent(request.id, epoch);
         }
         Some(false)
     }
 
-    /// Takes the next chunks of an upload that can go out on `stream`.
+    /// Takes the next upload chunks that can be sent on `stream`.
     #[cold]
     pub(crate) fn take_upload_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
         let (pieces, begun) = self.uploads.take_sendable_chunks(stream);
@@ -86,7 +90,8 @@ impl Channel {
         }
     }
 
-    /// Tells the node to stop working on a request. Streams that have not carried the request ignore this.
+    /// Asks the node to stop working on a request. Streams that did not carry the request ignore the
+    /// cancellation.
     pub(crate) fn cancel(&self, id: MessageId) {
         self.uploads.remove(id);
         self.record_straggler_missed(id, &|| &"it was cancelled");
@@ -97,7 +102,8 @@ impl Channel {
         }
     }
 
-    /// Call this before a retry. All attempts have the same id, so a cancellation that is sent after the retry would end it, too.
+    /// Discards a request's deferred cancellation. Call this before a retry: all attempts share an id, so a
+    /// cancellation sent after the retry would cancel the retry too.
     pub(crate) fn forget_deferred_cancellation(&self, id: MessageId) {
         self.stream_outboxes().for_each(|stream| stream.forget_deferred_cancellation(id));
     }
@@ -113,23 +119,24 @@ impl Channel {
         is_withdrawn
     }
 
-    /// Lets the node send more replies to a streaming call. Streams that have not carried the call ignore this.
+    /// Allows the node to send more replies to a streaming call. Streams that did not carry the call ignore
+    /// the credit.
     pub(crate) fn grant_reply_credit(&self, id: MessageId, credit: u64) {
         self.stream_outboxes()
             .filter(|stream| stream.supports_credit())
             .for_each(|stream| stream.push_signal(id, &Signal::Credit(credit)));
     }
 
-    /// Delivers a streamed reply from the node, or the end of its stream. Returns false if no call waits for it.
+    /// Delivers a streamed reply or the end of a reply stream. Returns false if no call is waiting for it.
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
         debug_assert!(!matches!(incoming, Incoming::Failure(_)), "failures go through `deliver_fault`");
         let delivered = self.pool.pending().deliver(id, self.ordinal, || incoming, now);
         delivered.map_err(|late| self.record_late_reply(id, &late, now)).is_ok()
     }
 
-    /// Like [`deliver`](Self::deliver) for a failure. `method` is empty if it is not known.
+    /// Like [`deliver`](Self::deliver), but for a failure. `method` is empty if it is unknown.
     ///
-    /// The fault is only made if somebody looks at it, because a slow node fails thousands of stragglers at once.
+    /// The fault is built lazily, because a slow node can fail thousands of stragglers at the same time.
     pub(crate) fn deliver_fault(
         &self,
         id: MessageId,
@@ -141,13 +148,15 @@ impl Channel {
         let delivered =
             self.pool.pending().deliver(id, self.ordinal, || Incoming::Failure(make_fault()), now);
         let Err(late) = delivered else { return true };
+
         let fault = LazyCell::new(make_fault);
-        // The ledger forgets a one-way message once it is sent, so its refusal is no straggler's.
+        // The ledger stops tracking a one-way message once it is sent, so a rejection is counted separately.
         if !self.record_straggler_missed(id, &|| &fault.kind)
             && let NodeErrorKind::Status(status) = &fault.kind
         {
             self.record_if_refused_one_way(id, method, status, now);
         }
+
         self.counters().record_late_reply();
         if let Some(request) = late.request_start.filter(|_| !fault.is_unhandled()) {
             self.counters().record_error_reply(request, now);
@@ -155,7 +164,8 @@ impl Channel {
         false
     }
 
-    /// Like [`deliver`](Self::deliver) for a status with this `code`. `OK` ends a stream of replies.
+    /// Like [`deliver`](Self::deliver), but for a status with the given `code`. An `OK` status ends a reply
+    /// stream.
     pub(crate) fn deliver_status(
         &self,
         id: MessageId,
@@ -170,7 +180,8 @@ impl Channel {
         self.deliver_fault(id, method, &|| Fault::sent(NodeErrorKind::Status(make_status()), None), now)
     }
 
-    /// Like [`deliver`](Self::deliver) for a reply. `make_payload` is only called if a call waits for it.
+    /// Like [`deliver`](Self::deliver), but for a reply. `make_payload` is called only if a call is waiting
+    /// for the reply.
     #[inline(always)]
     pub(crate) fn deliver_reply(
         &self,
@@ -188,7 +199,7 @@ impl Channel {
         delivered.map_err(|late| self.record_late_reply(id, &late, now)).is_ok()
     }
 
-    /// Accounts for a reply that has arrived after the end of its call.
+    /// Records a reply that arrived after its call had ended.
     #[inline(always)]
     fn record_late_reply(&self, id: MessageId, late: &LateAnswer, now: Instant) {
         self.counters().record_late_reply();
@@ -198,7 +209,8 @@ impl Channel {
         }
     }
 
-    /// Ends a request with a fault: its call gets the error or, if the call has already succeeded, the node has missed it.
+    /// Fails a request. Its call receives the error or, if the call has already succeeded, the request counts
+    /// as missed.
     pub(crate) fn fail(&self, id: MessageId, fault: Fault) {
         self.uploads.remove(id);
         let kind = fault.kind.clone();
@@ -207,9 +219,10 @@ impl Channel {
         }
     }
 
-    /// Fails the unanswered requests of the stream `epoch`, which has ended.
+    /// Fails the unanswered requests on stream `epoch`, which has ended.
     pub(crate) fn fail_sent(&self, calls: &SentCalls, epoch: Epoch, fault: &Fault) {
         self.pool.pending().fail_sent(calls, self.ordinal, epoch, fault);
+
         let missed = self.endpoint.ledger().end_stream(self.ordinal, epoch);
         if !missed.is_empty() {
             tracing::debug!(node = %self.id(), missed = missed.len(), "stream ended before the node confirmed its stragglers");
@@ -219,7 +232,7 @@ impl Channel {
         }
     }
 
-    /// Fails requests that were removed from the queue, and will not be sent.
+    /// Fails requests that were removed from the queue and will not be sent.
     pub(crate) fn fail_unsent(&self, requests: Vec<Outgoing>, kind: &NodeErrorKind, source: Option<&Source>) {
         for request in requests {
             if request.is_untracked_one_way() {
@@ -233,7 +246,7 @@ impl Channel {
         self.make_room(|_| {});
     }
 
-    /// Counts a request as missed. Only for requests that are not in the ledger, which counts its own.
+    /// Counts a request as missed. Do not use this for requests in the ledger, which keeps its own count.
     pub(crate) fn record_missed(&self, cause: &dyn Display) {
         self.counters().record_missed();
         tracing::debug!(node = %self.id(), %cause, "node missed a request");
@@ -249,7 +262,8 @@ impl Channel {
         is_straggler
     }
 
-    /// Ends one-way messages that the overflow policy has dropped. Their calls succeed, and the queue has counted them as missed.
+    /// Completes the one-way messages that the overflow policy dropped. Their calls succeed, and the queue
+    /// has already counted them as missed.
     fn complete_dropped_one_way(&self, requests: &[Outgoing]) {
         for request in requests.iter().filter(|request| request.awaits == Awaits::Handover) {
             if !self.pool.pending().mark_sent(request.id, self.ordinal, Epoch::default()) {

@@ -1,4 +1,5 @@
-//! Waits until the node has accepted a stream. The answer to a ping does not show that: it may come from a proxy.
+//! Waits until the node has accepted a stream. A ping response is not enough, because it may come from a
+//! proxy.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -12,11 +13,12 @@ use crate::link::dial::connection::Connection;
 use crate::transport::{Duplex, Traffic, TransportError};
 use crate::wire;
 
-/// Time added to the connect timeout for the server to run its connect hooks. It equals their default time limit.
+/// Extra time, on top of the connect timeout, for the server to run its connect hooks. This matches the
+/// hooks' default time limit.
 const CONNECT_HOOK_ALLOWANCE: Duration = Duration::from_secs(5);
 
-/// Waits until the node has accepted the stream. Returns the response headers, or `None` if the stream may be used
-/// before they arrive. `connection` is given only for the main stream.
+/// Waits until the node has accepted the stream. Returns the response headers, or `None` if the stream can be
+/// used before they arrive. `connection` is `Some` only for the main stream.
 pub(super) async fn accepted(
     duplex: &mut Duplex,
     mut connection: Option<&mut Connection>,
@@ -29,6 +31,7 @@ pub(super) async fn accepted(
     {
         return Ok(Some(headers));
     }
+
     let hop = duplex.hop();
     if hop.is_go_node() || hop.is_rust_node() && !is_main {
         return Ok(None);
@@ -36,12 +39,15 @@ pub(super) async fn accepted(
     if hop.is_rust_node() {
         return wait_for_headers(duplex, connection, WaitUntil::Headers).await;
     }
-    // A Go server sends its headers only with its first message. Call an unknown method, so that it sends an error.
+
+    // A Go server sends its headers only with its first message. Call an unknown method to make it reply with
+    // an error.
     let mut probe = BytesMut::new();
     wire::encode(&mut probe, &wire::Outline::reply(0, wire::PROBE), 0, |_| {});
     duplex.negotiated();
-    // Ignore a failed send: waiting for the headers below reports why the stream has ended.
+    // Ignore a failed send, because the wait for headers below reports why the stream ended.
     let _ = duplex.send(&[probe.freeze()]);
+
     let limit = connect_timeout.saturating_add(CONNECT_HOOK_ALLOWANCE);
     timeout(limit, wait_for_headers(duplex, connection, WaitUntil::Headers))
         .await
@@ -68,6 +74,7 @@ async fn wait_for_headers(
         let has_pong = connection.as_mut().is_some_and(|connection| {
             connection.poll(traffic, cx).is_pending() && connection.ping_round_trip().is_some()
         });
+
         match duplex.poll_headers(cx) {
             Poll::Pending if has_pong && until == WaitUntil::Pong => Poll::Ready(Ok(None)),
             headers => headers,

@@ -1,6 +1,7 @@
-//! Which server each node of a pool leads to. Keeps one server from counting twice, and two clusters from mixing.
+//! Tracks which server each of a pool's nodes is connected to. This prevents a server from being counted
+//! twice, and two clusters from being mixed.
 //!
-//! A stream carries no request before its node holds a [`ServerClaim`] on the server that accepted it.
+//! A stream carries no requests until its node holds a [`ServerClaim`] on the server that accepted it.
 
 mod index;
 
@@ -19,25 +20,29 @@ use crate::transport::WrongServer;
 use crate::util::ordered::OrderedMap;
 use crate::util::sync::{Mutex, watch};
 
-/// How many past servers are remembered for each node's address, because calls in flight may still hold their replies.
+/// The number of past servers to remember for each node, because in-flight calls may still hold their
+/// replies.
 const MAX_REMEMBERED_SERVERS: usize = 8;
 
-/// Where a node's id came from. That decides how strictly it is checked against the id that the server reports.
+/// The origin of a node's id, which determines how strictly it is checked against the id that the server
+/// reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdSource {
-    /// The id is only the node's position in a list of addresses, and says nothing about the server.
+    /// The id is just the node's position in a list of addresses, and implies nothing about the server.
     Position,
-    /// The id is a position in the seed list from which `Members` learns its view. `Members` itself checks the clusters
-    /// of these nodes.
+    /// The id is a position in the seed list from which `Members` learns its view. `Members` checks these
+    /// nodes' clusters itself.
     Seed,
-    /// The user chose the id. The server rejects it only if it is the id of another member of its cluster.
+    /// The user chose the id. The server rejects it only if it belongs to another member of the server's
+    /// cluster.
     Given,
     /// The id comes from a membership view, so the server must have exactly this id.
     Member,
 }
 
 impl IdSource {
-    /// Whether the node comes from the user's configuration, and not from a seed list or a membership view.
+    /// Returns whether the node comes from the user's configuration, rather than from a seed list or
+    /// membership view.
     fn is_user_listed(self) -> bool {
         matches!(self, Self::Position | Self::Given)
     }
@@ -46,14 +51,14 @@ impl IdSource {
 #[derive(Default)]
 pub(crate) struct Claims {
     state: Mutex<ClaimTable>,
-    /// Tells open streams to check their servers again.
+    /// Signals open streams to recheck their servers.
     recheck_signal: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct ClaimTable {
     cluster: Option<ClusterId>,
-    /// The record of each node, keyed by the ordinal of the node's main channel.
+    /// Each node's record, keyed by the ordinal of its main channel.
     nodes: OrderedMap<Ordinal, NodeRecord>,
     index: ServerIndex,
 }
@@ -66,7 +71,7 @@ struct NodeRecord {
     server_uses: Vec<ServerUse>,
 }
 
-/// A server to which the requests for a node are sent, or were sent earlier.
+/// A server that receives a node's requests, or did so in the past.
 struct ServerUse {
     server: ServerIdentity,
     claim_count: usize,
@@ -74,7 +79,8 @@ struct ServerUse {
     last_released_at: Instant,
 }
 
-/// The record of one node in the table. The node's handles and tasks share it, and the last of them removes it.
+/// A handle to one node's record in the table. The node's handles and tasks share it, and dropping the last
+/// reference removes the record.
 pub(crate) struct Listing {
     claims: Arc<Claims>,
     pub(super) main_channel: Arc<Channel>,
@@ -103,7 +109,7 @@ impl Claims {
         self.recheck_signal.send_replace(());
     }
 
-    /// Changes how the id of a node is checked, unless the node is already a `IdSource::Member`.
+    /// Changes how a node's id is checked, unless its source is already `IdSource::Member`.
     pub(crate) fn set_id_source(&self, channel: &Channel, id_source: IdSource) {
         let mut state = self.state.lock();
         if let Some(node) =
@@ -117,7 +123,7 @@ impl Claims {
 }
 
 impl Listing {
-    /// Returns the node id and cluster that the node's next stream expects of its server.
+    /// Returns the node id and cluster that the next stream expects the server to have.
     pub(super) fn expected_server_name(&self) -> NodeName {
         let state = self.claims.state.lock();
         let is_named =
@@ -125,14 +131,14 @@ impl Listing {
         NodeName { node: is_named.then(|| self.main_channel.id()), cluster: state.cluster }
     }
 
-    /// The server that accepted the node's last stream.
+    /// Returns the server that accepted the node's last stream.
     pub(crate) fn last_seen_server(&self) -> Option<ServerIdentity> {
         self.claims.state.lock().record(&self.main_channel).last_seen_server
     }
 
-    /// Checks the server that has accepted a stream, and reserves it for this node. With `is_id_certified`, the server's
-    /// certificate names only this node, so the claims of other nodes cannot block it. Returns `None` for a server that
-    /// sends no identity.
+    /// Checks the server that accepted a stream, and reserves it for this node. `is_id_certified` means that
+    /// the server's certificate names only this node, so other nodes' claims cannot block it. Returns `None`
+    /// if the server sent no identity.
     pub(super) fn claim(
         self: &Arc<Self>,
         server: Option<ServerIdentity>,
@@ -141,6 +147,7 @@ impl Listing {
         let (mut state, channel) = (self.claims.state.lock(), &self.main_channel);
         state.update(channel, |node| node.last_seen_server = server);
         let Some(server) = server else { return Ok(None) };
+
         let mut verdict = state.check_node_and_cluster_id(channel, server);
         if !is_id_certified {
             verdict = verdict.and_then(|()| state.check_conflicting_nodes(channel, server));
@@ -148,6 +155,7 @@ impl Listing {
         if verdict.is_ok() {
             state.update(channel, |node| node.add_claim(server));
         }
+
         let concerns_others = state.find_node_in_other_cluster(server).is_some()
             || state.is_view_member(channel)
                 && state.find_other_node_with_server(channel, server, IdSource::is_user_listed).is_some();
@@ -155,6 +163,7 @@ impl Listing {
         if concerns_others {
             self.claims.recheck_signal.send_replace(());
         }
+
         verdict.map(|()| Some(ServerClaim { listing: self.clone(), server }))
     }
 }
@@ -168,12 +177,12 @@ impl Drop for Listing {
 }
 
 impl ClaimTable {
-    /// The record of a node, which exists for as long as its [`Listing`] does.
+    /// Returns a node's record, which exists for as long as its [`Listing`] does.
     fn record(&self, channel: &Channel) -> &NodeRecord {
         &self.nodes[&channel.ordinal()]
     }
 
-    /// Changes the record of a node, and keeps the index in step.
+    /// Modifies a node's record, and keeps the index in sync.
     fn update(&mut self, channel: &Channel, change: impl FnOnce(&mut NodeRecord)) {
         let Some(node) = self.nodes.get_mut(&channel.ordinal()) else { return };
         node.update_index(&mut self.index, channel.ordinal(), ServerIndex::remove);
@@ -181,7 +190,7 @@ impl ClaimTable {
         node.update_index(&mut self.index, channel.ordinal(), ServerIndex::insert);
     }
 
-    /// The nodes that may conflict with a node that leads to `server`.
+    /// Returns the nodes that may conflict with a node connected to `server`.
     fn possible_rivals(&self, server: ServerIdentity) -> impl Iterator<Item = &NodeRecord> {
         self.index.possible_rivals(server).into_iter().map(|ordinal| &self.nodes[&ordinal])
     }
@@ -215,8 +224,8 @@ impl ClaimTable {
         })
     }
 
-    /// Checks the node id and cluster id of a server. If the pool's addresses lead to several clusters, only a cluster
-    /// with a majority of them is accepted.
+    /// Checks a server's node id and cluster id. If the pool's addresses belong to several clusters, a
+    /// cluster is accepted only if it has a majority of the addresses.
     fn check_node_and_cluster_id(
         &self,
         channel: &Channel,
@@ -224,17 +233,20 @@ impl ClaimTable {
     ) -> Result<(), WrongServer> {
         let is_member = self.is_view_member(channel);
         NodeName { node: is_member.then(|| channel.id()), cluster: self.cluster }.check(server)?;
-        // If a node from the user's list and a member of a view lead to the same server, refuse the listed node, even
-        // if it connected first.
+
+        // If a user-listed node and a view member resolve to the same server, reject the listed node, even if
+        // it connected first.
         if self.record(channel).id_source.is_user_listed()
             && let Some(member) =
                 self.find_other_node_with_server(channel, server, |id_source| id_source == IdSource::Member)
         {
             return Err(conflict_error(server, &member.endpoint, server));
         }
+
         let Some((endpoint, other)) = self.find_node_in_other_cluster(server).filter(|_| !is_member) else {
             return Ok(());
         };
+
         let agrees = |node: &&NodeRecord| {
             node.last_seen_server.is_some_and(|seen| seen.cluster_id() == server.cluster_id())
         };
@@ -245,12 +257,14 @@ impl ClaimTable {
         Err(conflict_error(server, endpoint, other))
     }
 
-    /// Fails if a call could count this server twice through two nodes, or together with a server of another cluster.
+    /// Fails if a call could count this server twice through two nodes, or together with a server from
+    /// another cluster.
     fn check_conflicting_nodes(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
         if self.is_view_member(channel) {
             return Ok(());
         }
-        // Members of views are checked by their ids instead.
+
+        // View members are checked by their ids instead.
         let others = self.possible_rivals(server).filter(|node| node.id_source != IdSource::Member);
         for node in others.filter(|node| node.is_distinct_from(channel)) {
             for used in &node.server_uses {
@@ -260,6 +274,7 @@ impl ClaimTable {
                 let is_rival = is_same
                     || node.id_source != IdSource::Seed
                         && differ(used.server.cluster_id(), server.cluster_id());
+
                 let conflicts = if used.claim_count > 0 {
                     is_rival
                 } else {
@@ -300,7 +315,7 @@ fn conflict_error(
 }
 
 impl NodeRecord {
-    /// Applies `update` to the index for each server that the node has led to.
+    /// Applies `update` to the index for each server that the node has connected to.
     fn update_index(
         &self,
         index: &mut ServerIndex,
@@ -315,7 +330,8 @@ impl NodeRecord {
         }
     }
 
-    /// Whether both nodes can be in one configuration. Those with the same id or address never are.
+    /// Returns whether both nodes can be in the same configuration, which requires different ids and
+    /// addresses.
     fn is_distinct_from(&self, other: &Channel) -> bool {
         self.endpoint.id != other.id() && self.endpoint.address != *other.address()
     }
@@ -325,6 +341,7 @@ impl NodeRecord {
             used.claim_count += 1;
             return;
         }
+
         if self.server_uses.len() >= MAX_REMEMBERED_SERVERS
             && let Some(oldest) = self.server_uses.iter().position(|used| used.claim_count == 0)
         {
@@ -335,11 +352,12 @@ impl NodeRecord {
 }
 
 impl ServerClaim {
-    /// Resolves when the stream that was opened with `expected_name` has to end. Returns an error if its server has
-    /// turned out to be wrong, and `Ok` if a new stream is needed to check the server's cluster.
+    /// Waits until a stream that was opened with `expected_name` must end. Returns an error if its server
+    /// turns out to be the wrong one, or `Ok` if a new stream is needed to check the server's cluster.
     pub(super) async fn wait_until_outdated(&self, expected_name: NodeName) -> Result<(), WrongServer> {
         let Listing { claims, main_channel } = &*self.listing;
         let mut recheck_signal = claims.recheck_signal.subscribe();
+
         loop {
             claims.state.lock().check_node_and_cluster_id(main_channel, self.server)?;
             if self.server.cluster_id().is_none() && claims.cluster() != expected_name.cluster {

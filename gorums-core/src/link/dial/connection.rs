@@ -1,4 +1,5 @@
-//! A connection that this process has dialled. The task of the main stream polls it; other order keys share it.
+//! A connection that this process has dialled. The main stream's task polls it, and the other order keys
+//! share it.
 
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +17,7 @@ use crate::link::dial::claims::ServerClaim;
 use crate::link::pool::MetadataSnapshot;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
-/// The state of the main channel's connection, on which the channels of other order keys open their streams.
+/// The state of the main channel's connection, on which the other order keys open their streams.
 #[derive(Clone)]
 pub(super) enum MainConnection {
     Dialling,
@@ -24,19 +25,19 @@ pub(super) enum MainConnection {
     Down {
         source: Source,
         fail_fast: bool,
-        /// The metadata that the node has refused, if that is why the dial has failed.
+        /// The metadata that the node rejected, if that is why the dial failed.
         refused_metadata: Option<MetadataSnapshot>,
     },
 }
 
-/// The state that the streams of all order keys on one connection share.
+/// The state shared by all of a connection's streams, whatever their order keys.
 #[derive(Default)]
 pub(super) struct SharedConnectionState {
-    /// Cancelled when the streams are to move to a new connection.
+    /// Cancelled when the streams should move to a new connection.
     pub(super) retire_signal: CancellationToken,
     /// Tracks the streams of order keys other than 0, which keep the connection open.
     pub(super) secondary_streams: TaskTracker,
-    /// Why the connection was given up.
+    /// The error that caused the connection to be aborted.
     pub(super) failure: OnceLock<Source>,
     /// Reserves this connection's server for the node, so that no call counts the server twice. Released when the last
     /// stream has ended.
@@ -45,11 +46,11 @@ pub(super) struct SharedConnectionState {
 }
 
 pub(super) struct Connection {
-    /// The HTTP/2 connection; `None` once it has ended.
+    /// The HTTP/2 connection, or `None` once it has ended.
     http2: Option<Box<ClientConnection>>,
     pub(super) shared: Arc<SharedConnectionState>,
     main_stream_traffic: Traffic,
-    /// The error with which the connection has ended.
+    /// The error that ended the connection.
     end_error: Option<TransportError>,
 }
 
@@ -63,22 +64,25 @@ impl Connection {
         self.http2.as_ref()?.ping()
     }
 
-    /// Ready once the connection has ended. Its streams can still read what has arrived. `traffic` is that of the main stream.
+    /// Drives the connection, and returns `Ready` once it has ended. Its streams can still read any data that
+    /// has already arrived. `traffic` is the main stream's traffic.
     pub(super) fn poll(&mut self, traffic: Traffic, cx: &mut Context<'_>) -> Poll<()> {
         let Some(http2) = &mut self.http2 else { return Poll::Ready(()) };
+
         self.main_stream_traffic = traffic;
         if let Poll::Ready(reason) = http2.poll_ended(traffic, cx) {
             self.abort(&reason);
             self.end_error = Some(reason);
             return Poll::Ready(());
         }
+
         if http2.take_go_away() {
             self.shared.retire_signal.cancel();
         }
         Poll::Pending
     }
 
-    /// Ends the connection, and all of its streams.
+    /// Aborts the connection and all of its streams.
     pub(super) fn abort(&mut self, reason: &TransportError) {
         if !matches!(reason, TransportError::Ended) {
             self.shared.failure.get_or_init(|| reason.to_source());
@@ -86,11 +90,12 @@ impl Connection {
         self.http2 = None;
     }
 
-    /// Replaces the error of a stream by that of the connection, if only the connection knows the reason.
+    /// Replaces a vague stream error with the connection's error, if that is more specific.
     pub(super) fn prefer_connection_error(&mut self, error: TransportError) -> TransportError {
         if !error.is_vague() {
             return error;
         }
+
         self.release_and_wait_for_end().now_or_never();
         self.end_error.take().filter(|reason| !matches!(reason, TransportError::Ended)).unwrap_or(error)
     }
@@ -109,6 +114,7 @@ impl Connection {
         if secondary_streams.is_empty() {
             return;
         }
+
         secondary_streams.close();
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! Opens the streams of a channel: the main stream over a new connection, and those of other order keys beside it.
+//! Opens a channel's streams. The main stream gets a new connection, which the other order keys then share.
 
 use std::sync::{Arc, Weak};
 
@@ -29,7 +29,7 @@ use crate::wire;
 /// The state that all channels to one dialled node share.
 pub(super) struct DialledNode {
     pub(super) listing: Arc<Listing>,
-    /// The random token by which the server recognizes the streams of the main channel.
+    /// The random token that identifies the main channel's streams to the server.
     pub(super) main_channel_token: Token,
     pub(super) main_connection: watch::Sender<MainConnection>,
     pub(super) settings: DialSettings,
@@ -39,20 +39,20 @@ pub(super) struct DialledNode {
 pub(super) struct Opener {
     channel: Arc<Channel>,
     pub(super) node: Arc<DialledNode>,
-    /// A random token that tells the server which streams belong to this channel. No other node learns the token, so
-    /// none can use it to replace a stream.
+    /// A random token that identifies this channel's streams to the server. No other node learns the token,
+    /// so none can use it to replace a stream.
     channel_token: Token,
-    /// How many times this channel has tried to open a stream.
+    /// The number of times this channel has tried to open a stream.
     open_attempts: u64,
     /// The attempt number of a retired stream that is still draining. The next stream sends it, so that the server
     /// keeps the retired stream open.
     draining_stream_number: Option<u64>,
-    /// The metadata with which the last stream was opened.
+    /// The metadata that was sent when the last stream was opened.
     pub(super) sent_metadata: Option<Arc<SentMetadata>>,
     pub(super) tcp_dialler: TcpDialler,
     pub(super) ping_policy: PingPolicy,
     pub(super) main_connection: watch::Receiver<MainConnection>,
-    /// Handles the calls that the node makes back to this process. Only the main stream carries them.
+    /// Handles the node's callbacks to this process. Only the main stream carries callbacks.
     pub(super) callback_handling: Option<Arc<dyn Handling>>,
 }
 
@@ -61,6 +61,7 @@ impl Opener {
         if !channel.is_main() {
             node.secondary_channels.lock().push(Arc::downgrade(&channel));
         }
+
         let callbacks = node.settings.callbacks.as_ref().filter(|_| channel.is_main());
         Self {
             channel_token: if channel.is_main() { node.main_channel_token } else { Token::random() },
@@ -76,12 +77,13 @@ impl Opener {
         }
     }
 
-    /// Notes that the current stream will keep draining while the next one opens.
+    /// Records that the current stream will keep draining while the next one opens.
     pub(super) fn mark_current_stream_draining(&mut self) {
         self.draining_stream_number = Some(self.open_attempts);
     }
 
-    /// The channels whose requests wait for this channel's stream. Every order key needs the main stream.
+    /// Returns the channels whose requests depend on this channel's stream. Every order key depends on the
+    /// main stream.
     pub(super) fn waiting_channels(&self) -> Vec<Arc<Channel>> {
         let mut channels = vec![self.channel.clone()];
         if self.channel.is_main() {
@@ -106,6 +108,7 @@ impl Opener {
         let channel = &self.channel.clone();
         let (options, address) = (channel.pool().options(), channel.address());
         options.access.check_peer_allowed(channel.id().into()).map_err(TransportError::Revoked)?;
+
         let connecting = async {
             let (io, found) = match &self.node.settings.connector {
                 Some(connector) => connector.connect_verified(address.clone()).await?,
@@ -114,6 +117,7 @@ impl Opener {
             if found.is_some_and(|found| found != channel.id()) {
                 return Err(TransportError::WrongNode { expected: channel.id(), found });
             }
+
             let policy = self.ping_policy.clone();
             let mut connected =
                 transport::connect(io, channel.id(), address, &options.security, &options.transport, policy)
@@ -123,16 +127,19 @@ impl Opener {
             }
             Ok(connected)
         };
+
         let limit = options.connect_timeout;
         let connected = timeout(limit, boxed(connecting)).await;
         let Connected { mut streams, connection, certificates } =
             connected.map_err(|_| self.tcp_dialler.timed_out(limit))??;
         channel.counters().record_connection();
+
         let mut connection = Connection::new(connection, certificates);
         let asked = self.node.listing.expected_server_name();
         let mut duplex = self.send_open_request(&mut streams, asked)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers = headers.map_err(|error| connection.prefer_connection_error(error))?;
+
         let shared = connection.shared.clone();
         let permit = self.acquire_permit(&shared)?;
         let is_proven = shared.certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
@@ -144,6 +151,7 @@ impl Opener {
             Ok(())
         };
         check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
+
         self.node.main_connection.send_replace(MainConnection::Up(streams, shared.clone()));
         let mut stream = self.start_driver(duplex, headers, permit, shared, Role::Main(connection, asked));
         // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
@@ -154,6 +162,7 @@ impl Opener {
 
     async fn open_secondary_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
         self.node.listing.main_channel.request_connection();
+
         // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
         let (mut streams, shared) = loop {
             match &*self.main_connection.borrow_and_update() {
@@ -170,12 +179,14 @@ impl Opener {
             }
             self.main_connection.changed().await.map_err(|_| TransportError::Ended)?;
         };
+
         let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
         let asked = self.node.listing.expected_server_name();
         let mut duplex = self.send_open_request(&mut streams, asked)?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
+
         Ok(self.start_driver(duplex, headers, self.acquire_permit(&shared)?, shared, role))
     }
 
@@ -199,9 +210,11 @@ impl Opener {
         for channel in self.waiting_channels() {
             channel.with_queue(Queue::mark_opening);
         }
+
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
         let sent = self.sent_metadata.insert(channel.pool().last_sent_metadata.refresh(&options.headers));
+
         let mut headers = sent.snapshot.to_headers();
         expected_server.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
@@ -212,6 +225,7 @@ impl Opener {
         if let Some(callbacks) = node.settings.callbacks.as_ref().filter(|_| channel.is_main()) {
             headers.insert(wire::NODE_ID, callbacks.claim());
         }
+
         #[cfg(feature = "testing")]
         let stream = headers.get(wire::STREAM).cloned();
         #[cfg(feature = "testing")]
@@ -234,6 +248,7 @@ impl Opener {
         let dispatcher = handling.as_ref().map(|handling| {
             handling.dispatcher(outbox.clone(), shared.certificates.clone(), Some(permit.clone()))
         });
+
         let mut router = MessageRouter::new(self.channel.clone(), outbox, dispatcher);
         let mut network = Network::new(duplex, &router, &permit);
         if let Some(headers) = headers {
@@ -242,6 +257,7 @@ impl Opener {
             // A Go server sends no headers until it has a request to answer, so requests to it must not be held.
             network.set_unconfirmed_metadata(self.sent_metadata.clone());
         }
+
         Box::new(DialledStream {
             driver: Driver::new(network, router),
             connection_state: shared,

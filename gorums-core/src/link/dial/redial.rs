@@ -1,6 +1,6 @@
-//! When to dial: the state of the connection to one node.
+//! Decides when to redial a node, based on its connection history.
 //!
-//! Pure: no lock, no I/O; the time and the jitter are passed in.
+//! This module uses no locks or I/O. The time and the jitter are passed in.
 
 use std::mem;
 use std::time::Duration;
@@ -9,19 +9,19 @@ use tokio::time::Instant;
 
 use crate::link::backoff::Backoff;
 
-/// After a stream that lived this long, the next dial is immediate.
+/// If a stream lasted at least this long, the next dial starts immediately.
 const STABLE_STREAM_AGE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct RedialState {
     backoff: Backoff,
-    /// How many connection attempts in a row have failed.
+    /// The number of consecutive failed connection attempts.
     consecutive_failures: u32,
     /// When the current outage began; `None` while the node is known to be up, and before the first dial.
     down_since: Option<Instant>,
     up_since: Option<Instant>,
     has_stream_proved_healthy: bool,
-    /// When a stream to this node was last retired, which means replaced without an error.
+    /// When a stream to this node was last retired, that is, replaced without an error.
     last_stream_retired_at: Option<Instant>,
 }
 
@@ -40,7 +40,7 @@ impl RedialState {
         Self { backoff, ..Self::default() }
     }
 
-    /// Records that a connection attempt begins.
+    /// Records the start of a connection attempt.
     pub(crate) fn record_dial_start(&mut self, now: Instant) {
         self.down_since.get_or_insert(now);
     }
@@ -51,9 +51,9 @@ impl RedialState {
         self.has_stream_proved_healthy = false;
     }
 
-    /// Records that the peer has sent data (`has_sent_data`) or only answered a ping, as an idle Go server does. A ping
-    /// resets the back-off only for a long-lived stream, so a peer that keeps ending streams silently is dialled less
-    /// and less often.
+    /// Records that the peer has either sent data (`has_sent_data`) or just answered a ping, as an idle Go
+    /// server does. A ping resets the back-off only if the stream is long-lived, so a peer that keeps ending
+    /// streams silently is dialled less and less often.
     pub(crate) fn record_answer(&mut self, now: Instant, has_sent_data: bool) {
         self.down_since = None;
         if has_sent_data || self.is_stream_stable(now) {
@@ -62,7 +62,7 @@ impl RedialState {
         }
     }
 
-    /// Whether the current stream has lived long enough to be replaced without a pause.
+    /// Returns whether the current stream has lasted long enough to be replaced without a delay.
     pub(crate) fn is_stream_stable(&self, now: Instant) -> bool {
         self.up_since.is_some_and(|since| now - since >= STABLE_STREAM_AGE)
     }
@@ -73,17 +73,18 @@ impl RedialState {
         self.down_since = None;
     }
 
-    /// Records that a stream has retired without an error. Returns the pause before the next dial, which is zero unless
-    /// streams retire in quick succession.
+    /// Records that a stream has retired without an error. Returns the delay before the next dial, which is
+    /// zero unless streams retire in quick succession.
     pub(crate) fn record_retirement(&mut self, now: Instant, jitter: f64) -> Duration {
         (self.has_stream_proved_healthy, self.consecutive_failures, self.down_since) = (false, 0, None);
+
         let is_frequent =
             self.last_stream_retired_at.replace(now).is_some_and(|last| now - last < STABLE_STREAM_AGE);
         if is_frequent { self.backoff.jittered_delay(1, jitter) } else { Duration::ZERO }
     }
 
-    /// Records a failed dial or a broken stream, and decides when to dial again. `jitter` is evenly distributed from 0
-    /// to 1.
+    /// Records a failed dial or a broken stream, and decides when to dial again. `jitter` should be uniformly
+    /// distributed between 0 and 1.
     pub(crate) fn record_failure(&mut self, now: Instant, jitter: f64) -> Redial {
         if mem::take(&mut self.has_stream_proved_healthy) {
             self.down_since = Some(now);
@@ -91,6 +92,7 @@ impl RedialState {
             let delay = if is_stable { Duration::ZERO } else { self.backoff.jittered_delay(1, jitter) };
             return Redial { delay, fail_fast: false };
         }
+
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let down_for = self.down_since.map_or(Duration::ZERO, |since| now - since);
         Redial {
@@ -128,6 +130,7 @@ mod tests {
         let mut quick = dialling(now);
         assert!(!quick.record_failure(now + MS, 0.5).fail_fast);
         assert!(quick.record_failure(now + 2 * MS, 0.5).fail_fast);
+
         let mut slow = dialling(now);
         assert!(slow.record_failure(now + 2_000 * MS, 0.5).fail_fast);
     }
@@ -155,6 +158,7 @@ mod tests {
             let redial = link.record_failure(now + STABLE_STREAM_AGE / 2, 1.0);
             assert_eq!(redial, Redial { delay: after, fail_fast });
         }
+
         link.record_connected(now);
         link.record_answer(now + STABLE_STREAM_AGE, false);
         assert_eq!(link.record_failure(now + STABLE_STREAM_AGE, 1.0), AT_ONCE);
@@ -167,6 +171,7 @@ mod tests {
         for _ in 0..5 {
             link.record_failure(now, 1.0);
         }
+
         link.reset_backoff();
         link.record_dial_start(now + 60_000 * MS);
         let redial = link.record_failure(now + 60_001 * MS, 1.0);
@@ -178,6 +183,7 @@ mod tests {
     fn a_stream_that_the_peer_never_answered_counts_as_a_failure() {
         let now = Instant::now();
         let mut link = RedialState::new(Backoff::default());
+
         for delay in [100 * MS, 200 * MS, 400 * MS] {
             link.record_dial_start(now);
             link.record_connected(now);

@@ -1,6 +1,7 @@
-//! Token renewal: when a channel dials with new metadata, and whether its requests wait for that dial (G12).
+//! Token renewal: decides when a channel dials with new metadata, and whether its requests wait for that dial
+//! (G12).
 //!
-//! Pure: no lock, no I/O; the time is passed in.
+//! This module uses no locks or I/O. The time is passed in.
 //!
 //! A stream carries the user's metadata, typically a token, only when it opens. A node may *refuse* the
 //! stream, and the user may then *renew* the metadata by sending a different value on its watch channel. The
@@ -9,8 +10,9 @@
 //!
 //! # Dialling with renewed metadata
 //!
-//! A renewal ends the back-off after a refusal. Each such dial comes out of a token bucket, which holds
-//! [`RENEWAL_BURST`] dials and gains one per [`RENEWAL_INTERVAL`]. Dials of the ordinary back-off are free.
+//! A renewal ends the back-off after a refusal. Each resulting dial is taken from a token bucket, which holds
+//! [`RENEWAL_BURST`] dials and gains one per [`RENEWAL_INTERVAL`]. Ordinary back-off dials do not use the
+//! bucket.
 //!
 //! | the bucket | the dial | requests |
 //! |---|---|---|
@@ -52,31 +54,32 @@ use tokio::time::Instant;
 use crate::link::dial::redial::Redial;
 use crate::link::pool::MetadataSnapshot;
 
-/// How many renewals in a row are dialled immediately. It is enough for a list of credentials, or for several
-/// tasks that log in concurrently.
+/// The number of consecutive renewals that trigger an immediate dial. This is enough for a list of
+/// credentials, or for several tasks that log in concurrently.
 const RENEWAL_BURST: u32 = 16;
-/// After the burst, one renewal is dialled per interval. Calls that need a node which is down cause dials at
-/// about this rate, too.
+/// After the burst, renewals trigger at most one dial per interval. On-demand dials to a node that is down
+/// happen at about the same rate.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many outdated refusals in a row, requests fail however quick the dials were. Each renewal
-/// resets the back-off, so constantly changing metadata would otherwise hide the refusal for a whole burst.
+/// After this many consecutive outdated refusals, requests fail no matter how quick the dials were. Each
+/// renewal resets the back-off, so constantly changing metadata would otherwise hide the refusal for a whole
+/// burst.
 const MAX_OUTDATED_REFUSALS: u32 = 4;
 
 #[derive(Default)]
 pub(super) struct RenewalState {
-    /// The metadata of this channel's last dial, if the node refused it.
+    /// The metadata from this channel's last dial, if the node rejected it.
     last_refused: Option<MetadataSnapshot>,
     consecutive_outdated_refusals: u32,
-    /// Whether a renewal has ended the back-off, so that the next dial has to come out of the bucket.
+    /// Whether a renewal has ended the back-off, so that the next dial must be taken from the bucket.
     is_renewal_pending: bool,
     bucket: RenewalBucket,
 }
 
 /// A failed dial or a broken stream.
 pub(super) struct Failure {
-    /// The metadata that this channel sent, if the node refused the stream.
+    /// The metadata that this channel sent, if the node rejected the stream.
     pub(super) refused: Option<MetadataSnapshot>,
-    /// Whether the refused metadata has already been renewed. For a channel that failed along with the main
+    /// Whether the rejected metadata has already been renewed. For a channel that failed along with the main
     /// channel, this refers to the main channel's metadata.
     pub(super) is_outdated: bool,
     /// The back-off's decision, which ignores renewals.
@@ -88,19 +91,19 @@ pub(super) struct Failure {
 pub(super) enum Requests {
     /// Requests wait for the next dial.
     Wait,
-    /// Requests that were queued before the refused metadata was sent fail. Newer ones wait, because their
+    /// Requests that were queued before the rejected metadata was sent fail. Newer ones wait, because their
     /// callers may have a valid token.
     FailOlder,
     /// Queued and new requests fail.
     FailFast,
 }
 
-/// The decision on a dial that a renewal has caused.
+/// What to do about a dial that was triggered by a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RenewalDial {
     /// Dial now, and let requests wait for the result.
     Start,
-    /// Dial now, but fail requests meanwhile.
+    /// Dial now, but fail requests in the meantime.
     StartAndFailFast,
     /// Do not dial. Report the last refusal to the back-off instead, as if the node had repeated it.
     Postpone(Postponement),
@@ -113,7 +116,7 @@ pub(super) struct Postponement {
 }
 
 impl RenewalState {
-    /// Records that the node has served a stream, or at least did not refuse it.
+    /// Records that the node has served a stream, or at least did not reject it.
     pub(super) fn record_accepted(&mut self) {
         self.last_refused = None;
         self.consecutive_outdated_refusals = 0;
@@ -152,17 +155,17 @@ impl RenewalState {
         self.is_renewal_pending = true;
     }
 
-    /// Takes the pending renewal, and returns the refused metadata that it replaces.
+    /// Takes the pending renewal, and returns the rejected metadata that it replaces.
     ///
-    /// Call this before each dial. If it returns `Some`, [`decide_dial`](Self::decide_dial) says whether the
-    /// dial may start. Other dials are not limited, including those of a channel that only failed along with
-    /// the main channel.
+    /// Call this before each dial. If it returns `Some`, [`decide_dial`](Self::decide_dial) determines
+    /// whether the dial may start. Other dials are not limited, including those of a channel that only failed
+    /// along with the main channel.
     pub(super) fn take_renewal(&mut self) -> Option<MetadataSnapshot> {
         if mem::take(&mut self.is_renewal_pending) { self.last_refused.clone() } else { None }
     }
 
-    /// Decides whether a renewal is dialled now, and whether requests wait for that dial. `is_unavailable`
-    /// says whether the node's last refusal was `Unavailable`.
+    /// Decides whether to dial for a renewal now, and whether requests wait for that dial. `is_unavailable`
+    /// is true if the node's last refusal was `Unavailable`.
     pub(super) fn decide_dial(&mut self, is_unavailable: bool, now: Instant) -> RenewalDial {
         let has_recent_renewal = self.bucket.is_within_interval(now);
 
@@ -171,8 +174,8 @@ impl RenewalState {
             return RenewalDial::Postpone(Postponement { until_refill });
         }
 
-        // `Unavailable` is not a verdict on a token. If the last renewal did not help, this one is unlikely
-        // to, so requests should not wait for it.
+        // `Unavailable` does not mean that the token was invalid. If the last renewal did not help, this one
+        // probably will not either, so requests should not wait for it.
         if has_recent_renewal && is_unavailable { RenewalDial::StartAndFailFast } else { RenewalDial::Start }
     }
 }
@@ -180,9 +183,9 @@ impl RenewalState {
 impl Postponement {
     /// Returns how long to pause and whether requests fail meanwhile, given the back-off's own decision.
     ///
-    /// Requests wait through the first back-off, as after any renewal. If they failed immediately, an
+    /// Requests wait through the first back-off, as they do after any renewal. If they failed immediately, an
     /// application that logs in after each refusal would replace every token before a node could accept it.
-    /// If they waited for the real dial, so would failovers.
+    /// If they waited for the postponed dial, failovers would stall too.
     pub(super) fn redial(self, backoff: Redial) -> Redial {
         // The first pause may outlast the refill. That gives nodes time to learn of a new token.
         let delay = if backoff.fail_fast { self.until_refill } else { backoff.delay.min(RENEWAL_INTERVAL) };
@@ -190,10 +193,10 @@ impl Postponement {
     }
 }
 
-/// A token bucket for the dials that renewals cause.
+/// A token bucket that limits the dials triggered by renewals.
 #[derive(Default)]
 struct RenewalBucket {
-    /// How many dials are missing from a full bucket.
+    /// The number of dials that have been taken and not yet refilled.
     used: u32,
     /// When the bucket gains its next dial; `None` until it is first used.
     next_refill_at: Option<Instant>,
@@ -225,7 +228,7 @@ impl RenewalBucket {
         self.next_refill_at = Some(now + RENEWAL_INTERVAL);
     }
 
-    /// Whether a renewal was dialled or rejected within the last interval.
+    /// Returns whether a renewal was dialled or rejected within the last interval.
     fn is_within_interval(&self, now: Instant) -> bool {
         self.next_refill_at.is_some_and(|refill_at| now < refill_at)
     }

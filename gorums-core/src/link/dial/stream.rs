@@ -1,8 +1,8 @@
-//! A dialled stream, from its acceptance to its end.
+//! Runs a dialled stream from the time it is accepted until it ends.
 //!
-//! On GOAWAY from the next hop or the node, a stream *retires*: it takes no more requests, and tells the node so.
-//! When the node has confirmed that, the next stream starts, and the node runs its requests behind those of this one.
-//! This one drains meanwhile.
+//! On GOAWAY from the next hop or the node, a stream *retires*: it stops taking requests and notifies the
+//! node. Once the node confirms, the next stream starts, and the node handles its requests after those of the
+//! retired stream. Meanwhile, the retired stream drains.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -35,15 +35,15 @@ pub(super) struct DialledStream {
 }
 
 pub(super) enum Role {
-    /// The stream of order key 0, which drives the connection. The `NodeName` is the identity that it expects of the
-    /// server.
+    /// The stream for order key 0, which drives the connection. The `NodeName` is the identity that the
+    /// server is expected to have.
     Main(Connection, NodeName),
-    /// The stream of another key, which keeps the connection open.
+    /// The stream for any other order key, which keeps the connection open.
     Secondary { _token: TaskTrackerToken },
 }
 
 impl DialledStream {
-    /// Runs the stream until it has to retire, or has ended.
+    /// Runs the stream until it must retire or has ended.
     pub(super) async fn serve(&mut self) -> Result<(), End> {
         let shared = self.connection_state.clone();
         let asked = if let Role::Main(_, asked) = self.role { Some(asked) } else { None };
@@ -53,6 +53,7 @@ impl DialledStream {
                 None => pending().await,
             }
         };
+
         // Box the future to save memory: each future that wraps it would otherwise reserve space for its own copy.
         let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(boxed(outdated));
         let verdict = self.run(boxed(shared.retire_signal.run_until_cancelled(outdated))).await?;
@@ -65,9 +66,10 @@ impl DialledStream {
         let limit = self.driver.channel().pool().options().connect_timeout;
         let confirmed = self.driver.peer_retired_token();
         self.driver.retire();
+
         if self.driver.peer_can_retire() {
-            // Wait for the node to confirm the retirement, which can take long behind a backlog. Time out only if the
-            // node shuts down, because it then sends no confirmation.
+            // Wait for the node to confirm the retirement, which can take a long time if there is a backlog.
+            // Time out only if the node is shutting down, because it then sends no confirmation.
             let goes_away = self.driver.peer_shutdown_token();
             self.run_while_alive(confirmed.run_until_cancelled(async {
                 goes_away.cancelled().await;
@@ -82,14 +84,15 @@ impl DialledStream {
                 return Err(end);
             }
         }
+
         self.driver.let_next_stream_start();
         Ok(())
     }
 
-    /// Counts it as a regular end if the node has answered the end of our requests with a status.
+    /// Treats a status as a normal close if the node sent it after this side had finished sending.
     ///
-    /// A Go server answers with `UNKNOWN`. If it has never replied to anything, that status comes in place of its headers, as a
-    /// refusal does.
+    /// A Go server responds to the end of the requests with `UNKNOWN`. If it has never replied to anything,
+    /// that status arrives instead of the headers, just like a rejection.
     pub(super) fn ignore_status_after_close(&mut self, end: End) -> End {
         match end {
             End::Lost(TransportError::Status(ended))
@@ -107,6 +110,7 @@ impl DialledStream {
         let options = self.driver.channel().pool().options().transport;
         let limit = options.keepalive_interval.saturating_add(options.keepalive_timeout);
         let mut until = pin!(until);
+
         loop {
             let before = self.driver.transport().traffic();
             if let Ok(value) = self.run(boxed(timeout(limit, &mut until))).await? {
@@ -128,17 +132,19 @@ impl DialledStream {
         }
     }
 
-    /// Closes the stream once no call waits for it. A Go server drops the replies of a stream that is closed earlier.
+    /// Closes the stream once no call is waiting on it. If the stream were closed earlier, a Go server would
+    /// drop its replies.
     async fn close_when_answered(&mut self) -> End {
         if let Err(end) = self.run_until_calls_answered(|_| true).await {
             return end;
         }
+
         self.driver.transport().close_when_idle();
         let Err(end) = self.run(boxed(pending::<Infallible>())).await;
         end
     }
 
-    /// Runs a retired stream until no call that passes `call_filter` waits for a reply on it.
+    /// Runs a retired stream until no call that matches `call_filter` is waiting for a reply on it.
     async fn run_until_calls_answered(&mut self, call_filter: fn(&Entry) -> bool) -> Result<(), End> {
         let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
         let is_awaited =
@@ -146,19 +152,19 @@ impl DialledStream {
         self.run(boxed(channel.pool().pending().wait_for_calls(is_awaited))).await
     }
 
-    /// Runs the stream until `until` resolves, or the stream has ended.
+    /// Runs the stream until `until` resolves or the stream ends.
     async fn run<T: Send>(&mut self, until: BoxFuture<'_, T>) -> Result<T, End> {
         let mut output = None;
         self.run_untyped(pin!(until.map(|value| output = Some(value)))).await?;
         Ok(output.unwrap_or_else(|| unreachable!("`until` has resolved")))
     }
 
-    /// The same with a trait object, so that the driver is compiled once.
+    /// Implements [`run`](Self::run) with a trait object, so that the driver is compiled only once.
     async fn run_untyped(&mut self, until: Pin<&mut (dyn Future<Output = ()> + Send)>) -> Result<(), End> {
         let Self { driver, role, connection_state: shared, permit, .. } = self;
         let beside = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
-            // The end of the connection needs no handling here: the stream reads its remaining data, and then fails by
-            // itself.
+            // There is no need to handle the end of the connection here. The stream reads its remaining data,
+            // and then fails on its own.
             if let Role::Main(connection, _) = role
                 && connection.poll(driver.transport().traffic(), cx) == Poll::Pending
                 && let Some(ping) = connection.ping_round_trip()
@@ -173,6 +179,7 @@ impl DialledStream {
                 () = until => Ok(()),
             }
         });
+
         driver.run_beside(beside, until).await.unwrap_or_else(Err).map_err(|end| {
             match (end, role, shared.failure.get()) {
                 (End::Lost(error), Role::Main(connection, _), _) => {
@@ -186,11 +193,12 @@ impl DialledStream {
         })
     }
 
-    /// Takes the stream down. Returns the connection, if other streams may still need it.
+    /// Tears down the stream. Returns the connection if other streams may still need it.
     pub(super) fn end(mut self, end: &End) -> Option<Connection> {
         if let Some((dispatcher, handling)) = self.driver.end(end).zip(self.callback_handling) {
             handling.detach(dispatcher);
         }
+
         let Role::Main(mut connection, _) = self.role else { return None };
         if let End::Lost(error) = end {
             if matches!(error, TransportError::WrongServer(_) | TransportError::Revoked(_)) {
@@ -200,6 +208,7 @@ impl DialledStream {
             // just lost.
             self.connection_state.retire_signal.cancel();
         }
+
         (!self.connection_state.secondary_streams.is_empty()).then_some(connection)
     }
 }

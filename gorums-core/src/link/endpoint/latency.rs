@@ -1,35 +1,39 @@
-//! The average latency of a node, by which staged calls and failovers choose their nodes.
+//! A node's average latency, which staged calls and failovers use to choose nodes.
 //!
-//! Only requests renew the average, and a node that seems slow gets none. So staged calls also give such a node a *trial* now and then (G12).
+//! Only requests update the average, and a node that seems slow receives none. Staged calls therefore
+//! occasionally send such a node a latency probe, which the code calls a *trial* (G12).
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Each reply moves the average by its difference divided by this number, as in TCP's smoothed round-trip time (RFC 6298).
+/// Each sample's weight in the average is the inverse of this number, as in TCP's smoothed round-trip time
+/// (RFC 6298).
 const SMOOTHING_DIVISOR: u64 = 8;
-/// The least time between two trials of a node. Keepalive pings come as often.
+/// The minimum time between two latency probes of a node. This matches the keepalive interval.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
-/// The least number of calls that pass a node over between two trials. Otherwise, every call of a slow caller would be a trial.
+/// The minimum number of calls that must skip a node between two latency probes. Otherwise, an infrequent
+/// caller would probe on every call.
 const CALLS_BETWEEN_TRIALS: u8 = 4;
 
-/// Counts the requests of failovers that were left unanswered, so that a later one has a higher number, whatever its node is.
+/// A global sequence number for unanswered failover requests, so that they can be ordered across nodes.
 static UNANSWERED_FAILOVERS: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct LatencyAverage {
-    /// In nanoseconds, or 0 before the first reply.
+    /// The average in nanoseconds, or 0 before the first reply.
     average: AtomicU64,
-    /// Whether the next reply replaces a higher average. Smoothing would need dozens of trials to forget a past fault.
+    /// Whether a latency probe is in progress, in which case a faster reply replaces the average. With
+    /// smoothing, it would take dozens of probes to forget a past fault.
     is_on_trial: AtomicBool,
     created: Instant,
-    /// When the last trial began, in milliseconds after `created`.
+    /// When the last latency probe started, in milliseconds since `created`.
     last_trial_millis: AtomicU64,
-    /// How many calls have passed the node over since then, as far as that matters.
+    /// The number of calls that have skipped the node since the last probe, capped at `CALLS_BETWEEN_TRIALS`.
     times_passed_over: AtomicU8,
-    /// The [number](UNANSWERED_FAILOVERS) of the last failover that has waited for the node in vain, or 0.
+    /// The [sequence number](UNANSWERED_FAILOVERS) of the last failover that the node left unanswered, or 0.
     unanswered_failover: AtomicU64,
-    /// The average just after that failover.
+    /// The average immediately after the last unanswered failover.
     average_after_failover: AtomicU64,
 }
 
@@ -68,7 +72,7 @@ impl LatencyAverage {
         }
     }
 
-    /// Updates the average. Of two concurrent updates, one may be lost, which does no harm to an average.
+    /// Updates the average. A concurrent update may be lost, which is harmless for an average.
     pub(crate) fn record(&self, latency: Duration) {
         let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
         let average = match self.average.load(Relaxed) {
@@ -78,7 +82,8 @@ impl LatencyAverage {
         self.average.store(average, Relaxed);
     }
 
-    /// Records that a call prefers other nodes. Returns whether it should give this one a [trial](Self::begin_trial) instead.
+    /// Records that a call preferred other nodes. Returns whether the call should [probe](Self::begin_trial)
+    /// this node instead.
     pub(crate) fn record_passed_over(&self, now: Instant) -> bool {
         let count_up = |times| (times < CALLS_BETWEEN_TRIALS).then(|| times + 1);
         let last_trial = self.created + Duration::from_millis(self.last_trial_millis.load(Relaxed));
@@ -96,19 +101,20 @@ impl LatencyAverage {
         self.last_trial_millis.load(Relaxed) > 0
     }
 
-    /// Records that a failover has waited for the node in vain. The average has to include that wait already.
+    /// Records that the node left a failover unanswered. The average must already include the time spent
+    /// waiting.
     pub(crate) fn record_unanswered_failover(&self) {
         self.average_after_failover.store(self.average.load(Relaxed), Relaxed);
         self.unanswered_failover.store(UNANSWERED_FAILOVERS.fetch_add(1, Relaxed) + 1, Relaxed);
     }
 
-    /// Called when the node replies to a failover, or may have restarted.
+    /// Clears the unanswered failover, because the node has replied to a failover or may have restarted.
     pub(crate) fn forget_unanswered_failover(&self) {
         self.unanswered_failover.store(0, Relaxed);
     }
 
-    /// The number of the last failover that the node has left unanswered, or 0. With `trusts_average`, that failover no longer counts
-    /// once other calls have lowered the average.
+    /// Returns the sequence number of the last failover that the node left unanswered, or 0. If
+    /// `trusts_average` is set, that failover is ignored once other calls have lowered the average.
     pub(crate) fn unanswered_failover(&self, trusts_average: bool) -> u64 {
         let is_faster = self.average.load(Relaxed) < self.average_after_failover.load(Relaxed);
         if trusts_average && is_faster { 0 } else { self.unanswered_failover.load(Relaxed) }
@@ -126,9 +132,11 @@ mod tests {
         for (reply, average) in [(8 * MS, 8 * MS), (160 * MS, 90 * MS)] {
             let latency = LatencyAverage::default();
             latency.record(80 * MS);
+
             latency.begin_trial(Instant::now());
             latency.record_success(reply);
             assert_eq!(latency.average(), Some(average));
+
             latency.record_success(Duration::ZERO);
             assert_eq!(latency.average(), Some(average * 7 / 8));
         }

@@ -1,9 +1,10 @@
-//! The stragglers of one node: requests whose calls have succeeded before the node answered, or were uncancellable.
+//! Tracks one node's stragglers: unanswered requests whose calls have already succeeded, or were
+//! uncancellable.
 //!
-//! When such a call ends, the record of its request moves here from the call's [entry](crate::link::calls::entry). It leaves exactly once:
-//! the node confirms the request, or the request counts as missed.
+//! When such a call ends, the request's record moves here from the call's [entry](crate::link::calls::entry).
+//! It leaves the ledger exactly once, when the node confirms the request or the request counts as missed.
 //!
-//! Pure: no lock and no clock. The [endpoint](crate::link::endpoint) keeps it behind a lock.
+//! The ledger uses no locks or clock. The [endpoint](crate::link::endpoint) keeps it behind a lock.
 
 use std::time::Duration;
 
@@ -14,18 +15,20 @@ use crate::id::MessageId;
 use crate::link::ids::{Epoch, Ordinal};
 use crate::util::ordered::sort_by_key;
 
-/// How long after its deadline the reply to a sent request may still arrive. The node measures the timeout from the
-/// arrival of the request, and its handler may finish a little late.
+/// How long after its deadline a sent request may still be answered. The node measures the timeout from when
+/// the request arrives, and its handler may finish slightly late.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
-/// The most stragglers in the ledger; further ones count as missed at once. Only calls without a deadline can get this far.
+/// The maximum number of stragglers. Any more count as missed immediately. Only calls without a deadline can
+/// reach this limit.
 const MAX_STRAGGLERS: usize = 1 << 20;
-/// A ledger up to this size is cheap, so it is neither searched for expired stragglers on insertion nor shrunk.
+/// A ledger up to this size is cheap enough that it is never shrunk, or scanned for expired stragglers on
+/// insertion.
 const SMALL_LEDGER_LEN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     stragglers: HashMap<MessageId, Straggler>,
-    /// How many stragglers were left after the last search for expired ones.
+    /// The number of stragglers that remained after the last expiry scan.
     len_after_expiry_scan: usize,
     missed_count: u64,
 }
@@ -34,7 +37,7 @@ pub(crate) struct Ledger {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Straggler {
     pub(crate) channel: Ordinal,
-    /// The stream on which the request was sent; `None` while it is queued.
+    /// The stream on which the request was sent, or `None` while it is queued.
     pub(crate) sent_on_stream: Option<Epoch>,
     pub(crate) deadline: Option<Instant>,
     /// Whether the request is one-way, so that it is complete once it is sent.
@@ -42,7 +45,7 @@ pub(crate) struct Straggler {
 }
 
 impl Ledger {
-    /// How many of the tracked requests have failed, expired or were dropped without a successful reply.
+    /// Returns how many tracked requests failed, expired or were dropped without a successful reply.
     pub(crate) fn missed_count(&self) -> u64 {
         self.missed_count
     }
@@ -55,11 +58,12 @@ impl Ledger {
             self.missed_count += 1;
             return;
         }
+
         let replaced = self.stragglers.insert(id, straggler);
         debug_assert!(replaced.is_none(), "call {id} has ended twice");
     }
 
-    /// Records that a queued straggler goes out on this stream.
+    /// Records that a queued straggler is being sent on stream `epoch`.
     pub(crate) fn mark_sent(&mut self, id: MessageId, epoch: Epoch) {
         match self.stragglers.get_mut(&id) {
             Some(straggler) if straggler.is_one_way => self.remove_completed(id),
@@ -68,12 +72,13 @@ impl Ledger {
         }
     }
 
-    /// Whether a straggler was sent on the stream `epoch`, and is still unanswered.
+    /// Returns whether a straggler was sent on stream `epoch` and is still unanswered.
     pub(crate) fn is_sent_on(&self, id: MessageId, epoch: Epoch) -> bool {
         self.stragglers.get(&id).is_some_and(|straggler| straggler.sent_on_stream == Some(epoch))
     }
 
-    /// Marks a straggler of the broken stream `epoch` as queued again. Returns false if it does not wait for a reply there.
+    /// Marks a straggler as queued again after stream `epoch` has broken. Returns false if it was not waiting
+    /// for a reply on that stream.
     pub(crate) fn mark_requeued(&mut self, id: MessageId, epoch: Epoch) -> bool {
         let straggler = self.stragglers.get_mut(&id);
         straggler
@@ -90,7 +95,7 @@ impl Ledger {
         }
     }
 
-    /// Counts a straggler as missed. Returns false if the request is no straggler, or has already left the ledger.
+    /// Counts a straggler as missed. Returns false if the request is not in the ledger.
     pub(crate) fn record_missed(&mut self, id: MessageId) -> bool {
         let is_known = self.stragglers.remove(&id).is_some();
         self.missed_count += u64::from(is_known);
@@ -111,7 +116,7 @@ impl Ledger {
         self.stragglers.values().any(|straggler| straggler.deadline.is_some())
     }
 
-    /// Whether a straggler that was sent on this stream is unanswered, and within its deadline.
+    /// Returns whether any straggler sent on the given stream is still unanswered and within its deadline.
     pub(crate) fn awaits_reply_on(&self, channel: Ordinal, epoch: Epoch, now: Instant) -> bool {
         self.stragglers.values().any(|straggler| {
             (straggler.channel, straggler.sent_on_stream) == (channel, Some(epoch))
@@ -119,7 +124,7 @@ impl Ledger {
         })
     }
 
-    /// Counts the stragglers as missed that can no longer be sent or answered in time.
+    /// Removes the stragglers that can no longer be sent or answered in time, and counts them as missed.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.take_missed(&|straggler| {
             let grace = if straggler.sent_on_stream.is_some() { REPLY_GRACE } else { Duration::ZERO };
@@ -128,7 +133,7 @@ impl Ledger {
         self.len_after_expiry_scan = self.stragglers.len();
     }
 
-    /// Removes the stragglers for which `is_missed` is true, and counts them.
+    /// Removes the stragglers that match `is_missed`, and counts them as missed.
     fn take_missed(&mut self, is_missed: &dyn Fn(&Straggler) -> bool) -> Vec<MessageId> {
         let missed: Vec<_> =
             self.stragglers.extract_if(|_, straggler| is_missed(straggler)).map(|(id, _)| id).collect();
@@ -164,19 +169,24 @@ mod tests {
             &|ledger| _ = ledger.end_stream(Ordinal(0), Epoch(1)),
             &|ledger| ledger.expire(now + SECOND + REPLY_GRACE),
         ];
+
         for (first, is_confirmed) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
             let mut ledger = Ledger::default();
             ledger.insert(id, queued(now + SECOND), || now);
             ledger.mark_sent(id, Epoch(1));
+
+            // The straggler is unaffected by other streams, and survives its deadline during the grace period.
             ledger.end_stream(Ordinal(0), Epoch(2));
             ledger.end_stream(Ordinal(1), Epoch(1));
             ledger.expire(now + SECOND);
             assert_eq!(ledger.missed_count(), 0);
+
             if is_confirmed {
                 ledger.remove_completed(id);
             }
             first(&mut ledger);
             assert_eq!(ledger.missed_count(), u64::from(!is_confirmed));
+
             for end in ends {
                 end(&mut ledger);
             }
@@ -187,7 +197,9 @@ mod tests {
     #[test]
     fn expired_stragglers_are_removed_although_nobody_reads_the_counters() {
         let (mut ledger, now) = (Ledger::default(), Instant::now());
+
         (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), queued(now), || now));
+
         assert!(ledger.stragglers.len() <= SMALL_LEDGER_LEN + 1);
         assert_eq!(ledger.missed_count() + ledger.stragglers.len() as u64, 10_000);
     }

@@ -1,4 +1,4 @@
-//! The targets of a call, as the table of calls knows them: by the ordinals of their channels.
+//! A call's targets, which the call table identifies by their channel ordinals.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(crate) struct TargetChannel {
 
 /// The targets of a call, in order.
 ///
-/// Aligned, so that the reference count, which each call changes, has a cache line of its own.
+/// The alignment gives the `Arc`'s reference count its own cache line, because every call modifies it.
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct Roster {
@@ -34,13 +34,13 @@ impl Roster {
         Arc::new(Self { targets, by_ordinal, admission_gates: GateCache::default() })
     }
 
-    /// Admits or refuses a call on these targets.
+    /// Admits or rejects a call to these targets.
     #[inline]
     pub(crate) fn admit(&self, gates: &Gates, call: &Candidate) -> Ticket {
         self.admission_gates.admit_or_refuse(gates, || self.ordinals(), call)
     }
 
-    /// Returns the method that this user function of `each` last called while that method was overloaded.
+    /// Returns the overloaded method that the given `each` function called most recently, if any.
     pub(crate) fn overloaded_nested_method(
         &self,
         gates: &Gates,
@@ -57,10 +57,10 @@ impl Roster {
         &self.targets
     }
 
-    /// The target that uses the channel with this ordinal.
+    /// Returns the target that uses the given channel.
     #[inline]
     pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
-        // Fast path: in most configurations, the ordinal of a node equals its index among the targets.
+        // Fast path: in most configurations, a node's ordinal equals its index among the targets.
         if self.targets.get(ordinal.0 as usize).is_some_and(|target| target.ordinal == ordinal) {
             return Some(Target::at(ordinal.0 as usize));
         }

@@ -1,4 +1,4 @@
-//! The state of the connection to a node, or of one of its channels.
+//! The connection state of a node or of one of its channels.
 
 use tokio::time::Instant;
 
@@ -45,21 +45,21 @@ impl From<&Connectivity> for NodeState {
     }
 }
 
-/// The state of the connection.
+/// The internal connection state, from which [`NodeState`] is derived.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Connectivity {
-    /// No connection was requested yet, or it is being dialled.
+    /// No connection has been requested yet, or the first attempt is in progress.
     #[default]
     Waiting,
     Up,
-    /// There is a connection, but the node does not keep up with the requests.
+    /// The node is connected, but cannot keep up with its requests.
     Lagging,
-    /// The last dial failed, or the connection broke. There has been no connection `since` then.
+    /// The last dial failed, or the connection broke. `since` is when the outage began.
     Down {
         source: Source,
         since: Instant,
     },
-    /// There will be no connection any more.
+    /// The connection is permanently closed.
     Closed,
 }
 

@@ -1,4 +1,4 @@
-//! Counters and gauges of a node.
+//! A node's counters and gauges.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -67,11 +67,11 @@ pub struct NodeStats {
     pub window: Option<u64>,
 }
 
-/// When a request began whose latency is measured.
+/// The start time of a request whose latency is being measured.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestStart {
     pub(crate) at: Instant,
-    /// Whether the latency also goes into the histogram of the node.
+    /// Whether the latency is also recorded in the node's histogram.
     #[cfg_attr(not(feature = "_metrics"), expect(dead_code, reason = "there are no histograms"))]
     pub(crate) is_sampled: bool,
 }
@@ -79,28 +79,29 @@ pub(crate) struct RequestStart {
 /// The live counters behind [`NodeStats`].
 #[derive(Default)]
 pub(crate) struct Counters {
-    /// Missed requests, except those that the queues and the ledger of the node count.
+    /// The number of missed requests, excluding those counted by the node's queues and ledger.
     missed_requests: AtomicU64,
-    /// Allocated on first use, because most nodes never see a call of `each`.
+    /// Allocated on first use, because `each` is never called on most nodes.
     pub(crate) each_stragglers: LazyLock<EachStragglers>,
     late_replies: AtomicU64,
     connections_made: AtomicU64,
     refused_calls: AtomicU64,
     granted_window_bytes: AtomicU64,
-    /// The shortest ping of the connection, in nanoseconds.
+    /// The shortest ping time on the current connection, in nanoseconds.
     min_ping_nanos: AtomicU64,
     pub(crate) latency: LatencyAverage,
     /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
     last_ping_nanos: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
-    /// False if `last_error` is certainly not recent, which lets calls skip its lock. Written only under that lock.
+    /// False if `last_error` is known not to be recent, which lets calls skip its lock. Written only under
+    /// that lock.
     may_have_recent_error: CachePadded<AtomicBool>,
     #[cfg(feature = "_metrics")]
     latency_histogram: std::sync::OnceLock<Histogram>,
 }
 
-/// For this long after a failure, a node does not count as one of the healthy nodes that allow a call to skip a lagging
-/// node.
+/// How long a node is considered unhealthy after a failure. Only healthy nodes count when a call decides
+/// whether it can skip a lagging node.
 const RECENT_FAILURE_PERIOD: Duration = Duration::from_secs(10);
 
 impl Counters {
@@ -125,12 +126,12 @@ impl Counters {
         self.granted_window_bytes.store(bytes as u64, Relaxed);
     }
 
-    /// The shortest ping time of the current connection, capped at 1 s; zero if it is not known.
+    /// Returns the shortest ping time on the current connection, capped at 1 s, or zero if it is unknown.
     pub(crate) fn round_trip(&self) -> Duration {
         load_duration(&self.min_ping_nanos).unwrap_or_default().min(Duration::from_secs(1))
     }
 
-    /// The round-trip time of the last ping; `None` before the first answer.
+    /// Returns the round-trip time of the last ping, or `None` before the first answer.
     pub(crate) fn last_ping(&self) -> Option<Duration> {
         load_duration(&self.last_ping_nanos)
     }
@@ -141,13 +142,14 @@ impl Counters {
         self.connections_made.fetch_add(1, Relaxed);
     }
 
-    /// Records the latency of a successful reply that has arrived `now`.
+    /// Records the latency of a successful reply that arrived at `now`.
     #[inline]
     pub(crate) fn record_reply(&self, request: RequestStart, now: Instant) {
         self.latency.record_success(self.measure(request, now));
     }
 
-    /// Records the latency of an error. It does not show that the node has recovered: the handler may just have been cancelled.
+    /// Records the latency of an error reply. An error does not prove that the node has recovered, because
+    /// the handler may simply have been cancelled.
     pub(crate) fn record_error_reply(&self, request: RequestStart, now: Instant) {
         self.record_latency(self.measure(request, now));
     }
@@ -203,18 +205,19 @@ impl Counters {
         self.last_error.lock().as_ref().map(|(kind, _)| kind.clone())
     }
 
-    /// Whether a call or a connection has failed at the node in the last seconds.
+    /// Returns whether a call or connection to the node has failed within [`RECENT_FAILURE_PERIOD`].
     pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
         if !self.may_have_recent_error.load(Relaxed) {
             return false;
         }
+
         let last_error = self.last_error.lock();
         let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + RECENT_FAILURE_PERIOD);
         self.may_have_recent_error.store(is_recent, Relaxed);
         is_recent
     }
 
-    /// The part of a node's statistics that is counted here.
+    /// Returns the node statistics that these counters track, leaving the other fields at their defaults.
     pub(crate) fn snapshot(&self) -> NodeStats {
         NodeStats {
             missed: self.missed_so_far(),
@@ -241,8 +244,10 @@ mod tests {
     fn latency_is_an_average_that_moves() {
         let counters = Counters::default();
         assert_eq!(counters.latency(), None);
+
         counters.record_latency(Duration::from_nanos(800));
         assert_eq!(counters.latency(), Some(Duration::from_nanos(800)));
+
         counters.record_latency(Duration::from_nanos(1_600));
         assert_eq!(counters.latency(), Some(Duration::from_nanos(900)));
     }

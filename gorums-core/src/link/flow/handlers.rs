@@ -1,4 +1,4 @@
-//! Flow control on the handlers' side of a stream: the credit for streamed replies, and the unread chunks of uploads.
+//! Flow control on the handler's side of a stream: credit for streamed replies, and unread upload chunks.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -16,7 +16,7 @@ use crate::wire::signal::{REPLY_CREDIT, Signal, cost};
 /// The initial flow-control window of an upload, in bytes.
 pub(crate) const UPLOAD_WINDOW: usize = 1 << 20;
 
-/// The flow-control state of each streaming call and upload that is handled on one stream, by the call's sequence
+/// The flow-control state of every streaming call and upload on one stream, keyed by the call's sequence
 /// number.
 #[derive(Default)]
 pub(crate) struct Flows(Mutex<FlowTable>);
@@ -39,9 +39,9 @@ pub(crate) struct State {
     pub(crate) reply_credit: Credit,
     pub(crate) upload_window: Window,
     pub(crate) unread_chunks: VecDeque<Bytes>,
-    /// Set when nothing more comes from the caller: `Ok` if its upload is complete.
+    /// Set once the caller will send nothing more. It is `Ok` if the upload is complete.
     pub(crate) input_end: Option<Result<(), Status>>,
-    /// Set when the handler has read to the end of the upload, or has got an error instead.
+    /// Set once the handler has read the end of the upload, or received an error instead.
     pub(crate) final_read_result: Option<Result<(), Status>>,
 }
 
@@ -55,6 +55,7 @@ impl Flows {
             final_read_result: None,
         };
         let flow = Arc::new(Flow { is_upload, state: Mutex::new(state), changed: Notify::new() });
+
         let mut table = self.0.lock();
         let refusal = if table.has_ended {
             disconnected()
@@ -66,6 +67,7 @@ impl Flows {
             return flow;
         };
         drop(table);
+
         flow.fail(refusal);
         flow
     }
@@ -83,7 +85,7 @@ impl Flows {
         self.0.lock().upload_count
     }
 
-    /// The bytes of all uploads that their handlers have not read.
+    /// Returns the total number of upload bytes that handlers have not read yet.
     pub(crate) fn unread_bytes(&self) -> usize {
         let table = self.0.lock();
         let uploads = table.flows.values().filter(|flow| flow.is_upload).take(table.upload_count);
@@ -123,6 +125,7 @@ impl Flow {
             Signal::Blocked | Signal::DataCredit(_) | Signal::DataStop | Signal::BacklogCredit(_) => {}
         }
         drop(state);
+
         self.changed.notify_one();
     }
 

@@ -1,17 +1,18 @@
-//! Flow control for the requests of one stream, with the feature [`backlog`](crate::wire::FEATURE_BACKLOG). Pure.
+//! Flow control for one stream's requests, used with the [`backlog`](crate::wire::FEATURE_BACKLOG) feature.
+//! This module is pure logic.
 //!
-//! Requests that wait for their turn must not keep the window of the transport: the cancellations, credit, replies and
-//! chunks behind them may be what ends their wait. So the receiver returns that window at once, and limits requests by
-//! credit of their own.
+//! Requests that are waiting for their turn must not occupy the transport's window, because they may depend
+//! on the cancellations, credit, replies or chunks behind them. The receiver therefore releases that window
+//! immediately, and limits requests with a separate credit.
 
 use super::MIN_GRANT;
 use crate::wire::signal::REQUEST_CREDIT;
 
-/// How many bytes of requests the peer may have on their way or waiting here.
+/// Limits how many bytes of requests the peer may have in transit or waiting for a handler.
 #[derive(Debug)]
 pub(crate) struct RequestWindow {
     size_bytes: usize,
-    /// Bytes of requests that have arrived, and whose credit was not returned yet.
+    /// Bytes of received requests whose credit has not been returned yet.
     unreturned_credit: usize,
 }
 
@@ -27,11 +28,11 @@ impl RequestWindow {
         self.unreturned_credit = self.unreturned_credit.saturating_add(bytes);
     }
 
-    /// Returns the credit to grant the peer for requests that no longer wait for a handler; `None` if they have freed
-    /// fewer than `MIN_GRANT` bytes.
+    /// Returns the credit to grant for requests that are no longer waiting for a handler, or `None` if they
+    /// have freed fewer than `MIN_GRANT` bytes.
     ///
-    /// The window moves toward `link_window`, the size that suits the link. It grows only while the handlers keep up,
-    /// because it would otherwise become a standing queue.
+    /// The window moves toward `link_window`, the ideal size for the link. It grows only while the handlers
+    /// keep up, because a larger window would otherwise just become a standing queue.
     #[inline]
     pub(crate) fn take_due_credit(
         &mut self,
@@ -43,20 +44,24 @@ impl RequestWindow {
             "{waiting_bytes} bytes wait, but only {} arrived",
             self.unreturned_credit
         );
+
         let freed = self.unreturned_credit.saturating_sub(waiting_bytes);
         if freed < MIN_GRANT {
             return None;
         }
+
         let (before, keeps_up) = (self.size_bytes, waiting_bytes < self.size_bytes / 2);
         let largest = if keeps_up { usize::MAX } else { before };
         // Granted credit cannot be revoked. So the window shrinks only by withholding up to half of the freed bytes.
         let smallest = before.saturating_sub(freed / 2).max(REQUEST_CREDIT);
+
         self.size_bytes = link_window().clamp(smallest, largest);
         self.unreturned_credit = waiting_bytes;
         Some((freed + self.size_bytes - before) as u64)
     }
 
-    /// How many of the `waiting` bytes exceed the peer's credit. The newest request is left out, because it may overdraw the credit.
+    /// Returns how many of the `waiting` bytes exceed the peer's credit. The newest request is excluded,
+    /// because it is allowed to overdraw the credit.
     #[inline]
     pub(crate) fn bytes_beyond_credit(
         &self,
@@ -104,6 +109,7 @@ mod tests {
         window.record_arrival(4 * MIB);
         assert_eq!(window.take_due_credit(3 * MIB, || 8 * MIB), Some(MIB as u64));
         assert_eq!(window.take_due_credit(0, || 8 * MIB), Some(7 * MIB as u64));
+
         window.record_arrival(2 * MIB);
         assert_eq!(window.take_due_credit(0, || 4 * MIB), Some(MIB as u64));
     }
@@ -113,6 +119,7 @@ mod tests {
         fn a_sender_that_keeps_to_its_credit_has_no_excess_and_is_never_stuck(steps in steps()) {
             let (mut credit, mut window) = (Credit::new(REQUEST_CREDIT), RequestWindow::default());
             let mut queue = VecDeque::new();
+
             for step in steps {
                 match step {
                     Step::Send(bytes) if credit.has_remaining() => {

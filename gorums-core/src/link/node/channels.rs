@@ -11,13 +11,14 @@ use crate::link::node::directory::Directory;
 use crate::util::ordered::OrderedMap;
 use crate::util::sync::Mutex;
 
-/// Opens the channels of a node on demand, and starts their tasks.
+/// Opens a node's channels on demand, and starts their tasks.
 pub(super) struct NodeChannels {
     directory: Arc<Directory>,
-    /// The node's record of servers; `None` unless it is dialled.
+    /// The record of which servers the node has connected to. `None` unless this process dials the node.
     pub(super) listing: Option<Arc<Listing>>,
-    /// The factory for channel tasks, and the runtime on which all of them run, even if an order key is first used on
-    /// another runtime. The tasks own the factory, so a closed node keeps no service or connector of the user.
+    /// The factory for channel tasks, and the runtime on which they all run, even if an order key is first
+    /// used on another runtime. Only the tasks keep the factory alive, so a closed node does not retain the
+    /// user's services or connector.
     task_factory: Option<(Weak<MakeChannelTask>, runtime::Handle)>,
     /// The channels for order keys other than 0.
     by_order_key: Mutex<OrderedMap<u8, Arc<Channel>>>,
@@ -59,7 +60,9 @@ impl NodeChannels {
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {
         let Some((serve, runtime)) = &self.task_factory else { return };
         let guard = CloseChannelOnDrop(channel.clone());
-        // In this order, the user's connector and services are not dropped here, under a lock.
+
+        // Do not upgrade once the pool is closing. That reference could be the last one, and dropping it would
+        // drop the user's connector and services under a lock.
         let is_open = !channel.pool().closing().is_cancelled();
         let Some(serve) = is_open.then(|| serve.upgrade()).flatten() else { return };
         let (task, _runtime) = (serve(channel.clone()), runtime.enter());

@@ -1,4 +1,4 @@
-//! The nodes that related configurations have added, so that they share one connection to each.
+//! Tracks the nodes of related configurations, so that they share one connection per node.
 
 use std::sync::{Arc, Weak};
 
@@ -16,11 +16,12 @@ use crate::util::sync::{Mutex, MutexGuard};
 pub(crate) struct Directory {
     pub(crate) pool: Arc<Pool>,
     pub(crate) claims: Arc<Claims>,
-    /// Where the ids of nodes that are added later come from, which decides how they are checked.
+    /// The id source for nodes that are added later, which determines how their ids are checked.
     pub(crate) naming: IdSource,
     /// Whether nodes are dialled over TCP, so that their addresses need a host and a port.
     pub(crate) uses_tcp: bool,
-    /// Locked while nodes are added, so that no two have the same id and address. Empty once the directory is closed.
+    /// Locked while nodes are being added, so that no two get the same id and address. Cleared when the
+    /// directory is closed.
     settings: Mutex<DialSettings>,
     /// All nodes that are in use. A node whose address has changed appears twice while its old address is in use.
     nodes: Mutex<OrderedMap<(NodeId, Ordinal), Weak<Handle>>>,
@@ -32,24 +33,25 @@ impl Directory {
         Arc::new(Self { pool, claims: Arc::default(), naming, uses_tcp, settings, nodes: Mutex::default() })
     }
 
-    /// Locks out other additions. Hold the guard from the check for existing nodes until the new ones are added.
+    /// Prevents other threads from adding nodes. Hold the guard from the check for existing nodes until the
+    /// new ones are added.
     pub(crate) fn lock_for_adding(&self) -> MutexGuard<'_, DialSettings> {
         self.settings.lock()
     }
 
-    /// The nodes that are still in use somewhere.
+    /// Returns the nodes that are still in use.
     pub(crate) fn nodes(&self) -> Vec<Node> {
         self.nodes.lock().values().filter_map(Node::upgrade).collect()
     }
 
-    /// Those of the nodes that have this id, the oldest first.
+    /// Returns the nodes with the given id, oldest first.
     pub(crate) fn nodes_with_id(&self, id: NodeId) -> Vec<Node> {
         let nodes = self.nodes.lock();
         let same = nodes.iter_from((id, Ordinal(0))).take_while(|((other, _), _)| *other == id);
         same.filter_map(|(_, node)| Node::upgrade(node)).collect()
     }
 
-    /// Adds a node that is dialled.
+    /// Adds a node that this process dials.
     pub(crate) fn add_remote(
         self: &Arc<Self>,
         settings: &DialSettings,
@@ -63,7 +65,7 @@ impl Directory {
         self.add(channel, Some(task_factory), Some(listing))
     }
 
-    /// Adds the node of a channel. Without `task_factory`, no task writes its requests.
+    /// Adds a node for `channel`. If `task_factory` is `None`, no task is started to write its requests.
     pub(crate) fn add(
         self: &Arc<Self>,
         channel: Arc<Channel>,
@@ -74,12 +76,13 @@ impl Directory {
         if let Some(metrics) = self.pool.metrics() {
             metrics.add_node(channel.ordinal(), channel.endpoint());
         }
+
         let node = Node::owning_channel(self.clone(), channel, task_factory, listing);
         self.nodes.lock().insert((node.id(), node.channel().ordinal()), Arc::downgrade(&node.handle));
         node
     }
 
-    /// Forgets the node of a main channel, whose last handle is gone.
+    /// Removes a node, identified by its main channel, after its last handle is dropped.
     pub(super) fn remove(&self, channel: &Channel) {
         self.nodes.lock().remove(&(channel.id(), channel.ordinal()));
     }
@@ -93,10 +96,11 @@ impl Directory {
         }
     }
 
-    /// Begins to close the pool. From now on, only its tasks keep the user's connector and services, which may hold a handle.
+    /// Starts closing the pool. From now on, only the pool's tasks keep the user's connector and services
+    /// alive, which matters because those may hold a node handle.
     pub(crate) fn begin_close(&self) {
         self.pool.closing().cancel();
-        // Dropping them runs user code, so that waits until the lock is released.
+        // Dropping the settings runs user code, so keep them until the lock is released.
         let _settings = std::mem::take(&mut *self.settings.lock());
     }
 }

@@ -1,4 +1,4 @@
-//! The nodes of a configuration, and of a call.
+//! The sets of nodes that configurations and calls use.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::util::sync::Mutex;
 
 /// The nodes of a configuration, with their pool and default call options.
 ///
-/// Aligned, so that the reference count, which each call changes, has a cache line of its own.
+/// The alignment gives the `Arc`'s reference count its own cache line, because every call modifies it.
 #[repr(align(128))]
 pub(crate) struct Members {
     pool: Arc<Pool>,
@@ -23,7 +23,7 @@ pub(crate) struct Members {
     roster: Arc<Roster>,
     /// The directory of the pool's dialled nodes; `None` if the nodes are clients that have connected to a server.
     directory: Option<Arc<Directory>>,
-    /// The default options of calls. Each call can override them.
+    /// The default call options, which each call can override.
     call_options: Option<Arc<CallOptions>>,
     /// A cache with a copy of these members for each order key that calls have used.
     by_order_key: Mutex<OrderedMap<u8, Arc<Self>>>,
@@ -41,7 +41,7 @@ impl Members {
         Self { pool, nodes, ids, roster, directory, call_options, by_order_key: Mutex::default() }
     }
 
-    /// Creates a set of other nodes that shares this set's pool and directory.
+    /// Creates a new set of nodes that shares this set's pool and directory.
     pub(crate) fn with_nodes(&self, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
         Self::new(self.pool.clone(), self.directory.clone(), nodes, call_options)
     }
@@ -88,7 +88,8 @@ impl fmt::Debug for Members {
 /// The nodes of one call, in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Targets {
-    /// No nodes. This placeholder remains in a description after the started call has taken its targets.
+    /// No nodes. This is the placeholder left in a call's description once the call has started and taken its
+    /// targets.
     #[default]
     Nobody,
     One(Node),
@@ -104,7 +105,7 @@ impl Targets {
         }
     }
 
-    /// Calls `read` with the ids of the nodes.
+    /// Calls `read` with the nodes' ids.
     #[inline]
     pub(crate) fn with_ids<T>(&self, read: impl FnOnce(&[NodeId]) -> T) -> T {
         match self {
@@ -123,7 +124,7 @@ impl Targets {
         }
     }
 
-    /// The options of the configuration, for calls on these nodes that do not set their own.
+    /// Returns the configuration's default options for calls on these nodes.
     pub(crate) fn call_options(&self) -> Option<&CallOptions> {
         match self {
             Self::Nobody => None,
@@ -132,12 +133,12 @@ impl Targets {
         }
     }
 
-    /// The pool that all of the nodes belong to; `None` if there is no node.
+    /// Returns the pool that the nodes belong to, or `None` if there are no nodes.
     pub(crate) fn pool(&self) -> Option<&Arc<Pool>> {
         self.nodes().first().map(|node| node.channel().pool())
     }
 
-    /// Whether one of the nodes is this process itself.
+    /// Returns whether the targets include the local node.
     pub(crate) fn has_local_node(&self) -> bool {
         self.iter().any(|node| node.channel().is_local())
     }

@@ -1,42 +1,45 @@
-//! Keeps finished replies from waiting behind handlers. Pure.
+//! Prevents finished replies from being delayed by other handlers. This module is pure logic.
 //!
-//! The driver that writes them may stand behind many runnable handlers in Tokio's run queue, and no wake-up moves it forward.
-//! But the handlers can move back: once the replies are overdue, they give way until the driver has its turn.
-//! They do not give way to a driver that is running, such as one that a handler blocks: that would gain nothing.
+//! The driver that writes the replies may be queued behind many runnable handlers in Tokio's run queue, and
+//! waking it does not move it forward. Instead, once the replies are overdue, the handlers give way until the
+//! driver has run. They do not give way to a driver that is already running, for example one that is blocked
+//! by a handler, because that would not help.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a batch may wait for other tasks. After this time its replies are overdue, and the driver begins no further round of
-/// waiting for more messages: on a busy runtime, rounds are long.
+/// How long a batch may wait for other tasks. After that, its replies are overdue, and the driver stops
+/// yielding to collect more messages, because each yield takes a long time on a busy runtime.
 pub(crate) const MAX_DELAY: Duration = Duration::from_micros(500);
 
-/// How long handlers sleep for one batch, all of them together. Even on a busy machine, the driver gets its turn sooner, unless
-/// its thread is blocked.
+/// The total time that handlers may sleep for one batch. Even on a busy machine, the driver runs sooner than
+/// this, unless its thread is blocked.
 const MAX_SLEEP: Duration = Duration::from_millis(50);
 
-/// How a handler lets the driver go first.
+/// How a handler lets the driver run first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GiveWay {
-    /// It goes to the back of its thread's queue, which is enough if the driver is in that queue.
+    /// The handler moves to the back of its thread's run queue, which is enough if the driver is in the same
+    /// queue.
     Yield,
-    /// It sleeps until the driver runs. Its thread runs out of work, and takes the driver from another queue.
+    /// The handler sleeps until the driver runs. Its thread then runs out of work, and steals the driver from
+    /// another queue.
     Sleep,
 }
 
-/// How long the replies in an outbox have waited behind handlers.
+/// Tracks how long an outbox's replies have been waiting behind handlers.
 #[derive(Default)]
 pub(super) struct BatchAge {
-    /// How many batches were taken before this one.
+    /// The number of batches taken before this one.
     number: u64,
-    /// [`MAX_DELAY`] after the first handler ran ahead of it.
+    /// When the batch becomes overdue, which is [`MAX_DELAY`] after the first handler ran ahead of it.
     overdue_at: Option<Instant>,
-    /// [`MAX_SLEEP`] after the first handler began to sleep for it.
+    /// When handlers stop sleeping for the batch, which is [`MAX_SLEEP`] after the first one started.
     pub(super) sleep_deadline: Option<Instant>,
 }
 
-/// The batch to which a handler last gave way, and how.
+/// Records which batch a handler last gave way to, and how.
 #[derive(Default)]
 pub(crate) struct GivenWay(Option<(u64, GiveWay)>);
 
@@ -46,7 +49,7 @@ impl BatchAge {
         now >= *self.overdue_at.get_or_insert_with(|| now + MAX_DELAY)
     }
 
-    /// How a handler has to give way to the overdue batch; `None` if it may run.
+    /// Returns how a handler must give way to the overdue batch, or `None` if it may run now.
     pub(super) fn next_step(&mut self, given: &mut GivenWay, now: Instant) -> Option<GiveWay> {
         let step = match given.0.filter(|(batch, _)| *batch == self.number) {
             None => GiveWay::Yield,
@@ -71,11 +74,14 @@ mod tests {
     #[test]
     fn a_handler_gives_way_to_each_overdue_batch_but_not_for_ever() {
         let (mut age, mut given, start) = (BatchAge::default(), GivenWay::default(), Instant::now());
+
         for _ in 0..2 {
             let is_overdue = [0, 1, 2].map(|halves| age.record_overtaking(start + halves * MAX_DELAY / 2));
             assert_eq!(is_overdue, [false, false, true]);
+
             let steps = [(); 4].map(|()| age.next_step(&mut given, start + MAX_DELAY));
             assert_eq!(steps, [Some(GiveWay::Yield), Some(GiveWay::Sleep), None, None]);
+
             age.begin_next_batch();
         }
     }
@@ -83,8 +89,10 @@ mod tests {
     #[test]
     fn all_handlers_share_one_deadline_from_the_first_sleep_on() {
         let (mut age, start) = (BatchAge::default(), Instant::now());
-        // The handler that overtakes the batch may run for longer than the others would sleep.
+        // The handler that overtakes the batch may run for longer than `MAX_SLEEP`, so this must not start
+        // the deadline.
         age.record_overtaking(start);
+
         let mut new_handler_sleeps = |after| {
             let (mut given, now) = (GivenWay::default(), start + after);
             assert_eq!(age.next_step(&mut given, now), Some(GiveWay::Yield));

@@ -1,9 +1,9 @@
 //! Wakes calls when their deadlines are near.
 //!
-//! A timer for each call would take a tenth of the call's total cost, and most calls end long before their deadlines.
-//! So all calls of a pool share one clock. While there are calls, it looks at them twice a second, and wakes those
-//! whose deadlines are near. These then set timers. Calls on another runtime than the clock always set timers, because
-//! the clock's runtime may not be running.
+//! A timer per call would account for a tenth of the call's total cost, and most calls end long before their
+//! deadlines. Instead, a pool's calls share one clock. While calls are in flight, the clock scans them twice
+//! per second and wakes those whose deadlines are near, which then set their own timers. Calls on a different
+//! runtime always set their own timers, because the clock's runtime may not be running.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,8 +18,8 @@ use super::Pool;
 use crate::link::calls::entry::Entry;
 
 const TICK: Duration = Duration::from_millis(500);
-/// A call whose deadline is at most this far away (two ticks) needs a timer of its own, because the shared clock is too
-/// coarse.
+/// A call whose deadline is at most this far away (two ticks) needs its own timer, because the shared clock
+/// is too coarse.
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
 
 impl Pool {
@@ -29,6 +29,7 @@ impl Pool {
         if deadline <= Instant::now() + NEAR_DEADLINE {
             return false;
         }
+
         let runtime = current_runtime_id();
         match self.clock_runtime_id.load(Relaxed) {
             0 => self.try_start_clock(runtime),
@@ -47,7 +48,8 @@ impl Pool {
     }
 }
 
-/// A number other than 0 that identifies the current Tokio runtime. It is a hash, because Tokio hides the number in its ids.
+/// Returns a non-zero id for the current Tokio runtime. The id is a hash, because Tokio's runtime ids are
+/// opaque.
 fn current_runtime_id() -> u64 {
     FixedState::default().hash_one(Handle::current().id()).max(1)
 }
@@ -60,6 +62,7 @@ async fn run_clock(clock: ClockGuard) {
             () = closing.cancelled() => return,
             () = sleep(TICK) => {}
         }
+
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR_DEADLINE;
         pool.pending_calls.wake_selected_callers(&|entry| entry.waker_once_if_deadline_near(near));
@@ -95,7 +98,7 @@ mod tests {
     const ASK: Method<String, String> = Method::prost("test.Ask", CallType::QuorumCall);
     const MS: Duration = Duration::from_millis(1);
 
-    /// Waits for nodes that never reply. Gives how long it took.
+    /// Calls nodes that never reply, and returns how long the call took to time out.
     async fn unanswered(nodes: &Configuration, timeout: Duration) -> Duration {
         let start = Instant::now();
         let call = QuorumTarget::quorum_call(nodes, &ASK, String::new()).timeout(timeout);
@@ -104,25 +107,31 @@ mod tests {
         start.elapsed()
     }
 
-    /// G8, to the millisecond, however near or far the deadline is, and whether the clock runs already or not.
+    /// Deadlines are accurate to the millisecond, however near or far they are, and whether or not the clock
+    /// is already running (G8).
     #[tokio::test(start_paused = true)]
     async fn calls_end_at_their_deadlines() {
         let nodes = Node::detached(3);
         let timeouts = [1, 999, 1_000, 1_001, 1_499, 1_501, 5_000, 3_600_000].map(|timeout| timeout * MS);
+
         for timeout in timeouts {
             assert_eq!(unanswered(&nodes, timeout).await, timeout);
         }
+
         let together = timeouts.map(|timeout| unanswered(&nodes, timeout));
         assert_eq!(futures_util::future::join_all(together).await, timeouts);
+
         sleep(TICK).await;
         assert_eq!(nodes.pool().tasks.len(), 0, "the clock has stopped");
     }
 
-    /// Those who wait when the clock stops have timers then; as have those on another runtime than the clock.
+    /// Calls fall back to their own timers if the clock stops, or if it runs on another runtime.
     #[test]
     fn deadlines_hold_without_the_clock() {
         let runtime =
             || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+
+        // The clock stops while a call is waiting.
         let nodes = Node::detached(3);
         runtime().unwrap().block_on(async {
             let closes = async {
@@ -131,6 +140,8 @@ mod tests {
             };
             assert_eq!(tokio::join!(unanswered(&nodes, 10_000 * MS), closes).0, 10_000 * MS);
         });
+
+        // The clock starts on a runtime that is never driven again.
         let (nodes, stands) = (Node::detached(3), runtime().unwrap());
         let mut starts_clock = Box::pin(unanswered(&nodes, 10_000 * MS));
         stands.block_on(async { assert!(starts_clock.as_mut().now_or_never().is_none()) });

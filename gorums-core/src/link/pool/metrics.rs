@@ -1,4 +1,4 @@
-//! Metrics of the calls and nodes of a configuration.
+//! Metrics for a configuration's calls and nodes.
 #![expect(clippy::cast_precision_loss, reason = "gauges are floats")]
 
 use std::sync::{Arc, OnceLock};
@@ -19,18 +19,18 @@ use crate::observe::{CallOutcome, type_label};
 use crate::util::ordered::OrderedMap;
 use crate::util::sync::Mutex;
 
-/// The metrics of a configuration and of all configurations derived from it.
+/// The metrics for a configuration and all configurations derived from it.
 pub(crate) struct Metrics {
     configuration_name: SharedString,
     gauges: Arc<Gauges>,
     methods: MethodCache<Arc<MethodMetrics>>,
-    /// The metrics of each live node, by ordinal, so that the newer of two nodes with equal labels is published last.
-    /// The lock is held for a whole publication, so that no count is added twice and no stale value overwrites a newer
-    /// one.
+    /// Each live node's metrics, keyed by ordinal, so that if two nodes have the same labels, the newer one
+    /// is published last. The lock is held throughout publishing, so that no count is added twice and no
+    /// stale value overwrites a newer one.
     nodes: Mutex<OrderedMap<Ordinal, NodeMetrics>>,
 }
 
-/// The gauges of one node, and the counter values that were last published for it.
+/// One node's gauges, and the counter values that were last published for it.
 struct NodeMetrics {
     endpoint: Arc<Endpoint>,
     gauges: Arc<Gauges>,
@@ -39,10 +39,10 @@ struct NodeMetrics {
     published_counts: [u64; NODE_COUNTERS],
 }
 
-/// How many counters are published for each node.
+/// The number of counters published per node.
 const NODE_COUNTERS: usize = 8;
 
-/// The metrics of the calls of one method.
+/// The call metrics for one method.
 pub(crate) struct MethodMetrics {
     labels: Labels,
     calls_by_outcome: [OnceLock<Counter>; CallOutcome::COUNT],
@@ -58,14 +58,14 @@ impl Metrics {
         Self { configuration_name: name, gauges, methods: MethodCache::default(), nodes: Mutex::default() }
     }
 
-    /// The metrics of a method.
+    /// Returns a method's metrics, creating them on first use.
     pub(crate) fn for_method(&self, method: &'static str, call_type: CallType) -> Arc<MethodMetrics> {
         let make =
             || Arc::new(MethodMetrics::new(self.configuration_name.clone(), method, type_label(call_type)));
         self.methods.get_or_insert_with(method, make).clone()
     }
 
-    /// Starts to record the latencies of a node and to publish its counters, until the node is
+    /// Starts recording a node's latencies and publishing its counters, until the node is
     /// [removed](Self::remove_node).
     pub(crate) fn add_node(&self, ordinal: Ordinal, node: &Arc<Endpoint>) {
         let gauges = Gauges::of(vec![
@@ -74,11 +74,12 @@ impl Metrics {
             ("address", node.address.to_string().into()),
         ]);
         node.counters.set_latency_histogram(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
+
         let published = NodeMetrics { endpoint: node.clone(), gauges, published_counts: [0; NODE_COUNTERS] };
         self.nodes.lock().insert(ordinal, published);
     }
 
-    /// Copies the number of pending calls and the current statistics of each node to the metrics recorder.
+    /// Publishes the number of pending calls and each node's current statistics to the metrics recorder.
     pub(crate) fn publish(&self, pending: &PendingTable) {
         let mut nodes = self.nodes.lock();
         let owed = pending.unanswered_calls_by_channel();
@@ -86,7 +87,7 @@ impl Metrics {
         nodes.for_each_mut(|_, node| node.publish(node.endpoint.unanswered_call_count(&owed)));
     }
 
-    /// Publishes the final counts of a node whose channel is dropped, and stops tracking the node.
+    /// Publishes a node's final counts when its channel is dropped, and stops tracking the node.
     pub(crate) fn remove_node(&self, ordinal: Ordinal) {
         let gone = self.nodes.lock().remove(&ordinal);
         if let Some(mut node) = gone {
@@ -99,6 +100,7 @@ impl NodeMetrics {
     fn publish(&mut self, pending: usize) {
         let stats = self.endpoint.stats(pending);
         self.publish_counters(&stats);
+
         for (name, value) in [
             ("gorums_node_connected", f64::from(u8::from(self.endpoint.is_up()))),
             ("gorums_node_lagging", f64::from(u8::from(self.endpoint.state() == NodeState::Lagging))),
@@ -109,6 +111,7 @@ impl NodeMetrics {
         ] {
             self.gauges.set(name, value);
         }
+
         if let Some(window) = stats.window {
             self.gauges.set("gorums_node_window_bytes", window as f64);
         }
@@ -128,6 +131,7 @@ impl NodeMetrics {
             ("gorums_node_connections_total", stats.connections),
             ("gorums_node_calls_refused_total", stats.refused),
         ];
+
         for ((name, now), before) in counts.into_iter().zip(&mut self.published_counts) {
             // The count of sent requests falls when requests are requeued after a reconnect, but a published counter
             // must never fall.
@@ -163,6 +167,7 @@ impl MethodMetrics {
             counter!("gorums_client_calls_total", &labels)
         });
         counter.increment(1);
+
         if let Some(started) = started {
             self.duration.record(started.elapsed());
         }
@@ -179,7 +184,8 @@ mod tests {
     use crate::link::channel::Channel;
     use crate::link::pool::{Pool, PoolOptions};
 
-    /// As while a configuration is closed and aborted at once, or closed when it is time to publish.
+    /// Publishing can run concurrently, for example if a configuration is closed during an abort or a
+    /// periodic publish.
     #[test]
     fn who_publishes_at_once_counts_nothing_twice() {
         let recorder = &DebuggingRecorder::new();
@@ -192,14 +198,16 @@ mod tests {
         for _ in 0..5 {
             node.counters().record_connection();
         }
+
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 let often = || (0..1_000).for_each(|_| publish());
                 scope.spawn(move || metrics::with_local_recorder(recorder, often));
             }
         });
-        // Nothing is left for the end.
+        // Dropping the node publishes once more, which must not add anything.
         metrics::with_local_recorder(recorder, || drop(node));
+
         let found = recorder.snapshotter().snapshot().into_vec().into_iter();
         let connections: Vec<_> = found
             .filter(|(key, ..)| key.key().name() == "gorums_node_connections_total")

@@ -1,5 +1,5 @@
-//! The versions of the user's metadata that streams were opened with. All streams with the same version learn
-//! when one node rejects it. See `link/dial/renewal.rs` for an overview.
+//! Tracks which version of the user's metadata each stream was opened with. When one node rejects a version,
+//! all streams that use it find out. See `link/dial/renewal.rs` for an overview.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,7 +13,7 @@ use crate::util::sync::Mutex;
 
 /// An immutable copy of the user's metadata. It is cheap to clone, and compares by content.
 #[derive(Clone, PartialEq)]
-// It may hold a token, so only tests can print it.
+// The metadata may contain a token, so `Debug` is derived only in tests.
 #[cfg_attr(test, derive(Debug))]
 pub(crate) struct MetadataSnapshot(Arc<HeaderMap>);
 
@@ -26,7 +26,7 @@ impl MetadataSnapshot {
         HeaderMap::clone(&self.0)
     }
 
-    /// Whether the user has replaced this metadata with a different value.
+    /// Returns whether the user has replaced this metadata with a different value.
     pub(crate) fn is_renewed(&self, latest: &watch::Receiver<MetadataMap>) -> bool {
         self.differs_from(&latest.borrow())
     }
@@ -65,7 +65,7 @@ impl SentMetadata {
     }
 }
 
-/// The metadata of a pool's newest streams.
+/// The metadata that a pool's newest streams were opened with.
 #[derive(Default)]
 pub(crate) struct LastSentMetadata(Mutex<Option<Arc<SentMetadata>>>);
 
@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn token_is_superseded_once_it_is_both_rejected_and_replaced() {
-        // How another stream with the "old" token was refused, the latest token, and the expected result.
+        // Each case lists how another stream with the "old" token was rejected, the latest token, and the
+        // expected result.
         for (refusal, latest, is_superseded) in [
             (None, "new", false),
             (Some(Code::Unauthenticated), "old", false),

@@ -1,4 +1,4 @@
-//! Memory in which messages gather until they are written together.
+//! A buffer that collects messages so that they can be written together.
 
 use bytes::BytesMut;
 
@@ -14,7 +14,7 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
-    /// A buffer that reserves this many bytes for its first batch.
+    /// Creates a buffer that reserves `bytes` bytes for its first batch.
     #[cfg(feature = "grpc")]
     pub(crate) fn expecting(bytes: usize) -> Self {
         Self { bytes: BytesMut::new(), last_batch_len: bytes }
@@ -29,7 +29,7 @@ impl Buffer {
         &mut self.bytes
     }
 
-    /// Lets `encode` append a message. If `encode` panics, the partial message is removed.
+    /// Appends a message by calling `encode`. If `encode` panics, the partial message is removed.
     #[inline(always)]
     pub(crate) fn append(&mut self, encode: impl FnOnce(&mut BytesMut)) {
         let guard = TruncateOnDrop { start: self.bytes.len(), buffer: self.reserve_for_append() };
@@ -40,7 +40,8 @@ impl Buffer {
     /// Takes all messages.
     pub(crate) fn take(&mut self) -> BytesMut {
         self.last_batch_len = self.bytes.len();
-        // A split takes two atomic operations, and batches of long or local requests have no bytes here.
+        // Avoid splitting an empty buffer, which costs two atomic operations. It is empty whenever a batch
+        // contains only long or local requests.
         let messages = if self.bytes.is_empty() { BytesMut::new() } else { self.bytes.split() };
         if self.last_batch_len.max(self.bytes.capacity() / 2) > MAX_RETAINED_BYTES {
             self.bytes = BytesMut::new();
@@ -93,9 +94,11 @@ mod tests {
             buffer.reserve_for_append().resize(MAX_RETAINED_BYTES, 0);
             assert_eq!(buffer.take().as_ptr(), at);
         }
+
         buffer.reserve_for_append().resize(MAX_RETAINED_BYTES + 1, 0);
         drop(buffer.take());
         assert_eq!(buffer.bytes.capacity(), 0);
+
         buffer.reserve_for_append();
         assert!(buffer.bytes.capacity() > MAX_RETAINED_BYTES);
     }

@@ -1,4 +1,5 @@
-//! Takes over the queued requests of calls that have succeeded without the node, as far as the [backlog](crate::backlog) has room.
+//! Takes over the queued requests of calls that succeeded without the node, as long as the
+//! [backlog](crate::backlog) has room.
 
 use std::task::Waker;
 
@@ -10,26 +11,28 @@ use crate::backlog::{Detach, Waits, Work};
 use crate::id::MessageId;
 use crate::link::ids::Place;
 
-/// A request that is still queued when its call wants to return.
+/// A request that is still queued when its call is ready to return.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UnsentRequest {
     pub(crate) id: MessageId,
     pub(crate) place: Option<Place>,
-    /// What the caller still expects of the request after it is detached.
+    /// What the caller still expects from the request once it is detached.
     pub(crate) awaits: Awaits,
-    /// The call needs this node, so it waits for room even if the node lags.
+    /// Whether the call needs this node. If so, it waits for room even if the node is lagging.
     pub(crate) call_needs_node: bool,
     /// When the call started.
     pub(crate) started: Instant,
 }
 
 impl Queue {
-    /// Lets a queued request outlive its call, blocks the call, or withdraws the request.
+    /// Tries to let a queued request outlive its call. If there is no room, either the call is blocked or the
+    /// request is withdrawn.
     pub(crate) fn detach(&mut self, unsent: UnsentRequest, caller: &Waker, now: Instant) -> Detach {
         let UnsentRequest { id, place, awaits, call_needs_node, started } = unsent;
         let Some(index) = self.backlog.work.find(id, place) else {
             return if self.take_unreported_failure(id, place) { Detach::Dropped } else { Detach::Accepted };
         };
+
         let request = &mut self.backlog.work.requests[index];
         let event = match request.holder {
             Holder::Call => Event::Added { work: request.memory_size(), started },
@@ -43,10 +46,13 @@ impl Queue {
         } else {
             Waits::Never
         };
+
         (request.awaits, request.holder) = (awaits, Holder::BlockedCall);
         let (place, is_uncancellable) = (request.place, request.is_uncancellable);
         let outcome = self.backlog.detach(place, waits, caller, event, now);
-        // An uncancellable request takes any room that is left, even if the node lags or other calls are in line.
+
+        // An uncancellable request takes any remaining room, even if the node is lagging or other calls are
+        // waiting.
         if is_uncancellable && outcome != Detach::Accepted && self.backlog.work.try_detach(place) {
             self.backlog.stop_waiting(place);
             // A blocked call has already recorded its event.
@@ -55,6 +61,7 @@ impl Queue {
             }
             return Detach::Accepted;
         }
+
         match outcome {
             Detach::Dropped => _ = self.withdraw(id, place),
             Detach::Blocked if self.backlog.work.has_probe() => self.expire(now),
@@ -63,14 +70,14 @@ impl Queue {
         outcome
     }
 
-    /// Lets in the blocked calls whose requests now fit. Returns the tasks to wake once the lock is released.
+    /// Unblocks the calls whose requests now fit. Returns the wakers to call once the lock is released.
     #[inline]
     pub(crate) fn unblock_calls(&mut self) -> Vec<Waker> {
         self.backlog.settle(Instant::now)
     }
 
-    /// Removes expired requests, to make room for calls that need the node, or to free the memory of a queue at rest. At other
-    /// times, the freed room would hide that the node is too slow.
+    /// Removes expired requests if that makes room for calls that need the node, or frees an idle queue's
+    /// memory. At any other time, the freed room would hide the fact that the node is too slow.
     pub(crate) fn expire_if_due(&mut self, now: Instant) {
         if self.backlog.is_at_rest(now) {
             let expired = self.backlog.work.expire_requests(now, self.backlog.budget.is_lagging());

@@ -1,4 +1,4 @@
-//! The requests of a queue, in order. Short ones are copied into one contiguous buffer.
+//! A queue's requests, in order. Short requests are copied into one contiguous buffer.
 //!
 //! A withdrawn request leaves a tombstone. Tombstones are removed in bulk, so the cost of a withdrawal does not depend on the
 //! length of the queue.
@@ -17,11 +17,12 @@ use crate::backlog::budget::Load;
 use crate::id::MessageId;
 use crate::link::ids::Place;
 
-/// The most bytes in the contiguous buffer. Further requests get an allocation each, which a withdrawal frees at once.
+/// The size limit for the contiguous buffer. Beyond it, each request gets its own allocation, which is freed
+/// as soon as the request is withdrawn.
 const MAX_COPIED_BYTES: usize = 256 << 10;
-/// Up to this many tombstones (placeholders of withdrawn requests) are not worth compacting the queue for.
+/// The queue is not worth compacting until it has more than this many tombstones.
 const MAX_TOMBSTONES: usize = 64;
-/// The queue is searched for expired requests at most this often.
+/// The minimum interval between scans for expired requests.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
@@ -37,17 +38,17 @@ pub(crate) struct RequestList {
     detached_bytes: usize,
     /// The limit on `detached_bytes`.
     pub(super) limit: usize,
-    /// Whether an expired request was kept as a *probe*. A node that lags is asked nothing, so it can only show that it
-    /// has recovered by taking the probe. Until then, its backlog counts as full.
+    /// Whether an expired request was kept as a *probe*. A lagging node is sent no new requests, so taking
+    /// the probe is its only way to show that it has recovered. Until then, its backlog counts as full.
     has_probe: bool,
-    /// How many requests the queue has ever accepted. It gives the next request its place.
+    /// The total number of requests accepted so far, which determines the next request's place.
     accepted_count: u64,
     /// A lower bound for the deadlines of all queued requests, except the probe.
     pub(super) earliest_deadline: Option<Instant>,
     tombstone_count: usize,
     first_tombstone: Option<Place>,
-    /// Where the search for a [droppable](Outgoing::is_droppable) one-way message starts. There is none earlier in the
-    /// queue.
+    /// Where to start searching for a [droppable](Outgoing::is_droppable) one-way message. There are none
+    /// before this place.
     droppable_search_start: Option<Place>,
     last_expiry_scan: Option<Instant>,
 }
@@ -75,13 +76,13 @@ impl RequestList {
         self.detached_bytes
     }
 
-    /// Whether a request of `memory_size` bytes can be detached without exceeding the limit. If no other request is detached,
-    /// any size fits.
+    /// Returns whether a request of `memory_size` bytes can be detached without exceeding the limit. If no
+    /// other request is detached, any size fits.
     pub(super) fn has_room_to_detach(&self, memory_size: usize) -> bool {
         self.detached_bytes == 0 || self.detached_bytes + memory_size <= self.limit
     }
 
-    /// The place that the next new request will get.
+    /// Returns the place that the next new request will get.
     #[inline(always)]
     pub(super) fn next_place(&self) -> Place {
         Place::after(self.accepted_count)
@@ -94,6 +95,7 @@ impl RequestList {
             request.place = Some(self.next_place());
             self.accepted_count += 1;
         }
+
         self.bytes += request.len();
         if request.holder == Holder::Queue {
             self.detached_bytes += request.memory_size();
@@ -103,6 +105,7 @@ impl RequestList {
         {
             self.earliest_deadline = Some(deadline);
         }
+
         let body = match &mut request.body {
             Body::Short(message) if self.copied_messages.bytes.len() < MAX_COPIED_BYTES => {
                 self.copied_messages.reserve_for_append().extend_from_slice(message);
@@ -115,23 +118,26 @@ impl RequestList {
         self.requests.push_back(Outgoing { body, ..*request });
     }
 
-    /// The index of a request, if it is queued. Without its `place`, the whole queue is searched.
+    /// Returns a request's index, if it is queued. If `place` is `None`, the whole queue is searched.
     pub(super) fn find(&self, id: MessageId, place: Option<Place>) -> Option<usize> {
         let is_it = |request: &Outgoing| request.id == id && request.holder != Holder::Nobody;
         if place.is_none() {
             return self.requests.iter().rposition(is_it);
         }
+
         let index = self.first_index_at_or_after(place);
         self.requests.get(index).is_some_and(is_it).then_some(index)
     }
 
-    /// The index of the first request at or after this place.
+    /// Returns the index of the first request at or after `place`.
     ///
-    /// The search covers only as many requests as were accepted since, so it is short for recent places.
+    /// The search range is limited to the number of requests accepted since `place`, so recent places are
+    /// found quickly.
     #[inline]
     fn first_index_at_or_after(&self, place: Option<Place>) -> usize {
         let since = self.accepted_count.saturating_sub(place.map_or(0, Place::requests_before)) as usize;
         let (mut low, mut high) = (self.requests.len().saturating_sub(since), self.requests.len());
+
         while low < high {
             let middle = usize::midpoint(low, high);
             if self.requests[middle].place < place {
@@ -147,17 +153,20 @@ impl RequestList {
         self.has_probe
     }
 
-    /// Replaces the request at this index by a tombstone, and returns it.
+    /// Replaces the request at `index` with a tombstone, and returns the request.
     pub(super) fn withdraw_at(&mut self, index: usize) -> Outgoing {
         let request = &mut self.requests[index];
         let copied = Body::Copied(request.copied_len());
         let withdrawn = Outgoing { body: mem::replace(&mut request.body, copied), ..*request };
         request.holder = Holder::Nobody;
+
         if self.tombstone_count == 0 || request.place < self.first_tombstone {
             self.first_tombstone = request.place;
         }
         self.tombstone_count += 1;
         self.subtract_from_totals(&withdrawn);
+
+        // Compact once tombstones make up more than half of the requests that would have to be moved.
         if self.tombstone_count > MAX_TOMBSTONES
             && 2 * self.tombstone_count
                 > self.requests.len() - self.first_index_at_or_after(self.first_tombstone)
@@ -167,7 +176,7 @@ impl RequestList {
         withdrawn
     }
 
-    /// Subtracts a request from the byte counts of the queue.
+    /// Subtracts a request from the queue's byte counts.
     fn subtract_from_totals(&mut self, request: &Outgoing) {
         self.bytes -= request.len();
         if request.holder == Holder::Queue {
@@ -179,7 +188,8 @@ impl RequestList {
         self.remove_matching(self.first_index_at_or_after(self.first_tombstone), &|_| false);
     }
 
-    /// Removes and returns the requests for which `predicate` is true, from the index `start` on. Also removes the tombstones there.
+    /// Removes and returns the requests that match `predicate`, starting at index `start`. Tombstones in that
+    /// range are removed too.
     pub(super) fn remove_matching(
         &mut self,
         start: usize,
@@ -187,6 +197,7 @@ impl RequestList {
     ) -> Vec<Outgoing> {
         let behind = self.requests.split_off(start);
         let mut copied = self.copied_messages.take_tail(behind.iter().map(Outgoing::copied_len).sum());
+
         let mut taken = Vec::new();
         for request in behind {
             let bytes = copied.split_to(request.copied_len());
@@ -203,30 +214,32 @@ impl RequestList {
         taken
     }
 
-    /// Whether the deadline of some queued request may have passed.
+    /// Returns whether any queued request may be past its deadline.
     pub(super) fn may_have_expired_requests(&self, now: Instant) -> bool {
         self.has_probe || self.earliest_deadline.is_some_and(|earliest_deadline| now >= earliest_deadline)
     }
 
-    /// Takes out the requests whose deadlines have passed, unless that was done a moment ago. If `keeps_probe`
-    /// is set, one of them stays.
+    /// Removes and returns the expired requests, unless the queue was scanned very recently. If `keeps_probe`
+    /// is set, one expired request stays in the queue as a probe.
     pub(super) fn expire_requests(&mut self, now: Instant, keeps_probe: bool) -> Vec<Outgoing> {
         let was_searched = self.last_expiry_scan.is_some_and(|searched| now < searched + EXPIRY_INTERVAL);
         if was_searched && !self.has_probe || !self.may_have_expired_requests(now) {
             return Vec::new();
         }
+
         let is_probe = |request: &&Outgoing| {
             keeps_probe && request.holder == Holder::Queue && request.is_past_deadline(now)
         };
         let probe = self.requests.iter().find(is_probe).and_then(|request| request.place);
         let expired =
             self.remove_matching(0, &|request| request.is_past_deadline(now) && request.place != probe);
+
         self.earliest_deadline = self.earliest_deadline_after(Some(now));
         (self.last_expiry_scan, self.has_probe) = (Some(now), probe.is_some());
         expired
     }
 
-    /// The earliest deadline that is later than `time`, or the earliest of all if that is `None`.
+    /// Returns the earliest deadline after `time`, or the earliest overall if `time` is `None`.
     fn earliest_deadline_after(&self, time: Option<Instant>) -> Option<Instant> {
         let mut earliest = None;
         for request in &self.requests {
@@ -252,21 +265,25 @@ impl RequestList {
         dropped
     }
 
-    /// Moves up to `max_bytes` bytes of requests from the front into `taken`, and at least one request if `taken` is empty.
-    /// Returns their part of the contiguous buffer.
+    /// Moves up to `max_bytes` bytes of requests from the front into `taken`, but at least one request if
+    /// `taken` is empty. Returns their part of the contiguous buffer.
     #[inline]
     pub(super) fn take(&mut self, max_bytes: usize, taken: &mut VecDeque<Outgoing>) -> BytesMut {
         if self.tombstone_count > 0 {
             self.remove_tombstones();
         }
+
+        // Fast path: the whole queue fits in the batch.
         if self.bytes <= max_bytes && taken.is_empty() {
             mem::swap(&mut self.requests, taken);
             (self.bytes, self.detached_bytes, self.earliest_deadline, self.has_probe) = (0, 0, None, false);
             return self.copied_messages.take();
         }
+
         if mem::take(&mut self.has_probe) {
             self.earliest_deadline = self.earliest_deadline_after(None);
         }
+
         let (mut bytes, mut copied) = (0, 0);
         while self.requests.front().is_some_and(|next| taken.is_empty() || bytes + next.len() <= max_bytes)
             && let Some(request) = self.requests.pop_front()
@@ -276,14 +293,17 @@ impl RequestList {
             self.detached_bytes -= if request.holder == Holder::Queue { request.memory_size() } else { 0 };
             taken.push_back(request);
         }
+
         self.bytes -= bytes;
         debug_assert!(!self.requests.is_empty() || (self.bytes, self.detached_bytes) == (0, 0));
         self.copied_messages.bytes.split_to(copied)
     }
 
-    /// Returns already sent requests to the front of the queue, in their original order. Returns how many there were.
+    /// Moves previously sent requests back to the front of the queue, in their original order. Returns how
+    /// many there were.
     pub(super) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) -> usize {
         let (mut waiting, copied) = (mem::take(&mut self.requests), self.copied_messages.take());
+
         for mut request in requests {
             request.sent_before = true;
             if request.holder == Holder::BlockedCall {
@@ -293,6 +313,7 @@ impl RequestList {
             self.append(&mut request);
         }
         let requeued = self.requests.len();
+
         self.requests.append(&mut waiting);
         self.copied_messages.bytes.unsplit(copied);
         requeued
@@ -321,6 +342,7 @@ impl Work for RequestList {
         if !self.has_room_to_detach(size) {
             return false;
         }
+
         let request = &mut self.requests[index];
         request.holder = Holder::Queue;
         self.detached_bytes += size;

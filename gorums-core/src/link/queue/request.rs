@@ -47,11 +47,12 @@ pub(crate) enum Awaits {
     Reply,
     /// Any number of replies.
     Replies,
-    /// The hand-over of a one-way message to the transport.
+    /// The handover of a one-way message to the transport.
     Handover,
-    /// The caller waits for nothing: this is a one-way message without an entry in the table of calls.
+    /// Nothing, because this is a one-way message with no entry in the call table.
     Nothing,
-    /// The caller no longer waits, because the call has succeeded without this node or is uncancellable. The request is still sent.
+    /// The caller has stopped waiting, because the call succeeded without this node or is uncancellable. The
+    /// request is still sent.
     NoLonger,
 }
 
@@ -60,18 +61,18 @@ pub(crate) enum Awaits {
 pub(crate) enum Holder {
     /// The call is still running, so the request does not count against the queue's limit.
     Call,
-    /// The call wants to return, but is blocked until its unsent request fits within the queue's limit.
+    /// The call is ready to return, but is blocked until its unsent request fits within the queue's limit.
     BlockedCall,
-    /// The request counts against the limit of the queue.
+    /// The queue owns the request, which counts against its limit.
     Queue,
-    /// The request was withdrawn or has expired. It counts against no limit, and is not sent.
+    /// The request was withdrawn or has expired. It does not count against any limit, and is not sent.
     Nobody,
 }
 
 /// Messages of at least this length are never copied into a batch.
 pub(crate) const MIN_ZERO_COPY_LEN: usize = 128 << 10;
-/// Payloads up to this length are encoded in a buffer of the thread, and copied for each node. That is cheaper than a reference
-/// count that threads share.
+/// Payloads up to this length are encoded into a thread-local buffer and copied for each node. That is
+/// cheaper than sharing a reference count between threads.
 pub(crate) const MAX_SCRATCH_PAYLOAD_LEN: usize = 4 << 10;
 /// Bytes to reserve for the envelope in front of a payload.
 const ENVELOPE_RESERVE: usize = 128;
@@ -81,19 +82,19 @@ thread_local! {
     static SCRATCH: Cell<Option<BytesMut>> = const { Cell::new(None) };
 }
 
-/// The message of a request, with its length prefix.
+/// A request's message, including its length prefix.
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
     Short(BytesMut),
     Shared(Bytes),
-    /// The length of a message that was copied into the buffer of the queue.
+    /// The length of a message that was copied into the queue's buffer.
     Copied(usize),
     /// An unencoded request for a handler in this process.
     Local(Box<LocalRequest>),
 }
 
 impl Body {
-    /// Has `encode` write a message whose payload has `payload_len` bytes.
+    /// Creates a body by calling `encode`, which writes a message with a payload of `payload_len` bytes.
     #[inline]
     pub(crate) fn encode(payload_len: usize, encode: impl FnOnce(&mut BytesMut)) -> Self {
         if payload_len > MAX_SCRATCH_PAYLOAD_LEN {
@@ -101,6 +102,7 @@ impl Body {
             encode(&mut message);
             return Self::Shared(message.freeze());
         }
+
         let mut scratch = SCRATCH.take().unwrap_or_default();
         scratch.clear();
         encode(&mut scratch);
@@ -118,7 +120,7 @@ impl Body {
     }
 }
 
-/// A request that stays in the process.
+/// A request to the local node.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalRequest {
     pub(crate) method: &'static str,
@@ -129,7 +131,7 @@ pub(crate) struct LocalRequest {
     pub(crate) len: usize,
 }
 
-/// A request that waits to be written.
+/// A request that is waiting to be written.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(crate) struct Outgoing {
@@ -147,12 +149,12 @@ pub(crate) struct Outgoing {
     /// Whether the request was already sent once, on a stream that broke.
     pub(crate) sent_before: bool,
     pub(crate) holder: Holder,
-    /// The position of the request in its queue; `None` until a queue has accepted it.
+    /// The request's position in its queue, or `None` until a queue has accepted it.
     pub(crate) place: Option<Place>,
 }
 
 impl Outgoing {
-    /// A request without a deadline or any other option.
+    /// Creates a request with no deadline and default options.
     #[inline]
     pub(crate) fn new(id: MessageId, body: Body, awaits: Awaits) -> Self {
         Self {
@@ -170,7 +172,7 @@ impl Outgoing {
         }
     }
 
-    /// The length of the message with its prefix.
+    /// Returns the length of the message, including its prefix.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         match &self.body {
@@ -181,17 +183,17 @@ impl Outgoing {
         }
     }
 
-    /// The memory that the request takes in a queue: its message and its bookkeeping.
+    /// Returns how much memory the request uses in a queue, including both its message and its bookkeeping.
     pub(crate) fn memory_size(&self) -> usize {
         self.len() + size_of::<Self>()
     }
 
-    /// How many bytes of this request are stored in the queue's contiguous buffer.
+    /// Returns how many of this request's bytes are stored in the queue's contiguous buffer.
     pub(crate) fn copied_len(&self) -> usize {
         if let Body::Copied(len) = self.body { len } else { 0 }
     }
 
-    /// A copy without the message.
+    /// Returns a copy of the request without its message.
     pub(crate) fn without_body(&self) -> Self {
         Self { body: Body::Copied(0), ..*self }
     }
@@ -205,23 +207,24 @@ impl Outgoing {
         }
     }
 
-    /// Whether its deadline has passed.
+    /// Returns whether the request's deadline has passed.
     pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Whether [`Overflow::DropOldest`] may drop this request: it has to be a one-way message that the queue holds.
+    /// Returns whether [`Overflow::DropOldest`] may drop this request. Only one-way messages held by the
+    /// queue can be dropped.
     pub(crate) fn is_droppable(&self) -> bool {
         self.holder == Holder::Queue && matches!(self.awaits, Awaits::Handover | Awaits::Nothing)
     }
 
-    /// Whether this is a one-way message that neither a call nor the ledger tracks, so that the queue has to count
-    /// it if it is never sent.
+    /// Returns whether this is a one-way message that neither a call nor the ledger tracks. If such a message
+    /// is never sent, the queue must count it as missed.
     pub(crate) fn is_untracked_one_way(&self) -> bool {
         self.holder == Holder::Queue && self.awaits == Awaits::Nothing
     }
 
-    /// Whether a caller waits for its reply or its hand-over.
+    /// Returns whether a caller is waiting for this request's reply or handover.
     pub(crate) fn is_awaited(&self) -> bool {
         !matches!(self.awaits, Awaits::Nothing | Awaits::NoLonger)
     }

@@ -8,7 +8,7 @@ use crate::backlog::Detach;
 use crate::backlog::budget::MIN_CHECK_DELAY;
 use crate::id::Initiator;
 
-/// A one-way message, which the queue holds.
+/// Creates a one-way message, which the queue will hold.
 fn request(id: u64, len: usize) -> Outgoing {
     let body = Body::encode(len, |buf| buf.resize(len, id as u8));
     Outgoing {
@@ -18,7 +18,7 @@ fn request(id: u64, len: usize) -> Outgoing {
     }
 }
 
-/// A request that its call holds.
+/// Creates a request that its call holds.
 fn call(id: u64) -> Outgoing {
     Outgoing { awaits: Awaits::Reply, overflow: Overflow::Wait, ..request(id, 1) }
 }
@@ -27,16 +27,17 @@ fn client(id: u64) -> MessageId {
     MessageId::new(Initiator::Client, id)
 }
 
+/// Empties the queue, and returns the ids of its requests.
 fn ids(queue: &mut Queue) -> Vec<u64> {
     std::iter::from_fn(|| queue.pop()).map(|request| request.id.sequence()).collect()
 }
 
-/// The requests in a queue, without tombstones.
+/// Returns the queued requests, skipping tombstones.
 fn waiting(queue: &Queue) -> impl Iterator<Item = &Outgoing> {
     queue.backlog.work.requests.iter().filter(|request| request.holder != Holder::Nobody)
 }
 
-/// A queue that holds so many short requests.
+/// Creates a queue with room for the given number of short requests.
 fn room_for(messages: usize) -> Queue {
     Queue::new(messages * request(1, 1).memory_size())
 }
@@ -49,7 +50,7 @@ fn push(queue: &mut Queue, request: Outgoing) -> bool {
     matches!(offer(queue, request), Push::Queued(_))
 }
 
-/// Offers a message with `DropOldest`, and returns the id of the one that is dropped.
+/// Offers a message with `DropOldest`, and returns the id of the dropped message.
 fn drop_oldest_for(queue: &mut Queue, id: u64) -> u64 {
     let newest = Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
     let Push::Dropped(dropped, _) = offer(queue, newest) else { panic!("not dropped") };
@@ -65,7 +66,7 @@ fn leave(queue: &mut Queue, id: u64) -> Detach {
     queue.detach(unsent(id, false), Waker::noop(), Instant::now())
 }
 
-/// A queue with the requests of `calls` calls, of which the first `room` have returned and used up its room.
+/// Creates a queue with `calls` requests, and fills its backlog by detaching the first `room` of them.
 fn full_queue(room: u64, calls: u64) -> Queue {
     let mut queue = room_for(room as usize);
     assert!((1..=calls).all(|id| push(&mut queue, call(id))));
@@ -73,7 +74,8 @@ fn full_queue(room: u64, calls: u64) -> Queue {
     queue
 }
 
-/// Checks the budget as the timer does, until the node lags. Returns when that was, and how many calls were woken.
+/// Checks the budget periodically, like the timer, until the node lags. Returns the time and the number of
+/// calls woken.
 fn wait_until_lagging(queue: &mut Queue, mut now: Instant) -> (Instant, usize) {
     for _ in 0..1_000 {
         now += MIN_CHECK_DELAY;
@@ -102,6 +104,7 @@ fn drop_oldest_spares_what_calls_have_left() {
     assert!(push(&mut queue, call(1)));
     assert_eq!(leave(&mut queue, 1), Detach::Accepted);
     assert!(push(&mut queue, request(2, 1)) && push(&mut queue, request(3, 1)));
+
     assert_eq!([4, 5].map(|id| drop_oldest_for(&mut queue, id)), [2, 3]);
     assert_eq!(ids(&mut queue), [1, 4, 5]);
 }
@@ -113,7 +116,8 @@ fn drop_oldest_drops_itself_when_nothing_else_may_go() {
     assert_eq!((ids(&mut queue), queue.missed_one_way_count()), (vec![1], 1));
 }
 
-/// One that waited for room is as old as its place says.
+/// A message that had to wait for room keeps its place in the queue, so it is still dropped before newer
+/// ones.
 #[test]
 fn drop_oldest_finds_what_has_waited_for_room() {
     let mut queue = room_for(2);
@@ -121,19 +125,23 @@ fn drop_oldest_finds_what_has_waited_for_room() {
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, waits) && push(&mut queue, request(3, 1)));
     let left = unsent(2, true);
     assert_eq!(queue.detach(left, Waker::noop(), Instant::now()), Detach::Blocked);
+
     assert_eq!([4, 5].map(|id| drop_oldest_for(&mut queue, id)), [1, 3]);
+
     assert!(queue.withdraw(client(4), None));
     assert_eq!(queue.unblock_calls().len(), 1);
     assert_eq!(drop_oldest_for(&mut queue, 6), 2);
 }
 
-/// Calls have room for what they hold, and wait in their order for that of what they leave behind.
+/// A running call's request always fits. Detaching it requires room in the backlog, and calls wait for that
+/// room in order.
 #[test]
 fn what_calls_leave_behind_waits_for_room() {
     let mut queue = full_queue(1, 5);
     assert!((2..=5).all(|id| leave(&mut queue, id) == Detach::Blocked));
     assert!(queue.unblock_calls().is_empty());
-    // One is given up, and one is sent; the next has its room.
+
+    // Withdraw one request and send another, which makes room for the next blocked call.
     assert!(queue.withdraw(client(2), None));
     assert_eq!(queue.pop().unwrap().id, client(1));
     assert_eq!(queue.unblock_calls().len(), 2);
@@ -144,17 +152,19 @@ fn what_calls_leave_behind_waits_for_room() {
     assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (1, 0));
 }
 
-/// A node that takes nothing misses what calls would leave to it, but nothing of what they still wait for.
+/// A stalled node misses the requests that calls try to detach, but none that a call is still waiting for.
 #[test]
 fn a_node_that_lags_is_left_behind() {
     let now = Instant::now();
     let mut queue = full_queue(1, 4);
     assert_eq!(leave(&mut queue, 2), Detach::Blocked);
+
     let (since, woken) = wait_until_lagging(&mut queue, now);
     assert!(woken == 1 && queue.backlog.budget.is_lagging());
     assert!(queue.backlog.check(since + MIN_CHECK_DELAY).lag_change.is_none());
     assert_eq!(leave(&mut queue, 2), Detach::Dropped);
     assert_eq!(leave(&mut queue, 3), Detach::Dropped);
+
     let later = now + Duration::from_secs(60);
     assert!(!has_caught_up(&mut queue, later));
     assert_eq!(queue.pop().unwrap().id, client(1));
@@ -167,8 +177,11 @@ fn a_node_that_lags_is_left_behind() {
 #[test]
 fn a_node_that_has_just_lagged_lags_again_before_small_requests_block_a_call() {
     const TIME_PER_CALL: Duration = Duration::from_micros(10);
+
     let (mut queue, mut next_id) = (room_for(20_000), 0..);
-    // Makes calls until one is not accepted. Returns how many were, what became of that one, and when.
+
+    // Makes calls until one is not accepted. Returns the number accepted, the last call's outcome, and the
+    // time.
     let mut fill = |queue: &mut Queue, mut now: Instant| {
         for (accepted, id) in next_id.by_ref().enumerate() {
             assert!(push(queue, Outgoing { deadline: None, ..call(id) }));
@@ -181,23 +194,28 @@ fn a_node_that_has_just_lagged_lags_again_before_small_requests_block_a_call() {
         }
         unreachable!()
     };
+
     let (accepted, outcome, now) = fill(&mut queue, Instant::now());
     assert_eq!((accepted, outcome), (20_000, Detach::Blocked));
+
     let (since, _) = wait_until_lagging(&mut queue, now);
     ids(&mut queue);
     queue.unblock_calls();
     let now = since + Duration::from_secs(1);
     assert!(has_caught_up(&mut queue, now));
-    // The first request beyond 16,384 starts the node's last 20 ms, in which 2,000 more calls are made.
+
+    // The first request beyond 16,384 starts the last 20 ms of the node's budget, during which 2,000 more
+    // calls are made.
     let (accepted, outcome, _) = fill(&mut queue, now);
     assert_eq!((accepted, outcome), (16_384 + 1 + 2_000, Detach::Dropped));
 }
 
-/// A node that stops taking requests right after it has made room for some of those that wait.
+/// The node stalls right after making room for some, but not all, of the blocked calls.
 #[test]
 fn a_node_that_stops_between_two_calls_is_left_behind() {
     let (now, mut queue) = (Instant::now(), full_queue(4, 10));
     assert!((5..=10).all(|id| leave(&mut queue, id) == Detach::Blocked));
+
     let mut taken = VecDeque::new();
     queue.take(3 * call(1).len(), &mut taken, now);
     assert_eq!((taken.len(), queue.unblock_calls().len()), (3, 3));
@@ -205,7 +223,7 @@ fn a_node_that_stops_between_two_calls_is_left_behind() {
     assert!(queue.backlog.budget.is_lagging());
 }
 
-/// One-way messages fill its queue again as soon as it has taken some.
+/// One-way messages refill the queue as fast as the node drains it, so the queue is never empty.
 #[test]
 fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
     let (now, mut queue) = (Instant::now(), full_queue(4, 5));
@@ -219,10 +237,11 @@ fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
         taken.extend(next);
         assert!(push(&mut queue, request(id, 1)));
     }
+
     assert!(taken.len() == 4 && has_caught_up(&mut queue, later));
 }
 
-/// The ledger counts the requests of calls, so the queue must not count them again.
+/// The ledger already counts missed call requests, so the queue must not count them again.
 #[test]
 fn an_expired_straggler_is_not_counted_as_missed_by_the_queue() {
     let (mut queue, now) = (room_for(4), Instant::now());
@@ -230,16 +249,19 @@ fn an_expired_straggler_is_not_counted_as_missed_by_the_queue() {
     let sent = queue.pop().unwrap();
     queue.requeue([sent].into_iter());
     assert!((1..=2).all(|id| leave(&mut queue, id) == Detach::Accepted));
+
     queue.expire(now + Duration::from_secs(60));
+
     assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (2, 0));
 }
 
-/// Who sends a message and waits for room learns that it is gone, although it was so before that.
+/// If a message fails before its sender tries to detach it, the sender must still learn of the failure.
 #[test]
 fn a_message_that_fails_before_it_is_left_behind_is_missed() {
     let mut queue = room_for(4);
     assert!(push(&mut queue, Outgoing { overflow: Overflow::Wait, ..request(1, 1) }));
     queue.start_failing_fast(None);
+
     let left = UnsentRequest { place: Some(Place::after(0)), ..unsent(1, true) };
     assert_eq!(
         [(); 2].map(|()| queue.detach(left, Waker::noop(), Instant::now())),
@@ -247,11 +269,12 @@ fn a_message_that_fails_before_it_is_left_behind_is_missed() {
     );
 }
 
-/// Although the node takes nothing meanwhile.
+/// Blocked calls must be cleaned up even if the node never takes a request.
 #[test]
 fn calls_that_no_longer_wait_for_room_are_forgotten() {
     let (mut queue, now) = (room_for(1), Instant::now());
     assert!(push(&mut queue, request(1, 1)));
+
     for id in 2..=10_000 {
         assert!(push(&mut queue, call(id)));
         // No time passes, so the node does not begin to lag.
@@ -259,6 +282,7 @@ fn calls_that_no_longer_wait_for_room_are_forgotten() {
         assert_eq!(queue.detach(unsent, Waker::noop(), now), Detach::Blocked);
         assert!(queue.withdraw(client(id), None));
     }
+
     assert!(queue.backlog.is_at_rest(Instant::now() + Duration::from_secs(60)), "no call waits");
 }
 
@@ -268,24 +292,28 @@ fn requests_that_come_too_late_make_room_for_calls_that_need_the_node() {
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, Outgoing { deadline: None, ..call(2) }));
     let left = unsent(2, true);
     assert_eq!(queue.detach(left, Waker::noop(), now), Detach::Blocked);
+
     for (later, woken) in [(Duration::ZERO, 0), (Duration::from_secs(2), 1)] {
         queue.expire_if_due(now + later);
         assert_eq!(queue.unblock_calls().len(), woken);
     }
+
     assert_eq!(ids(&mut queue), [2]);
 }
 
-/// The cost of a request does not depend on how many wait, and withdrawn ones keep no memory.
+/// Withdrawing a request must be cheap however long the queue is, and must free the request's memory.
 #[test]
 fn withdrawn_requests_leave_no_trace() {
     let mut queue = Queue::new(1 << 30);
     for id in 1..=10_000 {
         assert!(push(&mut queue, request(id, 100)));
     }
+
     for id in 10_001..=200_000 {
         assert!(push(&mut queue, call(id)) && push(&mut queue, call(id + 1_000_000)));
         assert!(queue.withdraw(client(id), None) && queue.withdraw(client(id + 1_000_000), None));
     }
+
     let kept = queue.backlog.work.requests.len();
     assert!(kept < 10_200, "{kept}");
     assert_eq!(ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
@@ -298,6 +326,7 @@ fn expired_requests_behind_a_lasting_one_make_room() {
     queue.push(&mut Outgoing { deadline: None, ..request(1, 1) }, now);
     queue.push(&mut request(2, 1), now);
     queue.push(&mut request(3, 1), now);
+
     assert!(matches!(queue.push(&mut request(4, 1), now + Duration::from_secs(10)), Push::Queued(_)));
     assert_eq!(queue.missed_one_way_count(), 2);
 }
@@ -310,7 +339,9 @@ fn what_is_sent_again_comes_before_what_is_new() {
     }
     let sent: Vec<_> = (0..3).filter_map(|_| queue.pop()).collect();
     offer(&mut queue, request(5, 1));
+
     queue.requeue(sent.into_iter().skip(1));
+
     assert_eq!(ids(&mut queue), [2, 3, 4, 5]);
 }
 
@@ -319,9 +350,11 @@ fn a_node_that_is_down_keeps_only_what_wants_to_wait() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     offer(&mut queue, request(1, 1));
     offer(&mut queue, Outgoing { wait_for_ready: true, ..request(2, 1) });
+
     let failed = queue.start_failing_fast(None);
     assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
     assert!(matches!(offer(&mut queue, request(3, 1)), Push::Refused(NodeErrorKind::Unavailable, _)));
+
     queue.resume_accepting();
     offer(&mut queue, request(4, 1));
     assert_eq!(ids(&mut queue), [2, 4]);
@@ -331,8 +364,10 @@ fn a_node_that_is_down_keeps_only_what_wants_to_wait() {
 fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     offer(&mut queue, request(1, 1));
+
     queue.close(None);
     assert!(matches!(offer(&mut queue, request(2, 1)), Push::Refused(NodeErrorKind::Closed, _)));
+
     queue.resume_accepting();
     assert!(queue.is_closed());
     assert_eq!(ids(&mut queue), [1]);
@@ -344,21 +379,25 @@ fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
     offer(&mut queue, request(1, 1));
     offer(&mut queue, Outgoing { wait_for_ready: true, ..request(2, 1) });
     queue.close(None);
+
     let failed = queue.start_failing_fast(None);
+
     assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
     assert!(queue.is_closed());
     assert_eq!(ids(&mut queue), [2]);
 }
 
-/// A driver that waits for the peer to take more is not woken for each further request, but for anything else.
+/// New requests do not wake a driver that is waiting for the peer's window, but all other events do.
 #[test]
 fn requests_do_not_wake_a_driver_that_waits_for_room() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.park_until_window(Waker::noop());
     assert!(matches!(offer(&mut queue, request(1, 1)), Push::Queued(None)));
     assert!(queue.take_driver_waker().is_some());
+
     queue.park_until_window(Waker::noop());
     assert!(queue.close(None).is_some());
+
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.park_until_window(Waker::noop());
     queue.unpark();
@@ -399,12 +438,14 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// G6: whatever happens, the counts add up, the bounds hold, and what is left is in order.
+    /// After any sequence of steps, the counts add up, the limits hold, and the queued requests are in order
+    /// (G6).
     #[test]
     fn counts_add_up_and_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
         let limit = 8 * request(1, 20).memory_size();
         let (mut queue, mut now) = (Queue::new(limit), Instant::now());
         let (mut next, mut requeued) = (0, false);
+
         for step in steps {
             match step {
                 Step::Push { len, overflow, wait_for_ready, awaits } => {
@@ -417,6 +458,7 @@ proptest! {
                     let bytes: usize = taken.iter().map(Outgoing::len).sum();
                     prop_assert!(bytes <= room || taken.len() == 1);
                     prop_assert!(taken.iter().map(|request| request.id).is_sorted());
+
                     for request in &mut taken {
                         let message = match &request.body {
                             Body::Shared(message) => message.clone(),
@@ -426,11 +468,13 @@ proptest! {
                         request.body = Body::Shared(message);
                     }
                     prop_assert!(copied.is_empty());
+
                     prop_assert!(taken.iter().all(|request| request.is_past_deadline(now) == (request.holder == Holder::Nobody)));
                     taken.retain(|request| !request.is_past_deadline(now));
                     queue.unblock_calls();
+
                     if unsent {
-                        // Their calls end at this moment.
+                        // The calls end after their requests are dequeued, but before they are written.
                         for request in &taken {
                             prop_assert!(!queue.withdraw(request.id, request.place) && queue.fail_if_withdrawn(request.id));
                         }
@@ -461,13 +505,16 @@ proptest! {
                 Step::Up => queue.resume_accepting(),
                 Step::Clear => drop(queue.clear()),
             }
+
             let counts = queue.counts();
             prop_assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
+
             let backlog = &queue.backlog.work;
             let held = || waiting(&queue).filter(|request| request.holder == Holder::Queue);
             let weight: usize = held().map(Outgoing::memory_size).sum();
             prop_assert_eq!(backlog.detached_bytes(), weight);
             prop_assert!(held().count() <= 1 || weight <= limit || requeued);
+
             prop_assert!(waiting(&queue).map(|request| request.id).is_sorted());
             prop_assert_eq!(backlog.copied_messages.len(), backlog.requests.iter().map(Outgoing::copied_len).sum::<usize>());
             prop_assert_eq!(counts.queued_bytes as usize, waiting(&queue).map(Outgoing::len).sum::<usize>());

@@ -1,4 +1,4 @@
-//! The [credit for requests](crate::link::flow::requests) of one stream, in both directions.
+//! A stream's [request credit](crate::link::flow::requests), in both directions.
 
 use super::MessageRouter;
 use crate::id::MessageId;
@@ -6,9 +6,10 @@ use crate::link::flow::Credit;
 use crate::link::flow::requests::RequestWindow;
 use crate::wire::signal::{self, Signal};
 
-/// How many bytes of requests each end may send. It applies only if the peer has announced the protocol feature `backlog`.
+/// Tracks how many bytes of requests each end may send. This applies only if the peer has announced the
+/// `backlog` feature.
 pub(crate) struct RequestCredit {
-    /// The credit that the peer has granted for the requests of this end.
+    /// The credit that the peer has granted for this end's requests.
     pub(crate) granted: Credit,
     /// The flow-control window for the peer's requests.
     pub(super) window: RequestWindow,
@@ -21,20 +22,21 @@ impl Default for RequestCredit {
 }
 
 impl MessageRouter {
-    /// The bytes of received requests that wait for their handlers to start, or were discarded during shutdown.
+    /// Returns the bytes of received requests that are waiting for a handler, or were discarded during
+    /// shutdown.
     pub(crate) fn waiting_request_bytes(&self) -> usize {
         let waiting = self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.waiting_bytes());
         waiting + self.dropped_request_bytes.unwrap_or(0)
     }
 
-    /// How many of the `waiting` bytes the peer has sent without credit.
+    /// Returns how many of the `waiting` bytes the peer sent without credit.
     pub(crate) fn bytes_beyond_credit(&self, waiting: usize) -> usize {
         let newest = || self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.newest_waiting_bytes());
         self.credit.window.bytes_beyond_credit(waiting, newest)
     }
 
-    /// Sends the peer new credit for its requests that no longer wait. Returns false if the credit is too small to be
-    /// worth a message.
+    /// Grants the peer new credit for its requests that are no longer waiting. Returns false if the credit is
+    /// too small to be worth a message.
     #[inline]
     pub(crate) fn grant_request_credit(
         &mut self,

@@ -1,4 +1,5 @@
-//! Messages and metadata that are larger than this end accepts. They fail their own call, and leave the stream running.
+//! Handles messages and metadata that exceed this end's limits. They fail their own call, but leave the
+//! stream running.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -12,12 +13,11 @@ use crate::id::MessageId;
 use crate::link::router::serving::{Request, RequestContent};
 use crate::wire::{self, FrameError, Message, signal};
 
-/// The events of all parts of the router have one target, which users' filters may name.
+/// The router's submodules all log under one target, which users may rely on in their filters.
 const TRACING_TARGET: &str = "gorums_core::link::router";
 
 impl MessageRouter {
-    /// Skips a message that is longer than this end accepts. This fails the call that the message belongs to, but no
-    /// other call.
+    /// Skips a message that exceeds the size limit. This fails only the call that the message belongs to.
     #[cold]
     pub(crate) fn reject_oversized_message(
         &mut self,
@@ -31,10 +31,11 @@ impl MessageRouter {
         let id = MessageId::from_wire(Message::id_of_head(head).ok_or(error)?);
         let peer = self.channel.address();
         tracing::debug!(target: TRACING_TARGET, %peer, %error, "skipped a message");
+
         if id.initiator() == self.local_end {
             let fault = || Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error)));
             if self.channel.deliver_fault(id, "", &fault, now) {
-                // Cancel the failed request, so that a node which streams its replies stops sending.
+                // Cancel the failed request, so that a node that is streaming replies stops sending them.
                 self.channel.cancel(id);
             }
         } else if Message::method_of_head(head) == Some(signal::DATA.as_bytes()) {
@@ -64,16 +65,17 @@ impl MessageRouter {
         self.refuse(id, reason, size, now, cx);
     }
 
-    /// Queues a refusal, which is sent when the request's turn comes. Until then, the request counts as `size` waiting
-    /// bytes.
+    /// Queues a rejection, which is sent when the request gets its turn. Until then, the request counts as
+    /// `size` waiting bytes.
     #[cold]
     fn refuse(&mut self, id: MessageId, reason: String, size: usize, now: Instant, cx: &mut Context<'_>) {
         if let Some(flow) = self.outbox.flows().get(id.sequence()) {
-            // The refused message belongs to a running flow. Fail the flow, so that an upload cannot continue with a
-            // missing chunk.
+            // The rejected message belongs to a running flow. Fail the flow, so that an upload cannot
+            // continue with a missing chunk.
             flow.fail(Status::data_loss(reason));
             return self.record_non_request_bytes(size);
         }
+
         let content = RequestContent::Refused(Box::new(Status::out_of_range(reason)));
         self.route_request(Request { id, content, size, received_at: now, deadline: None }, cx);
     }

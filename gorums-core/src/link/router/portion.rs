@@ -1,25 +1,27 @@
-//! How many messages are routed before the tasks that they wake get a turn. Pure.
+//! Limits how many messages are routed before the tasks they wake get to run. This module is pure logic.
 //!
-//! Replies wake callers, and a handler that waits has usually woken the task that it waits for. If those tasks run soon, their memory
-//! is still in the cache of this thread. Thousands at once would push one another out of it, and overflow from the thread's own queue
-//! of tasks into the one that all threads share.
+//! Replies wake callers, and a suspended handler has usually woken the task it is waiting for. If those tasks
+//! run soon, their data is still in this thread's cache. Waking thousands of them together would evict that
+//! data, and overflow the thread's local run queue into the global one.
 //!
-//! So messages are routed in portions of a limited weight. A reply weighs 1, and a request whose handler finishes at once nothing.
+//! Messages are therefore routed in portions of limited weight. A reply has a weight of 1, and a request
+//! whose handler finishes immediately has no weight.
 
 use tokio::time::Instant;
 
-/// Half of what the queue of one of tokio's threads holds.
+/// The weight of one portion, which is half the capacity of a Tokio worker's local run queue.
 const PORTION_WEIGHT: usize = 128;
-/// A handler that waits touches far more memory than a reply. It also uses up some of the driver's cooperative budget, without which
-/// later handlers would need a second poll to begin.
+/// The weight of a request whose handler suspends. Such a handler touches far more memory than a reply. It
+/// also consumes some of the driver's cooperative budget, and if that runs out, later handlers need a second
+/// poll to start.
 pub(crate) const WAITING_HANDLER_WEIGHT: usize = 8;
 
-/// Since when messages have been waiting for the next portion.
+/// Tracks the pause between two portions.
 #[derive(Default)]
 pub(crate) struct Portions(Option<Instant>);
 
 impl Portions {
-    /// Whether the last portion was full, so that messages may be left.
+    /// Returns whether the last portion was full, so that there may be messages left to route.
     pub(crate) fn is_paused(&self) -> bool {
         self.0.is_some()
     }
@@ -28,8 +30,8 @@ impl Portions {
         self.0 = Some(now);
     }
 
-    /// The weight that may be routed before the next pause. On a busy runtime, pauses are long. So that messages do not
-    /// pile up there, each millisecond of the last one adds a portion.
+    /// Returns the weight that may be routed before the next pause. Pauses are long on a busy runtime, so each
+    /// millisecond of the last pause adds an extra portion, to keep messages from piling up.
     pub(crate) fn next(&mut self, now: impl FnOnce() -> Instant) -> usize {
         let paused = self.0.take().map_or(0, |since| (now() - since).as_millis() as usize);
         PORTION_WEIGHT.saturating_mul(paused.saturating_add(1))
@@ -45,10 +47,12 @@ mod tests {
     #[test]
     fn replies_catch_up_after_a_long_pause() {
         let (mut portions, start) = (Portions::default(), Instant::now());
+
         for (micros, replies) in [(999, PORTION_WEIGHT), (10_000, 11 * PORTION_WEIGHT), (0, PORTION_WEIGHT)] {
             let pause = Duration::from_micros(micros);
             portions.pause(start);
             assert_eq!(portions.next(|| start + pause), replies);
+
             assert!(!portions.is_paused());
             assert_eq!(portions.next(|| start + pause), PORTION_WEIGHT);
         }

@@ -1,7 +1,8 @@
-//! How a stream goes out of use without losing a request.
+//! Takes a stream out of use without losing any requests.
 //!
-//! An end *retires* the stream when it sends no more requests on it, and says so with [`wire::RETIRE`]. Replies still travel in
-//! both directions. An end that shuts down asks its peer to retire, with [`wire::GO_AWAY`].
+//! An end *retires* a stream when it stops sending requests on it, and announces this with [`wire::RETIRE`].
+//! Replies still travel in both directions. An end that is shutting down sends [`wire::GO_AWAY`] to ask its
+//! peer to retire.
 
 use std::mem;
 
@@ -11,19 +12,19 @@ use super::MessageRouter;
 use crate::id::{Initiator, MessageId};
 use crate::wire::{self, LoadReport};
 
-/// Which ends have retired the stream, or asked the other end to.
+/// Tracks which ends have retired the stream, or have asked the other end to retire it.
 #[derive(Default)]
 pub(crate) struct Retirement {
-    /// This end sends no more requests on the stream.
+    /// Whether this end has stopped sending requests on the stream.
     is_retired: bool,
-    /// The peer understands [`wire::RETIRE`].
+    /// Whether the peer understands [`wire::RETIRE`].
     pub(crate) peer_can_retire: bool,
     /// Cancelled when the peer announces that it will send no more requests on this stream.
     pub(crate) peer_retired_token: CancellationToken,
     pub(crate) go_away: GoAway,
 }
 
-/// Which ends have sent [`wire::GO_AWAY`].
+/// Tracks which ends have sent [`wire::GO_AWAY`].
 #[derive(Default)]
 pub(crate) struct GoAway {
     pub(crate) is_sent: bool,
@@ -41,7 +42,8 @@ impl GoAway {
 }
 
 impl MessageRouter {
-    /// Stops sending requests on this stream, and tells the peer so. Queued requests wait for the next stream.
+    /// Stops sending requests on this stream, and notifies the peer. Queued requests wait for the next
+    /// stream.
     pub(crate) fn retire(&mut self) {
         self.clear_load_report();
         if !mem::replace(&mut self.retirement.is_retired, true) && self.retirement.peer_can_retire {
@@ -68,17 +70,18 @@ impl MessageRouter {
         }
     }
 
-    /// Records whether the peer has announced the protocol feature `retire`.
+    /// Records whether the peer has announced the `retire` feature.
     pub(super) fn set_peer_can_retire(&mut self, can_retire: bool) {
         self.retirement.peer_can_retire = can_retire;
         if mem::take(&mut self.retirement.is_retired) {
-            // The stream was retired before the peer's features were known. Retire it again, so that the peer is now
-            // told.
+            // The stream was retired before the peer's features were known. Retire it again to notify the
+            // peer.
             self.retire();
         }
     }
 
-    /// Whether the stream has no work left: no request waits or runs, and nothing remains to be sent.
+    /// Returns whether the stream has no work left: no request is waiting or running, and there is nothing to
+    /// send.
     pub(crate) fn is_idle(&self) -> bool {
         self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
             && self.outbox.len() == 0
@@ -86,8 +89,8 @@ impl MessageRouter {
             && !self.is_needed_by_streaming_calls()
     }
 
-    /// Whether this end has dialled the stream and must keep it open, to send upload chunks or credit for streamed
-    /// replies.
+    /// Returns whether this end dialled the stream and must keep it open, to send upload chunks or credit for
+    /// streamed replies.
     fn is_needed_by_streaming_calls(&self) -> bool {
         let (channel, epoch) = (&self.channel, self.outbox.epoch());
         let has_replies = || {
@@ -95,9 +98,11 @@ impl MessageRouter {
                 entry.is_streaming() && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
             })
         };
-        // The stream of an order key other than 0 can be in use before the node's features are known. Until then,
-        // assume that the node needs credit.
+
+        // A stream for an order key other than 0 can be in use before the node's features are known. Until
+        // then, assume that the node needs credit.
         let may_need_credit = self.outbox.supports_credit() || !channel.is_main() && !self.has_peer_headers;
+
         self.local_end == Initiator::Client
             && !channel.is_local()
             && (channel.uploads().needs_stream(&self.outbox, !self.retirement.is_retired)

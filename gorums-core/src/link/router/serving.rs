@@ -19,11 +19,11 @@ use crate::peer::access::Permit;
 use crate::transport::PeerCertificates;
 use crate::wire::{self, Message};
 
-/// While this many bytes of replies wait to be written, no more requests are started. So a client that stops reading is
-/// soon no longer read from.
+/// No new requests start while this many bytes of replies are waiting to be written. This applies
+/// backpressure to a client that stops reading.
 pub(crate) const MAX_REPLY_BYTES: usize = 1 << 20;
 
-/// A request as it arrived.
+/// An incoming request.
 pub(crate) struct Request {
     pub(crate) id: MessageId,
     pub(crate) content: RequestContent,
@@ -48,16 +48,16 @@ impl Request {
     }
 }
 
-/// The message of a request.
+/// The contents of an incoming request.
 pub(crate) enum RequestContent {
     /// A valid [`Message`].
     Received(Bytes),
     /// An unencoded request from a caller in this process.
     Local(Box<LocalRequest>),
-    /// A request that will be refused with this status. The refusal waits for its turn, so that backpressure also stops
-    /// a client that does not read its answers.
+    /// A request that will be rejected with this status. The rejection waits for its turn, so that
+    /// backpressure still applies to a client that does not read its replies.
     Refused(Box<Status>),
-    /// The placeholder of a request that was cancelled or has expired before its turn.
+    /// A placeholder for a request that was cancelled or expired before its turn.
     Cancelled,
 }
 
@@ -70,7 +70,7 @@ impl RequestContent {
         }
     }
 
-    /// The error status for a request that no handler will serve.
+    /// Returns the error status for a request that will not reach a handler.
     pub(crate) fn refusal(&self) -> Status {
         match self {
             Self::Refused(status) => Status::clone(status),
@@ -79,84 +79,86 @@ impl RequestContent {
     }
 }
 
-/// Takes the requests of one stream, and starts their handlers in turn.
+/// Receives one stream's requests, and starts their handlers in order.
 pub(crate) trait Dispatch: Send {
-    /// Begins a batch of [`push`](Self::push) calls, which must end with [`start`](Self::start). Meanwhile, handlers
-    /// that release their turn do not wake the driver.
+    /// Begins a batch of [`push`](Self::push) calls, which must end with [`start`](Self::start). During the
+    /// batch, handlers that release their turn do not wake the driver.
     fn begin(&mut self);
 
     /// Accepts a request, and starts its handler if the request has the turn. A handler that never waits finishes
     /// within this call.
     fn push(&mut self, request: Request, cx: &mut Context<'_>);
 
-    /// Like [`push`](Self::push), for a request that still borrows from the receive buffer. Returns whether its handler has
-    /// started and now waits, which usually means that it has woken another task.
+    /// Like [`push`](Self::push), but for a request that still borrows from the receive buffer. Returns
+    /// whether its handler started and then suspended, which usually means that it has woken another task.
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) -> bool;
 
-    /// Cancels a request that the peer has sent, because its caller no longer waits for it.
+    /// Cancels one of the peer's requests, because its caller has stopped waiting.
     fn cancel(&mut self, id: MessageId);
 
-    /// Records received bytes that belong to no request. Waiting requests may keep them in memory, by sharing their
-    /// receive buffer.
+    /// Records received bytes that are not part of any request. Waiting requests may keep these bytes in
+    /// memory, because they share a receive buffer.
     fn record_non_request_bytes(&mut self, bytes: usize);
 
-    /// Starts the requests whose turn it is, and drops those that have expired. A handler that finishes at once does so
-    /// here; another one goes on in a task of its own.
+    /// Starts the requests whose turn it is, and drops any that have expired. Handlers are first polled
+    /// inline, and continue in their own tasks only if they have to wait.
     fn start(&mut self, cx: &mut Context<'_>);
 
-    /// Whether a waiting request can now start, or be answered as expired.
+    /// Returns whether a waiting request can now be started, or answered as expired.
     fn can_start_handler(&self) -> bool;
 
-    /// The total bytes of the requests that wait for their handlers to start.
+    /// Returns the total size, in bytes, of the requests waiting for a handler.
     fn waiting_bytes(&self) -> usize;
 
-    /// The size, in bytes, of the newest request that waits for its handler to start.
+    /// Returns the size, in bytes, of the newest request waiting for a handler.
     fn newest_waiting_bytes(&self) -> usize;
 
-    /// Whether so many requests wait for their turn that a caller in this process should keep further ones in its own
-    /// queue.
+    /// Returns whether so many requests are waiting for their turn that a local caller should leave further
+    /// requests in its own queue.
     fn has_too_many_waiting_requests(&self) -> bool;
 
-    /// Whether no request is waiting for its turn and no handler is running.
+    /// Returns whether no request is waiting for its turn and no handler is running.
     fn is_idle(&self) -> bool;
 
-    /// How many requests are unanswered, if handlers are running that may answer soon; otherwise 0.
+    /// Returns the number of unanswered requests if any running handler may reply soon, or 0 otherwise.
     fn replies_to_come(&self) -> usize;
 
-    /// Frees the tasks and the memory that only past requests have needed.
+    /// Frees the idle tasks and spare memory left over from past requests.
     fn trim(&mut self);
 
     /// Enables the protocol features that the peer has announced in its headers.
     fn apply_peer_headers(&self, headers: &HeaderMap);
 
-    /// Replaces the metadata with which the stream was opened. Only the own node does this, because it never opens another stream.
+    /// Replaces the metadata that the stream was opened with. Only the local node needs this, because it
+    /// never reopens its stream.
     fn renew_connection_metadata(&self, metadata: MetadataMap);
 
     /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
     fn let_next_stream_start(&mut self);
 
-    /// Tells the dispatcher that its stream has ended.
+    /// Notifies the dispatcher that its stream has ended.
     fn close(&self);
 
-    /// Starts the requests that still wait after the stream has ended, in turn: the one-way requests, and those before
-    /// them that the caller will send again. Drops the requests behind the last one-way request, because nobody gets
-    /// their replies. Resolves when the last started request has passed on its turn.
+    /// Starts the requests that are still waiting after the stream has ended, in order. This includes one-way
+    /// requests, and any earlier requests that the caller will resend. Requests after the last one-way
+    /// request are dropped, because their replies cannot be delivered. Resolves when the last started request
+    /// has given up its turn.
     fn finish(self: Box<Self>) -> BoxFuture<'static, ()>;
 }
 
 /// The services that this process offers to the nodes that it dials, so that they can call it back.
 pub(crate) trait Callbacks: Send + Sync {
-    /// The value of the node id header, with which this process identifies itself to the nodes that it dials.
+    /// Returns the value of the node id header, which identifies this process to the nodes that it dials.
     fn claim(&self) -> HeaderValue;
 
-    /// Creates the state for handling the calls that a node makes back to this process over `channel`.
+    /// Creates the state for handling a node's callbacks over `channel`.
     fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling>;
 }
 
-/// Handles the requests that come over a dialled or local channel, in order across its streams.
+/// Handles the requests that arrive on a dialled or local channel, preserving their order across streams.
 pub(crate) trait Handling: Send + Sync {
-    /// Creates the dispatcher for a new stream. It starts handlers only after the requests of the previous stream have
-    /// had their turns.
+    /// Creates the dispatcher for a new stream. It starts handlers only after the previous stream's requests
+    /// have had their turns.
     fn dispatcher(
         &self,
         outbox: Arc<Outbox>,

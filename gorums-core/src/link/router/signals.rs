@@ -1,4 +1,4 @@
-//! Routes the signals of [flow control](crate::link::flow).
+//! Routes [flow-control](crate::link::flow) signals.
 
 use super::MessageRouter;
 use crate::id::MessageId;
@@ -14,22 +14,24 @@ impl MessageRouter {
         let Some(signal) = Signal::read(message) else { return false };
         let call = MessageId::from_wire(message.id()).sequence();
         let (id, channel) = (MessageId::new(self.local_end, call), &self.channel);
-        // A peer that does not read must not make the outbox grow without limit.
+        // Stop responding when the outbox is full, so that a peer that never reads cannot make it grow
+        // without bound.
         let has_room = || self.outbox.len() < MAX_REPLY_BYTES;
+
         match signal {
             Signal::Blocked => {
                 let grant = |entry: &mut Entry| entry.grant_to_blocked_sender(channel.ordinal());
                 match channel.pool().pending().with_entry(id, grant) {
                     Some(Some(credit)) => self.outbox.push_signal(id, &Signal::Credit(credit)),
-                    // The call has already ended at this end, so its handler would wait for credit in vain.
+                    // The call has already ended here, so its handler would wait for credit forever.
                     None if has_room() => self.outbox.push_control(id, wire::CANCEL),
                     Some(None) | None => {}
                 }
             }
             Signal::DataCredit(credit) => {
                 if !channel.uploads().add_credit(id, credit, &self.outbox) && has_room() {
-                    // The node has granted credit for an upload that is gone, so abort its handler. A handler that
-                    // already has the whole upload ignores the abort.
+                    // The node granted credit for an upload that no longer exists, so abort its handler. A
+                    // handler that already has the whole upload ignores the abort.
                     self.outbox.push_signal(id, &Signal::DataAbort);
                 }
             }

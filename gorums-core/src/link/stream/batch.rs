@@ -1,4 +1,4 @@
-//! The messages that are being written: they were taken out of the queue together, in as few pieces as possible.
+//! A batch of dequeued messages that are written together, in as few pieces as possible.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -13,19 +13,18 @@ use crate::link::queue::{Body, MAX_SCRATCH_PAYLOAD_LEN, Outgoing, wake_all};
 use crate::link::stream::resend::{self, Unanswered};
 use crate::wire;
 
-/// How many more digits the timeout of a request may have when it is written than when it was queued.
+/// The most digits that a request's timeout can gain when it is rewritten just before sending.
 pub(crate) const MAX_EXTRA_TIMEOUT_DIGITS: usize = 7;
 
-/// The messages that were dequeued from a channel and are not written yet. Short requests lie together in one buffer.
-/// Each longer request has its own buffer, which all nodes share.
+/// Messages that have been dequeued from a channel but not yet written. Short requests share one contiguous
+/// buffer. Each longer request has its own buffer, which all nodes share.
 #[derive(Default)]
 pub(crate) struct Batch {
     /// The epoch of the stream on which the batch is written.
     epoch: Epoch,
     pieces: VecDeque<Bytes>,
     len: usize,
-    /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
-    /// reused.
+    /// Scratch space for newly dequeued requests, kept here to reuse its allocation.
     dequeued_requests: VecDeque<Outgoing>,
     pub(super) unanswered: Unanswered,
 }
@@ -43,7 +42,7 @@ impl Batch {
         self.len
     }
 
-    /// The pieces of the next frame, with at most `max_bytes` bytes.
+    /// Takes the pieces of the next frame, up to `max_bytes` bytes in total.
     pub(crate) fn take_frame(&mut self, mut max_bytes: usize) -> SmallVec<[Bytes; 2]> {
         let mut frame = SmallVec::new();
         while max_bytes > 0
@@ -59,7 +58,7 @@ impl Batch {
         frame
     }
 
-    /// Adds whole messages, or a part of one.
+    /// Appends a piece, which holds either whole messages or part of one message.
     pub(crate) fn push(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.len += piece.len();
@@ -67,8 +66,8 @@ impl Batch {
         }
     }
 
-    /// Takes up to `max_bytes` bytes of requests out of the queue, and at least one request. Those whose deadline has passed or
-    /// whose call has failed are left out.
+    /// Dequeues up to `max_bytes` bytes of requests, but at least one request. Skips any that have expired or
+    /// whose call has failed.
     pub(crate) fn fill_from_queue(&mut self, channel: &Channel, max_bytes: usize) {
         let now = Instant::now();
         let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
@@ -78,19 +77,21 @@ impl Batch {
                 queue.unblock_calls(),
             )
         });
+
         if is_stale {
             self.add_with_updated_timeouts(channel, &mut copied, now);
         } else if !self.dequeued_requests.is_empty() {
             self.add_dequeued_requests(channel, copied.freeze());
         }
         wake_all(&admitted);
+
         self.unanswered.resendable.prune_if_due(channel, self.epoch);
         if self.unanswered.calls.needs_pruning() {
             self.unanswered.calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
         }
     }
 
-    /// Like [`Channel::mark_sent`], and also remembers the call.
+    /// Calls [`Channel::mark_sent`], and remembers the call if it is awaited.
     #[inline(always)]
     fn mark_sent(&mut self, request: &Outgoing, channel: &Channel) -> Option<bool> {
         let is_awaited = channel.mark_sent(request, self.epoch)?;
@@ -100,13 +101,16 @@ impl Batch {
         Some(is_awaited)
     }
 
-    /// Adds the dequeued requests. The short ones lie back to back in `copied`, so adjacent ones become one piece.
+    /// Adds the dequeued requests. Short requests are stored back to back in `copied`, so adjacent ones
+    /// become a single piece.
     fn add_dequeued_requests(&mut self, channel: &Channel, mut copied: Bytes) {
         let mut taken = mem::take(&mut self.dequeued_requests);
-        // The length of the adjacent requests at the front of `copied` that are not in a piece yet.
+        // The combined length of the requests at the front of `copied` that have not been pushed yet.
         let mut run_len = 0;
-        // The first short request that is kept for a resend keeps all of `copied` in memory.
+        // Keeping any short request for a resend retains all of `copied`, so charge that memory to the first
+        // one.
         let mut unkept_bytes = copied.len();
+
         for request in &taken {
             let len = request.copied_len();
             let Some(is_awaited) = self.mark_sent(request, channel) else {
@@ -114,6 +118,7 @@ impl Batch {
                 copied.advance(len);
                 continue;
             };
+
             if resend::is_resendable(request, is_awaited) {
                 let (message, kept_bytes) = match &request.body {
                     Body::Shared(message) => (message.clone(), message.len()),
@@ -122,18 +127,21 @@ impl Batch {
                 let request = Outgoing { body: Body::Shared(message), ..*request };
                 self.unanswered.resendable.remember(request, kept_bytes);
             }
+
             if let Body::Shared(message) = &request.body {
                 self.push(copied.split_to(mem::take(&mut run_len)));
                 self.push(message.clone());
             }
             run_len += len;
         }
+
         taken.clear();
         self.dequeued_requests = taken;
         self.push(copied);
     }
 
-    /// Like [`Self::add_dequeued_requests`], but rewrites the timeout in each message to the time that is left `now`.
+    /// Like [`Self::add_dequeued_requests`], but rewrites each message's timeout to the time remaining at
+    /// `now`.
     #[cold]
     fn add_with_updated_timeouts(&mut self, channel: &Channel, copied: &mut BytesMut, now: Instant) {
         let mut joined = BytesMut::new();
@@ -143,6 +151,7 @@ impl Batch {
                 _ => copied.split_to(request.copied_len()).freeze(),
             };
             let Some(awaited) = self.mark_sent(&request, channel) else { continue };
+
             // The new timeout may have more digits. Keep the old one if the message could otherwise exceed
             // `max_message_size`.
             let has_room = message.len() + MAX_EXTRA_TIMEOUT_DIGITS
@@ -151,6 +160,7 @@ impl Batch {
                 .deadline
                 .filter(|_| has_room)
                 .and_then(|deadline| wire::restamp(&message, deadline - now, &mut joined));
+
             let rest = message.slice(head.unwrap_or(0)..);
             if message.len() <= MAX_SCRATCH_PAYLOAD_LEN {
                 joined.extend_from_slice(&rest);
@@ -158,6 +168,7 @@ impl Batch {
                 self.push(joined.split().freeze());
                 self.push(rest);
             }
+
             if resend::is_resendable(&request, awaited) {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
                 request.copy_out_of_batch();
@@ -168,7 +179,7 @@ impl Batch {
         self.push(joined.freeze());
     }
 
-    /// Frees spare memory and answered requests. Returns whether requests are still kept for a resend.
+    /// Frees spare memory and answered requests. Returns whether any requests are still kept for a resend.
     pub(crate) fn trim(&mut self, channel: &Channel) -> bool {
         self.pieces.shrink_to_fit();
         self.dequeued_requests.shrink_to_fit();
@@ -196,12 +207,13 @@ mod tests {
         }
     }
 
-    /// Whatever the requests are kept as, what is written is one behind the other, without those that are late.
+    /// However their bodies are stored, requests are written back to back, and expired ones are left out.
     #[test]
     fn a_batch_is_its_requests_in_order() {
         let nodes = Node::detached(1);
         let channel = nodes.nodes()[0].channel();
         let (mut expected, mut now) = (Vec::new(), Instant::now());
+
         for (number, len, shared) in [
             (1, 10, false),
             (2, 20, false),
@@ -223,9 +235,11 @@ mod tests {
             expected.extend(message);
             now = Instant::now();
         }
+
         let mut batch = Batch::new(Epoch(1));
         batch.fill_from_queue(channel, 1 << 20);
         assert_eq!(batch.len(), expected.len());
+
         let mut written = Vec::new();
         while !batch.is_empty() {
             let frame = batch.take_frame(100_000).concat();
@@ -233,6 +247,7 @@ mod tests {
             written.extend(frame);
         }
         assert!(written == expected && batch.is_empty());
+
         let counts = channel.stats().queue;
         assert_eq!((counts.offered, counts.sent, counts.failed, counts.queued), (16, 8, 8, 0));
     }
@@ -244,20 +259,23 @@ mod tests {
         let message = Bytes::from(vec![7; 16 << 10]);
         let mut request = request(channel, Body::Shared(message.clone()), false);
         assert!(channel.offer(&mut request, Instant::now()).is_ok());
+
         let mut batch = Batch::new(Epoch(1));
         batch.fill_from_queue(channel, 1 << 20);
+
         assert_eq!(
             batch.take_frame(usize::MAX).last().unwrap().as_ptr_range().end,
             message.as_ptr_range().end
         );
     }
 
-    /// A call that waits for long may be sent again, but does not keep what was written with it.
+    /// A long-running call's request is kept for a resend, but must not keep the rest of its batch in memory.
     #[test]
     fn what_may_be_sent_again_keeps_little_memory() {
         let nodes = Node::detached(1);
         let (channel, pending) = (nodes.nodes()[0].channel(), nodes.pool().pending());
         let (mut batch, now) = (Batch::new(Epoch(1)), Instant::now());
+
         let mut written = Vec::new();
         for _ in 0..100 {
             let targets = Targets::Many(nodes.members().clone());
@@ -270,14 +288,17 @@ mod tests {
             batch.fill_from_queue(channel, 1 << 20);
             written.extend(batch.take_frame(usize::MAX));
         }
+
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
         assert!(written.len() == 100 && kept < 10, "{kept} of {}", written.len());
         assert!(batch.unanswered.resendable.requests.iter().all(|request| request.len() == 4));
     }
 
-    /// A call that fails has to know which nodes do not get its request, even if it fails while a batch is made.
+    /// A failed call must know which nodes did not get its request, even if it fails while a batch is being
+    /// built.
     #[test]
     fn the_request_of_a_failed_call_is_not_sent() {
+
         let nodes = Node::detached(1);
         let (channel, pending) = (nodes.nodes()[0].channel(), nodes.pool().pending());
         let now = Instant::now();
@@ -288,6 +309,8 @@ mod tests {
             assert!(channel.offer(&mut Outgoing::new(id, body, Awaits::Reply), now).is_ok());
             (id, ended)
         });
+
+        // End the calls after their requests are dequeued, but before they are added to the batch.
         let mut batch = Batch::new(Epoch(1));
         let copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.dequeued_requests, now));
         for (id, ended) in calls {
@@ -299,8 +322,10 @@ mod tests {
             }
         }
         batch.add_dequeued_requests(channel, copied.freeze());
+
         assert_eq!(batch.take_frame(100).concat(), [0, 0, 0, 1, 1, 1]);
         assert!(batch.is_empty());
+
         let counts = channel.stats().queue;
         assert_eq!((counts.offered, counts.sent, counts.failed, counts.queued), (3, 2, 1, 0));
     }

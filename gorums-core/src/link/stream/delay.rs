@@ -1,12 +1,13 @@
-//! Whether a batch waits for more messages before it is written. Pure.
+//! Decides whether a batch waits for more messages before it is written. This module is pure logic.
 //!
-//! A write costs as much as some twenty short requests. With many calls in flight, replies are about to wake callers, who then
-//! queue more. So the task that writes lets them run first. It never sleeps for that: on an idle runtime, all rounds together
-//! take microseconds.
+//! A write costs as much as about twenty short requests. When many calls are in flight, replies are about to
+//! wake callers that will queue more requests, so the writing task yields to let them run first. Each yield
+//! is called a *round*. The task never sleeps: on an idle runtime, all the rounds together take microseconds.
 //!
-//! Replies wait in the same way for handlers that are about to finish, but only while each round adds a reply. So they do not wait
-//! for a slow handler. Handlers end a round that takes [too long](crate::link::outbox::overdue). And replies wait only on a stream that writes them
-//! in quick succession: on any other, a write more costs little, and the running handlers may be idle.
+//! Replies wait in the same way for handlers that are about to finish, but only as long as each round adds a
+//! reply, so they never wait for a slow handler. If a round takes [too long](crate::link::outbox::overdue),
+//! the handlers cut it short. Replies also wait only on streams that write them in quick succession. On other
+//! streams, an extra write is cheap, and the running handlers may be idle.
 
 use std::time::Duration;
 
@@ -14,17 +15,18 @@ use tokio::time::Instant;
 
 use crate::link::outbox::overdue::MAX_DELAY;
 
-/// With no more calls than this in flight, nothing waits.
+/// Batches are written immediately if no more than this many calls are in flight.
 const FEW_CALLS: usize = 8;
-/// A batch of this length is worth its write.
+/// A batch of this many bytes is large enough to write without waiting for more.
 const ENOUGH: usize = 64 << 10;
 const MAX_ROUNDS: u8 = 5;
-/// Replies wait only after this many writes of replies in a row. A burst of a few calls stays below it.
+/// Replies are delayed only after this many consecutive reply writes, which a short burst of calls does not
+/// reach.
 const MIN_STREAK: u8 = 8;
-/// A longer pause between two writes ends the streak. So does a round that a busy runtime has made as long.
+/// A longer gap between two writes ends the streak, even if the gap is just a slow round on a busy runtime.
 const MAX_PAUSE_IN_STREAK: Duration = Duration::from_millis(10);
 
-/// What waits to be written.
+/// A summary of the messages waiting to be written.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Load {
     pub(super) bytes: usize,
@@ -34,30 +36,31 @@ pub(super) struct Load {
     pub(super) is_overdue: bool,
 }
 
-/// What a batch waits for.
+/// What a batch waits for in one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Round {
-    /// The tasks that are ready to run.
+    /// Lets the runnable tasks run.
     Tasks,
-    /// These, and a look of the runtime at its sockets.
+    /// Lets the runnable tasks run, and also lets the runtime poll its sockets.
     Sockets,
 }
 
-/// How many more messages a batch may get soon.
+/// An estimate of how many more messages may soon join a batch.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Outlook {
-    /// The calls in flight, whose callers may soon make further ones.
+    /// The number of in-flight calls, whose callers may soon make more.
     pub(super) calls: usize,
-    /// The peer's requests that are unanswered while handlers are running.
+    /// The number of the peer's requests that are still unanswered while handlers are running.
     pub(super) replies: usize,
 }
 
 #[derive(Default)]
 pub(super) struct Delay {
-    /// The wait of the next batch, if it has begun.
+    /// The state of the next batch's wait, if it has started.
     wait: Option<Wait>,
-    /// How many batches of replies have begun in quick succession, and when the last one did.
+    /// The number of reply batches that have started in quick succession.
     streak: u8,
+    /// When the last reply batch started.
     last_replies_at: Option<Instant>,
 }
 
@@ -70,7 +73,7 @@ struct Wait {
 }
 
 impl Delay {
-    /// What the batch waits for next; `None` if it is written now.
+    /// Returns what the batch should wait for next, or `None` if it should be written now.
     pub(super) fn next(
         &mut self,
         load: Load,
@@ -81,6 +84,7 @@ impl Delay {
             let is_busy = outlook.calls.max(outlook.replies) > FEW_CALLS;
             return if is_busy { self.begin(load, outlook, now()) } else { None };
         };
+
         let (round, may_grow) = if load.has_replies {
             (Round::Tasks, self.streak > MIN_STREAK && outlook.replies > 0 && load.bytes > bytes)
         } else {
@@ -91,7 +95,7 @@ impl Delay {
         waits.then_some(round)
     }
 
-    /// The first round of a batch on a busy stream.
+    /// Decides on the first round for a batch on a busy stream.
     fn begin(&mut self, load: Load, outlook: Outlook, now: Instant) -> Option<Round> {
         let waits = if outlook.replies > 0 {
             let is_quick = self.last_replies_at.replace(now).is_some_and(|at| now < at + MAX_PAUSE_IN_STREAK);
@@ -100,6 +104,7 @@ impl Delay {
         } else {
             true
         };
+
         let round = (waits && !load.is_overdue).then_some(Round::Tasks);
         self.wait = round.map(|_| Wait { since: now, rounds: 1, bytes: load.bytes });
         round
@@ -114,7 +119,9 @@ mod tests {
     fn a_batch_waits_only_while_it_may_grow_and_never_for_long() {
         let busy = Load { bytes: 100, requests: 2, ..Load::default() };
         let mut delay = Delay::default();
-        // The load, the calls, the microseconds that a round takes, and the rounds.
+
+        // Each case lists the load, the in-flight calls, the microseconds per round, and the expected number
+        // of rounds.
         for (load, calls, micros, rounds) in [
             (busy, 64, 0, 5),
             (busy, 64, 300, 2),
@@ -136,7 +143,8 @@ mod tests {
 
     #[test]
     fn replies_wait_only_while_each_round_adds_one() {
-        // The replies to come, the bytes and the microseconds that a round adds, and the rounds.
+        // Each case lists the pending replies, the bytes and microseconds added per round, and the expected
+        // number of rounds.
         for (replies, bytes, micros, rounds) in
             [(64, 30, 10, 50), (64, 0, 10, 1), (64, 32 << 10, 10, 2), (20, 30, 10, 20), (8, 30, 10, 0)]
         {
@@ -156,6 +164,7 @@ mod tests {
         let (mut delay, mut now) = (Delay::default(), Instant::now());
         let (load, outlook) =
             (Load { bytes: 30, has_replies: true, ..Load::default() }, Outlook { calls: 0, replies: 64 });
+
         for _ in 0..2 {
             for _ in 0..MIN_STREAK {
                 now += MAX_PAUSE_IN_STREAK / 2;

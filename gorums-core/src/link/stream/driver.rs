@@ -1,5 +1,5 @@
-//! The task that owns a stream, be it dialled, accepted or within the process. It alone writes, reads, and decides that
-//! the stream has ended (I2).
+//! The driver: the task that owns a stream, whether dialled, accepted or local. Only the driver reads from
+//! the stream, writes to it, and decides when it has ended (I2).
 //!
 //! Each pass routes the messages that have arrived, starts the requests whose turn it is, and sends the queued messages.
 //! A pass never waits, and the work in each pass is bounded.
@@ -25,21 +25,22 @@ use crate::transport::TransportError;
 use crate::util::alarm::Alarm;
 use crate::util::parts::{Part, Parts};
 
-/// How many rounds of receiving and sending the driver makes before it yields to other tasks.
+/// The number of receive-and-send passes that the driver makes before it yields to other tasks.
 const MAX_PASSES_BEFORE_YIELD: usize = 16;
 
-/// How long after some work a stream frees the memory that it no longer needs. A busy stream does so once in this time.
+/// How long after activity a stream frees its spare memory. A busy stream does so once per this interval.
 const TRIM_DELAY: Duration = Duration::from_secs(10);
 
-/// Carries the messages of a channel: over a [network](super::network), or [within the process](super::loopback).
+/// Carries a channel's messages, either over a [network](super::network) or [within the
+/// process](super::loopback).
 ///
-/// No method waits. One that cannot go on has `cx` woken when it can.
+/// None of these methods block. A method that cannot make progress arranges for `cx` to be woken when it can.
 pub(crate) trait Transport {
-    /// Gives the messages that have arrived to the router. True if there may be more.
+    /// Passes received messages to the router. Returns true if there may be more.
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError>;
 
-    /// Watches for the end of the stream with a waker of its own, so that [`receive`](Self::receive) need not. Ready when
-    /// `receive` has to run.
+    /// Watches for the end of the stream with a separate waker, so that [`receive`](Self::receive) does not
+    /// have to. Returns `Ready` when `receive` needs to run.
     fn poll_end(&mut self, _: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
         Poll::Pending
     }
@@ -51,10 +52,10 @@ pub(crate) trait Transport {
     /// closed.
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool;
 
-    /// Frees memory that only past work has needed. Returns whether more may become free without further work.
+    /// Frees spare memory. Returns whether more memory may be freed later, even if the stream stays idle.
     fn trim(&mut self) -> bool;
 
-    /// Stops using the stream. Returns the requests that it may not have answered.
+    /// Stops using the stream. Returns the requests that may still be unanswered.
     fn abandon(&mut self, channel: &Channel, end: &End) -> Unanswered;
 }
 
@@ -63,7 +64,8 @@ pub(crate) trait Transport {
 pub(crate) enum NextPass {
     Now,
     AfterOtherTasks,
-    /// The driver may sleep until it is woken, unless the outbox has meanwhile grown beyond `seen_bytes`.
+    /// The driver may sleep until it is woken, unless the outbox has grown beyond `seen_bytes` in the
+    /// meantime.
     WhenWoken {
         seen_bytes: usize,
     },
@@ -72,7 +74,7 @@ pub(crate) enum NextPass {
 impl NextPass {
     /// There is nothing to write. The driver sleeps only if the outbox is still empty.
     pub(crate) const WHEN_WORK_ARRIVES: Self = Self::WhenWoken { seen_bytes: 0 };
-    /// Another pass would not write anything yet, so the driver sleeps whatever the outbox holds.
+    /// Another pass would not write anything yet, so the driver sleeps even if the outbox is not empty.
     pub(crate) const ONLY_WHEN_WOKEN: Self = Self::WhenWoken { seen_bytes: usize::MAX };
 }
 
@@ -83,7 +85,7 @@ pub(crate) enum End {
     Lost(TransportError),
 }
 
-/// Runs one stream of a channel. Dropping it [ends](Self::end) the stream as closed.
+/// Runs one of a channel's streams. Dropping the driver [ends](Self::end) the stream as closed.
 pub(crate) struct Driver<T: Transport> {
     transport: T,
     router: MessageRouter,
@@ -92,7 +94,7 @@ pub(crate) struct Driver<T: Transport> {
     has_ended: bool,
     /// The timer for the drain timeout. It is created once the channel is closed.
     drain_timer: Alarm,
-    /// Runs for [`TRIM_DELAY`]; `None` while the stream rests.
+    /// Fires after [`TRIM_DELAY`] to free spare memory. `None` while the stream is idle.
     trim_timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -120,7 +122,7 @@ impl<T: Transport> Driver<T> {
         self.router.outbox().epoch()
     }
 
-    /// Takes no more requests from the queue, and tells the peer. Replies still travel in both directions.
+    /// Stops taking requests from the queue, and notifies the peer. Replies still travel in both directions.
     pub(crate) fn retire(&mut self) {
         self.router.retire();
     }
@@ -129,12 +131,13 @@ impl<T: Transport> Driver<T> {
         self.router.retirement.peer_can_retire
     }
 
-    /// Cancelled when the peer has retired the stream, and all of its requests have arrived.
+    /// Returns a token that is cancelled once the peer has retired the stream and all of its requests have
+    /// arrived.
     pub(crate) fn peer_retired_token(&self) -> CancellationToken {
         self.router.retirement.peer_retired_token.clone()
     }
 
-    /// Cancelled when the peer shuts down.
+    /// Returns a token that is cancelled when the peer starts shutting down.
     pub(crate) fn peer_shutdown_token(&self) -> CancellationToken {
         self.router.retirement.go_away.received_token.clone()
     }
@@ -148,7 +151,7 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    /// Runs the stream until `until` resolves, or the stream is over.
+    /// Runs the stream until `until` resolves or the stream ends.
     pub(crate) fn run<U>(&mut self, until: impl Future<Output = U>) -> impl Future<Output = Result<U, End>> {
         self.run_beside(|_, _| {}, until)
     }
@@ -163,9 +166,11 @@ impl<T: Transport> Driver<T> {
         const STOP_FUTURE_INDEX: usize = 1;
         const STREAM_FUTURE_INDEX: usize = 2;
         const UPKEEP_FUTURE_INDEX: usize = 3;
+
         let parts = Parts::<4>::new();
         let mut until = pin!(until);
         let mut closing = pin!(self.channel().pool().closing().clone().cancelled_owned().fuse());
+
         poll_fn(|cx| {
             parts.poll(cx, |part, cx| match part {
                 COMPANION_FUTURE_INDEX => {
@@ -207,8 +212,8 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    /// Begins a graceful shutdown by closing the channel. A server sends `GO_AWAY` instead if its client understands
-    /// that, because running handlers may still call the client back.
+    /// Begins a graceful shutdown by closing the channel. A server sends `GO_AWAY` instead if its client
+    /// supports that, because running handlers may still call the client back.
     #[cold]
     fn shut_down(&mut self) {
         if self.channel().pool().is_inbound() && self.router.retirement.peer_can_retire {
@@ -218,12 +223,14 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    /// Receives and sends until there is no more work, or it is time to yield. Ready when the stream has ended.
+    /// Receives and sends until there is no more work or it is time to yield. Returns `Ready` when the stream
+    /// has ended.
     fn poll(&mut self, cx: &mut Context<'_>) -> Part<End> {
         self.router.outbox().unpark();
         if !self.router.is_retired() {
             self.channel().with_queue(Queue::unpark);
         }
+
         for _ in 0..MAX_PASSES_BEFORE_YIELD {
             match self.receive_dispatch_send(cx) {
                 Err(error) => return Part::Ready(End::Lost(error)),
@@ -242,12 +249,14 @@ impl<T: Transport> Driver<T> {
                 Ok(NextPass::Now | NextPass::WhenWoken { .. }) => {}
             }
         }
+
         self.router.outbox().record_yield();
         Part::Yields
     }
 
     fn receive_dispatch_send(&mut self, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
         self.router.batch_weight = 0;
+
         if let Some(dispatcher) = &mut self.router.dispatcher {
             dispatcher.begin();
         }
@@ -255,31 +264,35 @@ impl<T: Transport> Driver<T> {
         if let Some(dispatcher) = &mut self.router.dispatcher {
             dispatcher.start(cx);
         }
+
         let next = self.transport.send(&mut self.router, cx)?;
-        // Sending may have emptied a full outbox, which allows waiting requests to start. If so, or if more data may
-        // have arrived, run again at once.
+
+        // Sending may have emptied a full outbox, which allows waiting requests to start. If so, or if more
+        // data may have arrived, run again immediately.
         let can_start_handler = || self.router.dispatcher.as_deref().is_some_and(Dispatch::can_start_handler);
         Ok(if more_to_receive || can_start_handler() { NextPass::Now } else { next })
     }
 
-    /// Whether the channel is closed and its drain timeout has passed.
+    /// Returns whether the channel is closed and its drain timeout has passed.
     fn is_drain_time_over(&mut self, cx: &mut Context<'_>) -> bool {
         self.channel().drain_deadline().is_some_and(|end| self.drain_timer.poll_at(Some(end), cx).is_ready())
     }
 
-    /// Takes the stream down. Returns its dispatcher, which has yet to [finish](Dispatch::finish). Calls are failed
-    /// before handlers are cancelled, so that a handler which is calling its client back gets the real error instead of
-    /// a cancellation.
+    /// Tears down the stream, and returns its dispatcher, which still needs to [finish](Dispatch::finish).
+    /// Calls are failed before handlers are cancelled, so that a handler that is calling its client back gets
+    /// the real error instead of a cancellation.
     pub(crate) fn end(&mut self, end: &End) -> Option<Box<dyn Dispatch>> {
         self.has_ended = true;
         self.router.clear_load_report();
         let unanswered = self.transport.abandon(self.router.channel(), end);
+
         let (channel, epoch) = (self.channel(), self.epoch());
         let pool = channel.pool();
         channel.end_stream(self.router.outbox());
+
         match end {
-            // Resend only if this end dials, because only it can reconnect. Once the next stream has started, resending
-            // would break the order of requests (guarantee G1).
+            // Only the dialling end resends, because only it can reconnect. Once the next stream has started,
+            // resending would reorder requests (guarantee G1).
             End::Lost(error) if !pool.is_inbound() && !self.may_next_stream_start => {
                 resend::requeue_or_fail(channel, epoch, unanswered, error);
             }
@@ -290,15 +303,17 @@ impl<T: Transport> Driver<T> {
             }
             End::Lost(_) | End::Closed => self.fail_calls(&unanswered, None),
         }
+
         self.router.dispatcher.take().inspect(|dispatcher| dispatcher.close())
     }
 
-    /// Fails the calls on this stream, and ends the channel unless another stream follows.
+    /// Fails the calls on this stream, and closes the channel unless another stream is replacing this one.
     fn fail_calls(&self, unanswered: &Unanswered, stream_error: Option<Source>) {
         let channel = self.channel();
         if !self.router.is_retired() {
             channel.close_and_fail_queued(stream_error.as_ref());
         }
+
         let fault = if stream_error.is_none() && channel.is_closed() {
             Fault::sent(NodeErrorKind::Closed, channel.with_queue(|queue| queue.close_cause()))
         } else {

@@ -1,4 +1,4 @@
-//! The transport to the own node: requests go from its queue to its router as they are, without being encoded.
+//! The transport for the local node. It passes requests from the queue to the router without encoding them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,31 +18,32 @@ use crate::link::stream::resend::Unanswered;
 use crate::transport::TransportError;
 use crate::wire::{Message, Messages};
 
-/// Passes the queued requests of a local channel to the handlers of this process, until the channel is closed.
+/// Passes a local channel's queued requests to this process's handlers, until the channel is closed.
 pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     let outbox = channel.open_stream();
     outbox.set_supports_cancel(true);
     outbox.set_supports_credit();
+
     let router =
         MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None, None)));
     let metadata = Some(channel.pool().options().headers.clone());
     let mut driver = Driver::new(Loopback { dequeued_requests: VecDeque::new(), metadata }, router);
+
     let _ = driver.run(channel.pool().abort_signal.token().cancelled()).await;
     driver.end(&End::Closed);
     handling.end().await;
 }
 
 struct Loopback {
-    /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
-    /// reused.
+    /// Scratch space for newly dequeued requests, kept here to reuse its allocation.
     dequeued_requests: VecDeque<Outgoing>,
     /// The metadata that the configuration sends to its nodes; `None` once it can no longer change.
     metadata: Option<watch::Receiver<MetadataMap>>,
 }
 
 impl Loopback {
-    /// Gives the handlers the latest metadata. They must not read the watch themselves: one that has borrowed it too would
-    /// deadlock with its sender.
+    /// Passes the latest metadata to the handlers. Handlers must not read the watch themselves, because one
+    /// that already holds a borrow of it would deadlock with the sender.
     #[cold]
     fn renew_metadata(&mut self, router: &MessageRouter) {
         let Some(metadata) = &mut self.metadata else { return };
@@ -51,6 +52,7 @@ impl Loopback {
         if is_final {
             self.metadata = None;
         }
+
         if let Some(dispatcher) = &router.dispatcher {
             dispatcher.renew_connection_metadata(latest);
         }
@@ -68,10 +70,13 @@ impl Transport for Loopback {
             queue.unblock_calls()
         });
         wake_all(&admitted);
-        // After the requests were taken, so that none of them gets older metadata than its caller has set.
+
+        // Check the metadata after taking the requests, so that none of them sees older metadata than its
+        // caller set.
         if self.metadata.as_ref().is_some_and(|metadata| metadata.has_changed().unwrap_or(true)) {
             self.renew_metadata(router);
         }
+
         while let Some(request) = self.dequeued_requests.pop_front() {
             let (id, size) = (request.id, request.len());
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {
@@ -80,14 +85,15 @@ impl Transport for Loopback {
                 router.route_request(Request { id, content, size, received_at: now, deadline }, cx);
             }
         }
+
         if control.is_some() || router.outbox().has_uploads() {
             route_chunks_and_control(router, control)?;
         }
         Ok(false)
     }
 
-    /// Only decides when the driver runs again. There is nothing to write: local handlers deliver their replies
-    /// directly, and `receive` takes the queued requests.
+    /// Decides when the driver runs again. There is nothing to write, because local handlers deliver their
+    /// replies directly, and `receive` takes the queued requests.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
         Ok(router.channel().with_queue(|queue| {
             if (queue.is_empty() || router.has_too_many_waiting_requests()) && !router.outbox().has_uploads()
@@ -110,7 +116,7 @@ impl Transport for Loopback {
     }
 
     fn abandon(&mut self, channel: &Channel, _: &End) -> Unanswered {
-        // A pool has only one own node, so a scan of all calls is cheap enough.
+        // A pool has only one local node, so scanning all calls is cheap enough.
         Unanswered { calls: channel.pool().pending().all_calls(), ..Unanswered::default() }
     }
 }

@@ -1,4 +1,4 @@
-//! The transport to another process: messages as bytes on a stream with flow control, sent in batches.
+//! The transport to another process. It sends encoded messages in batches over a flow-controlled stream.
 
 mod hold;
 mod plan;
@@ -27,11 +27,11 @@ use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::util::outlined::Outlined;
 use crate::wire::{self, Cut, DecodeError, Messages};
 
-/// The part of the stream's window that requests leave free for replies, in bytes, if the peer lacks the feature `backlog`.
-/// Requests that wait for their turn at such a peer use up the window, while the handler that holds the turn may wait for
-/// a reply from this end.
+/// The bytes of window that are reserved for replies if the peer lacks the `backlog` feature. At such a peer,
+/// requests waiting for their turn use up the window, while the handler that holds the turn may need a reply
+/// from this end.
 const REPLY_RESERVE: usize = 1 << 20;
-/// How many frames are read in one pass.
+/// The maximum number of frames to read in one pass.
 const MAX_FRAMES_PER_PASS: usize = 32;
 
 /// The transport for one stream to another process. Both the dialling and the accepting end use it.
@@ -39,11 +39,11 @@ pub(crate) struct Network {
     duplex: Duplex,
     channel: Arc<Channel>,
     incoming_messages: Messages,
-    /// Received bytes that were not yet returned to the peer as window.
+    /// Received bytes whose window has not been returned to the peer yet.
     unreleased_window_bytes: usize,
     backpressure: Backpressure,
     outgoing_batch: Batch,
-    /// The bytes of the flow-control window that are reserved for replies, so requests may not use them.
+    /// The bytes of the flow-control window that are reserved for replies, and that requests may not use.
     reply_reserve_bytes: usize,
     reply_precedence: ReplyPrecedence,
     write_delay: Delay,
@@ -52,25 +52,27 @@ pub(crate) struct Network {
     has_input_ended: bool,
     has_output_ended: bool,
     late_header_check: Option<HeaderCheck>,
-    /// The metadata with which this stream was opened, until the peer's headers show that it was accepted.
+    /// The metadata that this stream was opened with. Cleared once the peer's headers show that it was
+    /// accepted.
     unconfirmed_metadata: Option<Arc<SentMetadata>>,
     /// Enforces the server's rate and memory limits on the peer; `None` if there are no such limits.
     throttle: Outlined<Box<Throttle>>,
-    /// The error of a failed write. It is reported only after all received data was read, so that replies and the
-    /// peer's final status are not lost.
+    /// The error from a failed write. It is reported only after all received data has been read, so that
+    /// replies and the peer's final status are not lost.
     write_error: Option<TransportError>,
 }
 
-/// How the peer is slowed down while its requests wait for their turn.
+/// How backpressure is applied to the peer while its requests wait for their turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Backpressure {
-    /// Waiting requests keep their part of the transport's window, which holds up all messages. For Go nodes and earlier releases.
+    /// Waiting requests occupy the transport's window, which delays all other messages too. This is used for
+    /// Go nodes and earlier releases.
     HoldsWindow,
     /// Requests that wait for a handler use up only the peer's [request credit](crate::link::flow::requests). Their
     /// share of the transport's window is released, so replies and control messages still get through.
     HoldsCredit,
-    /// Like `HoldsCredit`, but a message that grants credit is still in the outbox. No second one is queued, so that
-    /// they cannot pile up if the peer stops reading.
+    /// Like `HoldsCredit`, but a credit grant is still in the outbox. No further grant is queued, so that
+    /// grants cannot pile up if the peer stops reading.
     GrantQueued,
 }
 
@@ -105,8 +107,9 @@ impl Network {
     pub(crate) fn apply_peer_headers(&mut self, router: &mut MessageRouter, headers: &HeaderMap) {
         self.unconfirmed_metadata = None;
         router.apply_peer_headers(headers);
-        // Trust the announced window only if the next hop has it too: a proxy forwards the header, but has a window of
-        // its own.
+
+        // Trust the announced window only if the next hop provides it too, because a proxy forwards the
+        // header but has its own window.
         let has_full_window = announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window();
         if announces(headers, wire::FEATURE_BACKLOG) {
             self.backpressure = Backpressure::HoldsCredit;
@@ -115,32 +118,33 @@ impl Network {
         }
     }
 
-    /// Sets a check for the peer's headers, in case they arrive later. If the check fails, so does the stream.
+    /// Sets a check to run on the peer's headers if they arrive later. If the check fails, so does the
+    /// stream.
     pub(crate) fn set_late_header_check(&mut self, check: HeaderCheck) {
         self.late_header_check = Some(check);
     }
 
-    /// Closes the stream when it is idle, although its channel stays open.
+    /// Closes the stream once it is idle, even though its channel stays open.
     pub(crate) fn close_when_idle(&mut self) {
         self.closes_when_idle = true;
     }
 
-    /// Whether this end has told the peer that it sends no more.
+    /// Returns whether this end has finished sending and has notified the peer.
     pub(crate) fn has_output_ended(&self) -> bool {
         self.has_output_ended
     }
 
-    /// The traffic counters of the stream, which show whether it is making progress.
+    /// Returns the stream's traffic counters, which show whether it is making progress.
     pub(crate) fn traffic(&self) -> Traffic {
         self.duplex.traffic()
     }
 
-    /// Whether the connection is known to lead straight to a Rust node, without a proxy.
+    /// Returns whether the connection is known to lead directly to a Rust node, without a proxy.
     pub(crate) fn is_next_hop_rust_node(&self) -> bool {
         self.duplex.hop().is_rust_node()
     }
 
-    /// Ready when the stream was reset or its connection has ended. It consumes no data from the stream.
+    /// Polls until the stream is reset or its connection ends, without consuming any data.
     pub(crate) fn poll_reset_or_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<TransportError> {
         match self.duplex.poll_gone(cx) {
             Ok(()) => Poll::Pending,
@@ -148,12 +152,12 @@ impl Network {
         }
     }
 
-    /// Whether this is the server's end of the stream.
+    /// Returns whether this is the server's end of the stream.
     fn is_server_end(&self) -> bool {
         self.channel.pool().is_inbound()
     }
 
-    /// Counts the buffers of the stream against the memory of its peer.
+    /// Charges the stream's buffers to the peer's memory limit.
     #[cold]
     fn charge_buffer_memory(&mut self, router: &MessageRouter) {
         let Some(throttle) = &mut *self.throttle else { return };
@@ -182,6 +186,7 @@ impl Network {
                 self.portions.pause(now);
                 break;
             }
+
             match self.incoming_messages.next_cut()? {
                 None => break,
                 Some(Cut::Message(message)) => Self::route_joined_message(router, &message, now, cx)?,
@@ -190,6 +195,7 @@ impl Network {
                 }
             }
         }
+
         match self.incoming_messages.take_skipped() {
             0 => {}
             skipped => router.record_non_request_bytes(skipped),
@@ -197,7 +203,8 @@ impl Network {
         Ok(())
     }
 
-    /// Routes a message that was put together from several frames. It is out of line, so that the loop above stays small.
+    /// Routes a message that was reassembled from several frames. This is kept out of line so that the
+    /// routing loop stays small.
     #[inline(never)]
     fn route_joined_message(
         router: &mut MessageRouter,
@@ -216,24 +223,26 @@ impl Transport for Network {
         if was_paused {
             self.route_received_messages(router, max_weight, Instant::now(), cx)?;
         }
+
         for _ in 0..MAX_FRAMES_PER_PASS {
             if self.has_closed_gracefully() || self.portions.is_paused() {
                 return Ok(false);
             }
             if self.has_input_ended {
-                // The peer has finished sending, but still watch for a reset of the stream, which running handlers may
-                // be waiting for.
+                // The peer has finished sending, but keep watching for a stream reset, which running handlers
+                // may be waiting for.
                 self.duplex.poll_gone(cx)?;
                 return self.write_error.take().map_or(Ok(false), Err);
             }
+
             let received = match &mut *self.throttle {
                 Some(throttle) => throttle.poll_receive(&mut self.duplex, cx),
                 None => self.duplex.poll_receive(cx),
             };
             match received? {
                 Poll::Pending => return self.write_error.take().map_or(Ok(false), Err),
-                // The peer has finished sending. That is no error here: a server keeps its own side open to send the
-                // remaining replies.
+                // The peer has finished sending, which is not an error here. A server keeps its own side open
+                // to send the remaining replies.
                 Poll::Ready(None) if self.has_output_ended || self.is_server_end() => {
                     self.has_input_ended = true;
                     router.outbox().flows().fail_all();
@@ -248,6 +257,7 @@ impl Transport for Network {
                     self.duplex.trace_received(data.len());
                     self.unreleased_window_bytes += data.len();
                     self.incoming_messages.add(data);
+
                     let now = Instant::now();
                     self.channel.record_data_received(now);
                     self.route_received_messages(router, max_weight, now, cx)?;
@@ -270,6 +280,7 @@ impl Transport for Network {
                 NextPass::Now
             })
         };
+
         if self.throttle.is_some() {
             self.charge_buffer_memory(router);
         }

@@ -1,8 +1,9 @@
-//! Keeps replies from starving requests, on streams to peers without the feature `backlog`.
+//! Prevents replies from starving requests, on streams to peers without the `backlog` feature.
 //!
-//! Requests leave a part of the window to replies. So replies that fill the link would pass them for ever. After many bytes
-//! of such replies, further ones pause until that part of the window is free again. The pause has an end, because the window
-//! may be full of requests that wait for one of these replies.
+//! Part of the window is reserved for replies, so replies that saturate the link could overtake requests
+//! forever. Once enough bytes have overtaken them, replies are paused until the reserve is free again. The
+//! pause is time-limited, because the window may be full of requests that are waiting for one of those
+//! replies.
 
 use std::pin::Pin;
 use std::task::Context;
@@ -16,30 +17,32 @@ const BYTES_BEFORE_FIRST_PAUSE: usize = 1 << 20;
 const MAX_PAUSE_THRESHOLD_DOUBLINGS: u32 = 6;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Tracks how long replies have overtaken waiting requests, and pauses the replies so that the requests get window.
+/// Tracks how long replies have been overtaking waiting requests, and pauses the replies to free up window
+/// for the requests.
 #[derive(Default)]
 pub(super) struct ReplyPrecedence {
-    /// When replies began to overtake waiting requests, and how many bytes of replies have done so.
+    /// When replies started overtaking waiting requests, and how many bytes have overtaken them since.
     overtaking_start_and_bytes: Option<(Instant, usize)>,
     reply_pause: Option<Pin<Box<Sleep>>>,
     pause_count: u32,
 }
 
 impl ReplyPrecedence {
-    /// Records that `bytes` of replies were written while waiting requests had no window. Starts a pause above the
-    /// threshold.
+    /// Records that `bytes` of replies were written while requests were waiting for window. Starts a pause
+    /// once the total reaches the threshold.
     #[cold]
     pub(super) fn record_overtaking_replies(&mut self, bytes: usize) {
         let (since, passed) = self.overtaking_start_and_bytes.get_or_insert((Instant::now(), 0));
         *passed += bytes;
         if *passed >= BYTES_BEFORE_FIRST_PAUSE << self.pause_count {
-            // Replies have been using the flow-control window that requests wait for. Pause replies for as long as that
-            // has lasted, up to `MAX_PAUSE`, so that the window can refill.
+            // Replies have been consuming the window that requests need. Pause them for an equal amount of
+            // time, up to `MAX_PAUSE`, so that the window can refill.
             self.reply_pause = Some(Box::pin(sleep(since.elapsed().min(MAX_PAUSE))));
         }
     }
 
-    /// Whether replies are paused, which means that they may not overtake requests. Wakes the task when the pause ends.
+    /// Returns whether replies are paused, in which case they may not overtake requests. Wakes the task when
+    /// the pause ends.
     pub(super) fn poll_paused(&mut self, cx: &mut Context<'_>) -> bool {
         if self.reply_pause.take_if(|pause| pause.as_mut().poll(cx).is_ready()).is_some() {
             (self.overtaking_start_and_bytes, self.pause_count) =

@@ -1,8 +1,7 @@
-//! Sends idempotent requests again after a reconnect, if they were not answered. They go in front of all waiting
-//! requests.
+//! Resends unanswered idempotent requests after a reconnect, ahead of all queued requests.
 //!
-//! A request is resent while its call waits for it. That of an uncancellable call is also resent after the call has ended, as far as
-//! the backlog of its queue has room.
+//! A request is resent as long as its call is waiting for it. An uncancellable request is resent even after
+//! its call has ended, provided that the queue's backlog has room.
 
 use std::collections::VecDeque;
 
@@ -14,29 +13,29 @@ use crate::link::ids::Epoch;
 use crate::link::queue::{Awaits, Holder, Outgoing};
 use crate::transport::TransportError;
 
-/// The requests that may lack an answer when their stream ends.
+/// The requests that may still be unanswered when their stream ends.
 #[derive(Default)]
 pub(crate) struct Unanswered {
     pub(super) calls: SentCalls,
     pub(super) resendable: ResendBuffer,
 }
 
-/// Whether a request may be sent again although it may have reached the node.
+/// Returns whether a request may be resent even though it may have reached the node.
 pub(super) fn is_resendable(request: &Outgoing, is_awaited: bool) -> bool {
     request.may_resend && (is_awaited && request.awaits == Awaits::Reply || request.is_uncancellable)
 }
 
-/// The part of a queue's limit that is left for copies of uncancellable requests whose calls have ended. Unsent requests come first,
-/// because a copy is needed only if the stream breaks.
+/// The part of a queue's limit that remains for copies of uncancellable requests whose calls have ended.
+/// Unsent requests take priority, because a copy is needed only if the stream breaks.
 #[derive(Default)]
 struct RoomForCopies {
-    /// `None` until the first copy asks for room.
+    /// The remaining bytes, or `None` until the first copy needs room.
     bytes: Option<usize>,
 }
 
 impl RoomForCopies {
-    /// Whether to keep a request of the stream `epoch` whose call has ended. The last copy may exceed the room, so that any single
-    /// request fits.
+    /// Returns whether to keep a request that was sent on stream `epoch` and whose call has ended. The last
+    /// copy may exceed the remaining room, so that any single request fits.
     #[inline]
     fn try_keep(&mut self, channel: &Channel, epoch: Epoch, request: &Outgoing) -> bool {
         request.is_uncancellable && self.try_keep_if_unanswered(channel, epoch, request)
@@ -47,28 +46,30 @@ impl RoomForCopies {
         if !channel.endpoint().ledger().is_sent_on(request.id, epoch) {
             return false;
         }
+
         let bytes = self.bytes.unwrap_or_else(|| channel.with_queue(|queue| queue.room_in_backlog()));
         self.bytes = Some(bytes.saturating_sub(request.memory_size()));
         bytes > 0
     }
 }
 
-/// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail
-/// otherwise.
+/// Resolves the requests that were sent on a broken stream. Each is requeued if its method allows that, and
+/// fails otherwise.
 pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswered, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
-    // The requests are checked newest first below, because a call that has retried at this node waits only for its
-    // latest request.
     let may_have_run = !error.took_nothing();
-    // A request may itself have made the node end the stream. After such an error, resend it only once, so that it
-    // cannot break every new stream.
+    // The request itself may have caused the node to end the stream. After such an error, resend it only
+    // once, so that it cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
+
+    // Check the newest requests first, because a call that has retried this node waits only for its latest request.
     let (mut again, mut room) = (VecDeque::new(), RoomForCopies::default());
     while let Some(mut request) = sent.resendable.requests.pop_back() {
         if is_suspect(&request) {
             continue;
         }
+
         let requeue = |entry: &mut Entry| entry.mark_requeued(ordinal, epoch, may_have_run);
         let is_requeued = pool.pending().with_entry(request.id, requeue).unwrap_or_else(|| {
             (request.holder, request.awaits) = (Holder::Queue, Awaits::NoLonger);
@@ -79,6 +80,7 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
             again.push_front(request);
         }
     }
+
     let source = error.to_source();
     let fault = if may_have_run {
         Fault::sent(NodeErrorKind::ConnectionLost, Some(source))
@@ -86,14 +88,16 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
         Fault::unsent(NodeErrorKind::Unavailable, Some(source))
     };
     channel.fail_sent(&sent.calls, epoch, &fault);
+
     let places: Vec<_> = again
         .iter()
         .filter(|request| !request.is_uncancellable)
         .map(|request| (request.id, request.place))
         .collect();
     channel.with_queue(|queue| queue.requeue(again.into_iter()));
-    // Withdraw the requests whose calls have ended meanwhile. Those calls could not do so themselves, because the
-    // requests were not in the queue.
+
+    // Withdraw the requests whose calls ended in the meantime. Those calls could not withdraw them, because
+    // the requests were not in the queue yet.
     for (id, place) in places {
         if !pool.pending().awaits_answer(id, ordinal) {
             channel.withdraw(id, place);
@@ -101,13 +105,13 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     }
 }
 
-/// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
+/// The idempotent requests that have been sent but not yet answered, oldest first.
 #[derive(Default)]
 pub(super) struct ResendBuffer {
     pub(super) requests: VecDeque<Outgoing>,
-    /// How many requests at the front of `requests` were already there at the last pruning.
+    /// The number of requests at the front of `requests` that survived the last pruning.
     survivors_of_last_prune: usize,
-    /// The bytes of batch memory that the requests added since the last pruning keep alive.
+    /// The bytes of batch memory kept alive by the requests added since the last pruning.
     bytes_since_prune: usize,
     /// The value of `bytes_since_prune` above which answered requests are removed.
     prune_above_bytes: usize,
@@ -118,14 +122,15 @@ const PRUNE_SLACK_REQUESTS: usize = 64;
 const PRUNE_SLACK_BYTES: usize = 256 << 10;
 
 impl ResendBuffer {
-    /// Remembers a sent request for a possible resend. It keeps `buffer_bytes` in memory that no earlier request keeps.
+    /// Remembers a sent request in case it must be resent. `buffer_bytes` is the additional memory that this
+    /// keeps alive.
     #[inline(always)]
     pub(super) fn remember(&mut self, request: Outgoing, buffer_bytes: usize) {
         self.requests.push_back(request);
         self.bytes_since_prune += buffer_bytes;
     }
 
-    /// Removes the answered requests, if enough requests or bytes have been added since the last time.
+    /// Removes the answered requests, if enough requests or bytes have been added since the last pruning.
     pub(super) fn prune_if_due(&mut self, channel: &Channel, epoch: Epoch) {
         if self.requests.len() > 2 * self.survivors_of_last_prune + PRUNE_SLACK_REQUESTS
             || self.bytes_since_prune > self.prune_above_bytes
@@ -134,24 +139,26 @@ impl ResendBuffer {
         }
     }
 
-    /// Frees answered requests now. Returns whether any are left.
+    /// Frees answered requests immediately. Returns whether any requests remain.
     pub(super) fn trim(&mut self, channel: &Channel, epoch: Epoch) -> bool {
         self.remove_answered(channel, epoch);
         self.requests.shrink_to_fit();
         !self.requests.is_empty()
     }
 
-    /// Removes the requests that were answered, and the stragglers beyond `queue_limit`, which then fail if the stream breaks.
-    /// A request that survives two prunings is copied, so that it does not
-    /// keep its whole batch in memory.
+    /// Removes answered requests, as well as any stragglers beyond `queue_limit`, which will then fail if the
+    /// stream breaks. A request that survives two prunings is copied, so that it does not keep its whole
+    /// batch in memory.
     #[inline(never)]
     fn remove_answered(&mut self, channel: &Channel, epoch: Epoch) {
         let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);
         let (limit, mut straggler_bytes) = (channel.pool().options().queue_limit, 0);
         let mut room = RoomForCopies::default();
+
         self.requests.retain_mut(|request| {
             let is_old = survivors_of_last_prune > 0;
             survivors_of_last_prune -= usize::from(is_old);
+
             let is_needed = |entry: &mut Entry| {
                 let is_kept = entry.awaits_answer_on(channel.ordinal())
                     && (!entry.has_succeeded() || straggler_bytes <= limit);
@@ -165,11 +172,13 @@ impl ResendBuffer {
                 .pending()
                 .with_entry(request.id, is_needed)
                 .unwrap_or_else(|| room.try_keep(channel, epoch, request));
+
             if is_open && is_old {
                 request.copy_out_of_batch();
             }
             is_open
         });
+
         self.survivors_of_last_prune = self.requests.len();
         self.bytes_since_prune = 0;
         let weight: usize = self.requests.iter().map(Outgoing::memory_size).sum();

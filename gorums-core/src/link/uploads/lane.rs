@@ -1,4 +1,4 @@
-//! The unsent chunks and the credit of one upload to one node.
+//! A lane: the unsent chunks and credit for one upload to one node.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::link::flow::handlers::UPLOAD_WINDOW;
 use crate::link::outbox::Outbox;
 use crate::wire::signal::Signal;
 
-/// How many bytes of one upload are written before other calls have their turn.
+/// The number of bytes that one upload may write before other calls get their turn.
 const BYTES_PER_TURN: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
 const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
@@ -22,23 +22,24 @@ const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
 /// One upload to one node.
 #[derive(Default)]
 pub(super) struct Lane {
-    /// Lanes are numbered in the order in which they were opened.
+    /// The lane's sequence number, in order of opening.
     pub(super) number: u64,
     pub(super) chunks: VecDeque<Chunk>,
-    /// The flow-control credit, in bytes, that is needed to send all of `chunks`.
+    /// The flow-control credit, in bytes, needed to send all of `chunks`.
     pub(super) backlog_bytes: usize,
-    /// The call has pushed its last chunk.
+    /// Whether the call has pushed its last chunk.
     pub(super) has_last_chunk: bool,
     pub(super) has_sent_chunks: bool,
-    /// The sent bytes that do not count as the node's progress yet: see [`take_progress`](Self::take_progress).
+    /// Sent bytes that do not count as the node's progress yet. See [`take_progress`](Self::take_progress).
     pub(super) unconfirmed_bytes: usize,
-    /// The pushed bytes that do not count for the callers' pace yet, because the quorum may only have buffered them.
+    /// Pushed bytes that do not count towards the offered load yet, because the quorum may only have buffered
+    /// them.
     pub(super) bytes_ahead_of_quorum: usize,
     pub(super) credit: Credit,
     pub(super) stream: Option<Arc<Outbox>>,
     pub(super) caller_waker: Option<Waker>,
     pub(super) deadline: Option<Instant>,
-    /// Set once the deadline is seen to have passed. The lane then no longer counts as backlog.
+    /// Set once the deadline is found to have passed. The lane then stops counting as backlog.
     pub(super) has_expired: bool,
     pub(super) state: LaneState,
 }
@@ -48,16 +49,16 @@ pub(super) enum LaneState {
     /// The call is running.
     #[default]
     Running,
-    /// The call is running, and a quorum of other nodes waits because this backlog is full.
+    /// The call is running, but a quorum of other nodes is blocked because this lane's backlog is full.
     BlocksQuorum,
-    /// The call has succeeded, and waits until there is room to detach the rest of the upload.
+    /// The call has succeeded, and is waiting for room to detach the rest of the upload.
     BlocksCaller,
-    /// The call has ended, and the rest of the upload goes on without it.
+    /// The call has ended, and the rest of the upload continues without it.
     Detached,
 }
 
 impl Lane {
-    /// About how many bytes the upload sends when it next has its turn.
+    /// Estimates how many bytes the upload will send on its next turn.
     pub(super) fn next_turn_bytes(&self) -> usize {
         self.chunks.front().map_or(0, |chunk| chunk.credit_cost.max(BYTES_PER_TURN).min(self.backlog_bytes))
     }
@@ -66,25 +67,30 @@ impl Lane {
         self.backlog_bytes + UPLOAD_OVERHEAD_BYTES
     }
 
-    /// Returns the bytes that the quorum must have consumed to make room for the `pushed` chunks. The first chunks of an upload
-    /// only fill buffers, in no time, so counting them at once would overestimate the callers' pace.
+    /// Returns the bytes that the quorum must have consumed to make room for the `pushed` chunks. An upload's
+    /// first chunks just fill buffers, which takes no time, so counting them immediately would overestimate
+    /// the offered load.
     pub(super) fn take_consumed_by_quorum(&mut self, pushed: &[Chunk]) -> usize {
         let costs = pushed.iter().map(|chunk| chunk.credit_cost);
         let Some(largest) = costs.clone().max() else { return 0 };
         let ahead = self.bytes_ahead_of_quorum + costs.sum::<usize>();
-        // A node that waits for chunks shows that the source sets the pace, so nothing is ahead.
+
+        // If the node is waiting for chunks, the source is the bottleneck, so no bytes are ahead of the
+        // quorum.
         if self.chunks.is_empty() && self.credit.has_remaining() {
             self.bytes_ahead_of_quorum = 0;
             return ahead;
         }
+
         // The read-ahead and the window each hold at least one chunk, and the handler works on another.
         self.bytes_ahead_of_quorum =
             ahead.min(READ_AHEAD.max(largest) + UPLOAD_WINDOW.max(largest) + largest);
         ahead - self.bytes_ahead_of_quorum
     }
 
-    /// Returns the bytes that newly count as the node's progress. Even a hung node accepts the initial window, so the part of it
-    /// that is in use counts only when the node grants it again, or when the whole upload has been sent.
+    /// Returns the node's progress since the last call, in bytes. Even a hung node accepts the initial
+    /// window, so bytes in that window count only once the node grants them again, or once the whole upload
+    /// has been sent.
     pub(super) fn take_progress(&mut self) -> usize {
         let window_in_use = UPLOAD_WINDOW.saturating_sub(self.credit.remaining_bytes());
         let progress = self.unconfirmed_bytes.saturating_sub(window_in_use);
@@ -100,7 +106,8 @@ impl Lane {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Whether the upload can send now: it has a chunk and credit, or only its end marker is left.
+    /// Returns whether the upload can send now, because it has both a chunk and credit, or only its end
+    /// marker remains.
     pub(super) fn can_send(&self) -> bool {
         if self.chunks.is_empty() { self.has_last_chunk } else { self.credit.has_remaining() }
     }
@@ -120,12 +127,14 @@ impl Lane {
                 pieces.push(message);
             }
         }
+
         if self.has_last_chunk && self.chunks.is_empty() {
             Signal::DataEnd.write(id.to_wire(), &mut joined);
         } else if self.credit.take_blocked_signal() {
             Signal::DataBlocked.write(id.to_wire(), &mut joined);
         }
         debug_assert!(!self.chunks.is_empty() || self.backlog_bytes == 0);
+
         pieces.push(joined.freeze());
         pieces.retain(|piece| !piece.is_empty());
         pieces

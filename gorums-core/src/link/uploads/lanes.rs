@@ -1,4 +1,5 @@
-//! The lanes of a channel, with running totals and indexes, so that no chunk or credit has to look at all of them.
+//! A channel's lanes, with running totals and indexes so that handling a chunk or credit never requires a
+//! full scan.
 
 use std::collections::BTreeSet;
 
@@ -13,25 +14,25 @@ use crate::util::ordered::{OrderedMap, OrderedSet};
 #[derive(Default)]
 pub(super) struct Lanes {
     by_id: OrderedMap<MessageId, Lane>,
-    /// The lanes that have a deadline, and have not expired.
+    /// The unexpired lanes that have a deadline.
     by_deadline: BTreeSet<(Instant, MessageId)>,
     summary: Summary,
     opened_count: u64,
 }
 
-/// Follows every change of a lane.
+/// Totals and indexes over all lanes, which are updated whenever a lane changes.
 #[derive(Default)]
 pub(super) struct Summary {
-    /// The bytes by which the node is behind.
+    /// The number of bytes by which the node is behind.
     pub(super) backlog_bytes: usize,
-    /// The bytes of uploads whose calls have ended.
+    /// The total bytes of uploads whose calls have ended.
     pub(super) detached_bytes: usize,
-    /// The bytes of one turn of each upload.
+    /// The total bytes that would be sent if every upload had one turn.
     pub(super) next_turn_bytes: usize,
-    /// How many running uploads have unsent chunks.
+    /// The number of running uploads that have unsent chunks.
     pub(super) busy: usize,
     sendable: OrderedSet<MessageId>,
-    /// The uploads whose quorums wait for this node.
+    /// The uploads whose quorums are waiting for this node.
     pub(super) stalled: OrderedSet<MessageId>,
 }
 
@@ -60,7 +61,7 @@ impl Lanes {
         }
     }
 
-    /// Applies `change` to a lane; `None` if there is no such lane.
+    /// Applies `change` to a lane, or returns `None` if there is no such lane.
     pub(super) fn change<T>(&mut self, id: MessageId, change: impl FnOnce(&mut Lane) -> T) -> Option<T> {
         let lane = self.by_id.get_mut(&id)?;
         self.summary.subtract(id, lane);
@@ -78,7 +79,8 @@ impl Lanes {
         Some(lane)
     }
 
-    /// Marks the lanes whose deadlines have passed, and removes those that have no call to do so.
+    /// Marks the lanes whose deadlines have passed as expired. Detached lanes are also removed, because they
+    /// have no call to remove them.
     pub(super) fn expire(&mut self, now: Instant) {
         while let Some(&(deadline, id)) = self.by_deadline.first().filter(|(deadline, _)| now >= *deadline) {
             self.by_deadline.remove(&(deadline, id));
@@ -93,7 +95,7 @@ impl Lanes {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
-    /// The next lane after `previous`, in a circle, that can send on `stream`.
+    /// Returns the next lane after `previous` that can send on `stream`, in round-robin order.
     pub(super) fn next_sendable(&self, stream: &Outbox, previous: Option<MessageId>) -> Option<MessageId> {
         let sendable = &self.summary.sendable;
         let later = sendable.iter_from(previous.or_else(|| sendable.first_key())?).map(|(id, ())| *id);
@@ -119,11 +121,12 @@ impl Summary {
         self.for_each_share(lane, |total, share| *total -= share);
     }
 
-    /// Calls `apply` with each total, and the lane's share of it.
+    /// Calls `apply` with each total and the lane's share of it.
     fn for_each_share(&mut self, lane: &Lane, apply: impl Fn(&mut usize, usize)) {
         if lane.has_expired {
             return;
         }
+
         let backlog = match lane.state {
             // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
             LaneState::Running | LaneState::BlocksQuorum => lane.backlog_bytes.saturating_sub(READ_AHEAD),
@@ -131,6 +134,7 @@ impl Summary {
                 lane.backlog_with_overhead() + lane.unconfirmed_bytes
             }
         };
+
         apply(&mut self.backlog_bytes, backlog);
         apply(&mut self.next_turn_bytes, lane.next_turn_bytes());
         match lane.state {

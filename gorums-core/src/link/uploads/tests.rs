@@ -10,7 +10,7 @@ use crate::link::queue::DEFAULT_LIMIT;
 const MS: Duration = Duration::from_millis(1);
 const CHUNK_LEN: usize = 256 << 10;
 
-/// Opens an upload, and pushes one chunk in each millisecond.
+/// Opens an upload, and pushes one chunk per millisecond.
 async fn upload(uploads: &Uploads, number: u64, chunks: usize) -> MessageId {
     let id = MessageId::new(Initiator::Client, number);
     uploads.open(id, None, NodeId::new(1).unwrap(), Duration::ZERO);
@@ -22,7 +22,7 @@ async fn upload(uploads: &Uploads, number: u64, chunks: usize) -> MessageId {
     id
 }
 
-/// How long a quorum waits for a node that takes nothing of a full backlog.
+/// Returns how long a quorum waits for a hung node whose backlog is full.
 async fn pause_for_hung_node(uploads: &Uploads) -> Duration {
     let id = upload(uploads, 1_000_000, BASE_BACKLOG_LIMIT / CHUNK_LEN).await;
     let blocked = Instant::now();
@@ -36,6 +36,7 @@ async fn pause_for_hung_node(uploads: &Uploads) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
     let (uploads, stream) = (Uploads::new(true, DEFAULT_LIMIT), Arc::new(Outbox::new(Epoch(1))));
+
     for number in 1..1_000 {
         let id = upload(&uploads, number, 2).await;
         uploads.add_credit(id, UPLOAD_WINDOW as u64, &stream);
@@ -43,6 +44,7 @@ async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
             uploads.take_sendable_chunks(&stream);
         }
     }
+
     let pause = pause_for_hung_node(&uploads).await;
     assert!(pause <= 170 * MS, "{pause:?}");
 }
@@ -51,6 +53,7 @@ async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
 async fn a_node_has_its_whole_budget_long_after_a_lag() {
     let uploads = Uploads::new(true, DEFAULT_LIMIT);
     let first = pause_for_hung_node(&uploads).await;
+
     tokio::time::sleep(60_000 * MS).await;
     assert_eq!(pause_for_hung_node(&uploads).await, first);
 }

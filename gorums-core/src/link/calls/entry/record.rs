@@ -1,11 +1,11 @@
-//! What has become of the request of one call at one node.
+//! The state of one call's request to one node.
 
 use smallvec::SmallVec;
 
 use crate::error::Fault;
 use crate::link::ids::Epoch;
 
-/// The records of a call, by target.
+/// A call's records, indexed by target.
 pub(crate) type Records = SmallVec<[Record; 4]>;
 
 /// The state of one request. `Replied`, `Failed`, `Undelivered` and `Skipped` are final, unless a retry resets the
@@ -14,27 +14,27 @@ pub(crate) type Records = SmallVec<[Record; 4]>;
 pub(crate) enum Progress {
     /// Held back by the call, for a later stage or attempt.
     Held,
-    /// In the queue of the node.
+    /// Waiting in the node's queue.
     Queued,
     /// Handed to the stream with this epoch.
     Sent(Epoch),
-    /// The node has replied successfully. A one-way message ends like this when it is sent.
+    /// The node replied successfully. A one-way message also reaches this state once it is sent.
     Replied,
-    /// The request has failed after it may have reached a handler.
+    /// The request failed, but may have reached a handler.
     Failed,
-    /// The request has certainly not reached a handler.
+    /// The request definitely did not reach a handler.
     Undelivered,
     /// The caller has no request for this node.
     Skipped,
 }
 
 impl Progress {
-    /// Whether the request is still held back, queued, or waiting for its reply.
+    /// Returns whether the request is still held back, queued, or waiting for its reply.
     pub(crate) fn is_unfinished(self) -> bool {
         self == Self::Held || self.is_in_flight()
     }
 
-    /// Whether the request is queued or sent, and has no final answer yet.
+    /// Returns whether the request is queued or sent, and has no final answer yet.
     pub(crate) fn is_in_flight(self) -> bool {
         matches!(self, Self::Queued | Self::Sent(_))
     }
@@ -44,7 +44,7 @@ impl Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AmbiguityCause {
     None,
-    /// The handler of an upload may have read some of its chunks.
+    /// The upload's handler may have read some of the chunks.
     ChunksSent,
     /// The request was sent before: on a stream that broke, or in an earlier attempt.
     EarlierAttempt,
@@ -54,7 +54,7 @@ pub(crate) enum AmbiguityCause {
 pub(crate) struct Record {
     pub(crate) progress: Progress,
     pub(super) ambiguity: AmbiguityCause,
-    /// An earlier attempt was cancelled, so a status `CANCELLED` may belong to that attempt.
+    /// Whether an earlier attempt was cancelled. If so, a `CANCELLED` status may belong to that attempt.
     pub(super) has_cancelled_attempt: bool,
 }
 

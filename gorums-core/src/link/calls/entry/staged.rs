@@ -1,4 +1,4 @@
-//! The parts of an entry for stages and retries, which ask some nodes later than others.
+//! Entry support for staged calls and retries, which contact some nodes later than others.
 
 use tokio::time::Instant;
 use tonic::Code;
@@ -8,26 +8,26 @@ use crate::error::{Fault, NodeErrorKind};
 use crate::link::endpoint::stats::RequestStart;
 use crate::link::ids::{Ordinal, Target};
 
-/// When a call started and when it asked each later node, for measuring the nodes' latencies.
+/// The times at which a call sent its requests, which are used to measure node latency.
 #[derive(Clone, Debug)]
 pub(crate) struct StartTimes {
     pub(super) call_started_at: Instant,
-    /// The channels that were asked after the start, each with the time of its last attempt.
+    /// The channels that were contacted after the call started, each with the time of its latest attempt.
     later_request_times: Vec<(Ordinal, Instant)>,
     /// `None` unless the call is staged.
     staging: Option<Staging>,
-    /// Whether the replies to this call update the latency averages of their nodes.
+    /// Whether this call's replies update the nodes' latency averages.
     pub(super) measures_latency: bool,
-    /// Whether they also go into the histograms of their nodes.
+    /// Whether the latencies are also recorded in the nodes' histograms.
     is_sampled: bool,
 }
 
-/// How a staged call asks its nodes.
+/// The order in which a staged call contacts its nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Staging {
-    /// A quorum first, and then the others.
+    /// Contacts a quorum first, and then the remaining nodes.
     Quorum,
-    /// One after the other.
+    /// Contacts one node at a time.
     Failover,
 }
 
@@ -42,7 +42,7 @@ impl StartTimes {
         }
     }
 
-    /// When the node with this ordinal was asked.
+    /// Returns when the request on the given channel started.
     pub(crate) fn of_request(&self, ordinal: Ordinal) -> RequestStart {
         let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
         RequestStart { at: later.map_or(self.call_started_at, |&(_, at)| at), is_sampled: self.is_sampled }
@@ -50,7 +50,8 @@ impl StartTimes {
 }
 
 impl Entry {
-    /// Makes the call a staged one. These targets are held back until they are [released](Self::release_held_request).
+    /// Marks the call as staged, and holds back `targets` until they are
+    /// [released](Self::release_held_request).
     pub(crate) fn hold_for_later_stage(
         &mut self,
         staging: Staging,
@@ -68,17 +69,19 @@ impl Entry {
             return false;
         }
         self.records[target.index()].progress = Progress::Queued;
+
         let ordinal = self.target_channels()[target.index()].ordinal;
         let later = &mut self.start_times.later_request_times;
         match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
             Some((_, at)) => *at = now,
             None => later.push((ordinal, now)),
         }
+
         true
     }
 
-    /// Moves an ended request back to `Held`, so that it can be retried. `may_have_run` says whether the last attempt
-    /// may have taken effect.
+    /// Moves a finished request back to `Held`, so that it can be retried. `may_have_run` indicates whether
+    /// the last attempt may have taken effect.
     pub(crate) fn reopen_for_retry(&mut self, target: Target, may_have_run: bool) {
         if !self.progress(target).is_unfinished() {
             self.records[target.index()].progress = Progress::Held;
@@ -89,21 +92,24 @@ impl Entry {
         }
     }
 
-    /// Fails the current attempt at a target. If [`EntryUpdate::was_applied`] is true, the request was sent, and the caller has to cancel it.
+    /// Fails the current attempt for a target. If [`EntryUpdate::was_applied`] is true, the request was
+    /// already sent, and the caller must cancel it.
     pub(crate) fn time_out_attempt(&mut self, target: Target) -> EntryUpdate {
         let sent = matches!(self.progress(target), Progress::Sent(_));
         self.records[target.index()].has_cancelled_attempt |= sent;
         EntryUpdate { was_applied: sent, ..self.fail(target, Fault::attempt_timed_out(sent)) }
     }
 
-    /// Whether a failure may be the answer to an attempt that was cancelled. All attempts have the same id.
+    /// Returns whether a failure may be the answer to an earlier, cancelled attempt. The id cannot
+    /// distinguish them, because all attempts share it.
     #[cold]
     pub(super) fn may_be_from_cancelled_attempt(&self, target: Target, fault: &Fault) -> bool {
         self.records[target.index()].has_cancelled_attempt
             && matches!(&fault.kind, NodeErrorKind::Status(status) if status.code() == Code::Cancelled)
     }
 
-    /// Takes the start times of a call that ends, for the latency of late replies. `None` if the call is not timed.
+    /// Takes the start times when a call ends, so that late replies can still be timed. Returns `None` if the
+    /// call does not measure latency.
     pub(crate) fn take_start_times(&mut self) -> Option<StartTimes> {
         let started = StartTimes {
             later_request_times: std::mem::take(&mut self.start_times.later_request_times),
@@ -118,7 +124,7 @@ impl Entry {
         self.start_times.measures_latency &= self.start_times.staging.is_some();
     }
 
-    /// Includes this call in the histograms of its nodes.
+    /// Includes this call in the nodes' latency histograms.
     pub(crate) fn sample_latency(&mut self) {
         self.start_times.is_sampled = true;
     }
@@ -127,18 +133,19 @@ impl Entry {
         self.start_times.staging.is_some()
     }
 
-    /// Updates latencies at the end of a call. If a staged call had to ask more nodes, the nodes that have
-    /// not answered yet are at least as slow as the time so far. Without this, a node that hangs would keep its old,
-    /// low latency.
+    /// Updates the latencies of unanswered nodes when a call ends. If a staged call had to contact more
+    /// nodes, the time spent waiting is a lower bound on the latency of each node that has not answered.
+    /// Otherwise, a hung node would keep its old, low latency.
     pub(crate) fn record_unanswered_latencies(&self, now: Instant) {
         if self.start_times.later_request_times.is_empty() {
             return;
         }
+
         for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress.is_in_flight() {
                 let waited = now - self.start_times.of_request(node.ordinal).at;
                 let counters = &node.endpoint.counters;
-                // A caller that drops its call early says nothing about the node.
+                // If the caller drops the call early, that is no evidence that the node is slow.
                 let is_late = self.is_past_deadline(now) || counters.latency() < Some(waited);
                 counters.record_latency_lower_bound(waited);
                 if is_late && self.start_times.staging == Some(Staging::Failover) {
@@ -163,7 +170,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A call to three nodes, of which the last two are asked later.
+    /// Creates a staged call to three nodes that holds back the last two.
     fn staged(start: Instant) -> Entry {
         let mut entry = Entry::vacant();
         entry.begin(Targets::Many(Node::detached(3).members().clone()).roster(), Mode::Each, start);
@@ -184,12 +191,15 @@ mod tests {
         let start = Instant::now();
         let mut entry = staged(start);
         assert_eq!(owed(&entry), [true, false, false]);
+
         let fault = Fault::unsent(NodeErrorKind::Closed, None);
         assert!(!entry.fail(Target::at(1), fault).was_applied);
         assert!(!entry.mark_sent(Target::at(1), Epoch(1)).was_applied);
+
         let released = [1, 1, 0].map(|target| entry.release_held_request(Target::at(target), start));
         assert_eq!(released, [true, false, false]);
         assert_eq!(owed(&entry), [true, true, false]);
+
         let _ = entry.clear();
         assert_eq!(entry.channels_in_flight().count(), 0);
     }
@@ -198,11 +208,13 @@ mod tests {
     fn the_latency_of_a_node_starts_when_it_is_asked() {
         let start = Instant::now();
         let mut entry = staged(start);
+
         assert!(entry.release_held_request(Target::at(1), start + 40 * MS));
         for target in [0, 1].map(Target::at) {
             assert!(entry.mark_sent(target, Epoch(1)).was_applied);
             assert!(entry.deliver(target, Incoming::Reply(Payload::default()), start + 50 * MS).was_applied);
         }
+
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(10 * MS), None]);
     }
 
@@ -210,8 +222,10 @@ mod tests {
     fn a_node_that_was_too_slow_is_measured_by_how_long_it_was_waited_for() {
         let start = Instant::now();
         let mut entry = staged(start);
+
         entry.record_unanswered_latencies(start + 50 * MS);
         assert_eq!(latencies(&entry), [None; 3], "nobody was asked in its stead");
+
         assert!(entry.release_held_request(Target::at(1), start + 40 * MS));
         entry.target_channels()[1].endpoint.counters.record_latency(20 * MS);
         entry.record_unanswered_latencies(start + 50 * MS);

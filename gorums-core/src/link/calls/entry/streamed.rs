@@ -1,4 +1,5 @@
-//! The unread replies of a streaming call: bounded by a window for each node, or by the mailbox that the caller chose.
+//! Buffers the unread replies of a streaming call. The buffer is bounded by a window per node, or by the
+//! caller's mailbox limit.
 
 use std::collections::VecDeque;
 
@@ -45,17 +46,17 @@ impl Entry {
         matches!(self.mode, Mode::Streaming { .. })
     }
 
-    /// Whether the call has failed because its replies were not taken in time.
+    /// Returns whether the call failed because the caller did not read its replies in time.
     pub(crate) fn is_mailbox_overrun(&self) -> bool {
         self.is_mailbox_overrun
     }
 
-    /// Returns how many replies were replaced by newer ones since the last call of this method.
+    /// Returns how many replies were replaced by newer ones, and resets the count.
     pub(crate) fn take_replaced_count(&mut self) -> usize {
         std::mem::take(&mut self.replaced_reply_count)
     }
 
-    /// Ends the replies of one node without an error.
+    /// Ends one node's reply stream successfully.
     pub(super) fn end_reply_stream(&mut self, target: Target) -> EntryUpdate {
         self.end_request(target, Progress::Replied);
         EntryUpdate {
@@ -64,15 +65,15 @@ impl Entry {
         }
     }
 
-    /// Keeps only the newest unread reply of each target from now on. Afterwards, send each target its [due
-    /// credit](Self::take_due_credit).
+    /// Switches to keeping only the newest unread reply from each target. The caller must then send each
+    /// target its [due credit](Self::take_due_credit).
     pub(crate) fn keep_only_newest_replies(&mut self) {
         if let Mode::Streaming { mailbox } = &mut self.mode {
             *mailbox = Some((1, MailboxOverflow::KeepNewest));
         }
     }
 
-    /// Records that the caller has taken a reply of this target. Returns the credit to grant.
+    /// Records that the caller has read a reply from `target`. Returns the credit to grant.
     pub(crate) fn grant_after_read(&mut self, target: Target) -> Option<u64> {
         let Mode::Streaming { mailbox: None } = self.mode else { return None };
         let windows = self.get_or_create_windows();
@@ -80,7 +81,7 @@ impl Entry {
         self.take_due_credit(target)
     }
 
-    /// Records that the node with this ordinal has run out of credit. Returns the credit to grant.
+    /// Records that the node on the given channel has run out of credit. Returns the credit to grant.
     pub(crate) fn grant_to_blocked_sender(&mut self, ordinal: Ordinal) -> Option<u64> {
         let target = self.target_of(ordinal)?;
         self.get_or_create_windows().by_target[target.index()].record_sender_blocked();
@@ -90,6 +91,7 @@ impl Entry {
     /// Returns the credit to send to a target now, if any. A call with a mailbox grants unlimited credit.
     pub(crate) fn take_due_credit(&mut self, target: Target) -> Option<u64> {
         let (is_in_flight, open) = (self.progress(target).is_in_flight(), self.unfinished_requests as usize);
+
         let window = &mut self.reply_windows.as_mut()?.by_target[target.index()];
         let credit = if let Mode::Streaming { mailbox: None } = self.mode {
             window.take_due_credit(open)
@@ -106,8 +108,8 @@ impl Entry {
         })
     }
 
-    /// Stores a streamed reply, within the limit of the mailbox or window. `local_len` is the encoded size of a payload
-    /// that comes from this process.
+    /// Stores a streamed reply, subject to the mailbox limit or the window. `local_len` is the size that a
+    /// local payload would have if encoded.
     #[inline(never)]
     pub(super) fn push_streamed_reply(
         &mut self,
@@ -131,11 +133,13 @@ impl Entry {
             _ => {
                 let Windows { by_target, unread_reply_costs } = self.get_or_create_windows();
                 let (window, mut len) = (&mut by_target[target.index()], local_len);
-                // Only a node that ignores its credit can fill the largest window. Fail its request, to bound the
-                // memory.
+
+                // Only a node that ignores its credit can fill the largest window. Fail its request to keep
+                // memory bounded.
                 if window.unread_bytes() >= MAX_WINDOW {
                     return self.fail_with_overrun([target]);
                 }
+
                 if let Payload::Encoded(bytes) = &mut payload {
                     window.copy_if_short_and_queued(bytes);
                     len = bytes.len();
@@ -144,6 +148,7 @@ impl Entry {
                 unread_reply_costs.push_back(cost(len));
             }
         }
+
         self.unread_replies.push_back(RawReply { target, result: Ok(payload) });
         EntryUpdate { was_applied: true, caller_to_wake: self.caller_waker.take() }
     }

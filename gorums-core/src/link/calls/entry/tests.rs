@@ -10,7 +10,7 @@ use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::quorum::tally::Quorum;
 
-/// Counts how often it was woken.
+/// A waker that counts its wake-ups.
 #[derive(Default)]
 struct Caller(AtomicUsize);
 
@@ -21,7 +21,7 @@ impl Wake for Caller {
 }
 
 impl Caller {
-    /// Polls for a reply, and has to wait.
+    /// Polls `entry` for a reply, asserts that none is ready, and returns the waiting caller.
     fn waiting_on(entry: &mut Entry) -> Arc<Self> {
         let caller = Arc::<Self>::default();
         assert!(matches!(entry.poll_reply(&caller.clone().into()), Poll::Pending));
@@ -50,7 +50,7 @@ fn send(entry: &mut Entry) {
     }
 }
 
-/// Does what the table does with an effect.
+/// Wakes the caller, as the call table would. Returns whether the update was applied.
 fn wake(effect: EntryUpdate) -> bool {
     effect.caller_to_wake.into_iter().for_each(Waker::wake);
     effect.was_applied
@@ -65,7 +65,7 @@ fn fail(entry: &mut Entry, target: usize) -> bool {
     wake(entry.deliver(Target::at(target), Incoming::Failure(fault), Instant::now()))
 }
 
-/// All that there is to report.
+/// Takes all available replies, and returns the target and success of each.
 fn replies(entry: &mut Entry) -> Vec<(usize, bool)> {
     let next = || match entry.poll_reply(Waker::noop()) {
         Poll::Ready(Some(reply)) => Some((reply.target.index(), reply.result.is_ok())),
@@ -79,8 +79,10 @@ fn a_counted_call_wakes_once_at_the_decision() {
     let mut entry = entry(5, majority);
     send(&mut entry);
     let caller = Caller::waiting_on(&mut entry);
+
     assert!(reply(&mut entry, 3, "a") && fail(&mut entry, 1) && reply(&mut entry, 0, "b"));
     assert_eq!(caller.times_woken(), 0);
+
     assert!(reply(&mut entry, 4, "c"));
     assert_eq!(caller.times_woken(), 1);
     assert_eq!(replies(&mut entry), [(3, true), (1, false), (0, true), (4, true)]);
@@ -91,8 +93,10 @@ fn an_impossible_quorum_wakes_at_once() {
     let mut entry = entry(3, majority);
     send(&mut entry);
     let caller = Caller::waiting_on(&mut entry);
+
     fail(&mut entry, 0);
     assert_eq!(caller.times_woken(), 0);
+
     fail(&mut entry, 1);
     assert_eq!(caller.times_woken(), 1);
 }
@@ -101,11 +105,13 @@ fn an_impossible_quorum_wakes_at_once() {
 fn a_reply_is_taken_once_and_only_after_the_request_was_sent() {
     let mut entry = entry(2, |_| Mode::Each);
     assert!(!reply(&mut entry, 0, "too early"));
+
     send(&mut entry);
     assert!(reply(&mut entry, 0, "first"));
     assert!(!reply(&mut entry, 0, "again"));
     assert!(!fail(&mut entry, 0));
     assert!(!entry.progress(Target::at(0)).is_in_flight() && entry.progress(Target::at(1)).is_in_flight());
+
     let _ = entry.clear();
     assert_eq!(entry.channels_in_flight().count(), 0);
 }
@@ -117,6 +123,7 @@ fn an_undecodable_reply_is_counted_out_again() {
     reply(&mut entry, 0, "good");
     reply(&mut entry, 1, "bad");
     assert_eq!(replies(&mut entry).len(), 2);
+
     entry.recount_success_as_failure();
     let caller = Caller::waiting_on(&mut entry);
     reply(&mut entry, 2, "good");
@@ -127,6 +134,7 @@ fn an_undecodable_reply_is_counted_out_again() {
 fn a_one_way_call_ends_with_the_hand_over() {
     let mut entry = entry(2, |size| Mode::Handover(Tally::new(Quorum::All, size)));
     let caller = Caller::waiting_on(&mut entry);
+
     assert!(wake(entry.mark_sent(Target::at(0), Epoch(1))));
     assert!(wake(entry.mark_sent(Target::at(1), Epoch(1))));
     assert_eq!(caller.times_woken(), 1);
@@ -137,9 +145,11 @@ fn a_one_way_call_ends_with_the_hand_over() {
 fn a_full_mailbox_fails_the_call_everywhere() {
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((2, MailboxOverflow::Fail)) });
     send(&mut entry);
+
     for _ in 0..3 {
         reply(&mut entry, 0, "update");
     }
+
     assert!(!reply(&mut entry, 1, "too late"));
     assert!(!entry.progress(Target::at(0)).is_in_flight() && !entry.progress(Target::at(1)).is_in_flight());
     let outcomes = replies(&mut entry);
@@ -150,10 +160,12 @@ fn a_full_mailbox_fails_the_call_everywhere() {
 fn keep_newest_replaces_what_was_not_taken() {
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((1, MailboxOverflow::KeepNewest)) });
     send(&mut entry);
+
     for update in ["1", "2", "3"] {
         reply(&mut entry, 0, update);
         reply(&mut entry, 1, update);
     }
+
     let kept: Vec<_> = entry
         .take_replies()
         .into_iter()
@@ -168,8 +180,10 @@ fn a_streaming_call_is_done_when_every_node_has_ended() {
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((8, MailboxOverflow::Fail)) });
     send(&mut entry);
     let caller = Caller::waiting_on(&mut entry);
+
     wake(entry.deliver(Target::at(0), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 0);
+
     wake(entry.deliver(Target::at(1), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 1);
     assert!(matches!(entry.poll_reply(Waker::noop()), Poll::Ready(None)));

@@ -1,6 +1,6 @@
-//! Macros that give each type of call the builder methods for its options.
+//! Macros that generate the option setters for each call type.
 
-/// The options that every kind of call has, as methods of a type with a method `configure_call`.
+/// Generates the setters that all call types share. The type must have a `configure_call` method.
 macro_rules! common_options {
     () => {
         /// Sets the call's timeout. Defaults to the configuration's timeout, which is 5 s unless you change it. The
@@ -47,7 +47,7 @@ macro_rules! common_options {
 }
 pub(crate) use common_options;
 
-/// The options of calls with one reply from each node.
+/// Generates the setters for calls that expect one reply per node.
 macro_rules! single_reply_options {
     () => {
         /// Sets whether the call is exempt from load shedding. See

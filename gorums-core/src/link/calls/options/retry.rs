@@ -1,4 +1,4 @@
-//! When nodes are asked again.
+//! The retry policy.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ pub struct Retry {
 
 /// The shortest delay before a retry.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
-/// The longest delay before a retry. The cap keeps the sum with an `Instant` from overflowing.
+/// The longest delay before a retry. This cap prevents overflow when the delay is added to an `Instant`.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Retry {
@@ -137,7 +137,7 @@ impl Retry {
         self.has_rounds
     }
 
-    /// The same policy, except that each failure is final.
+    /// Returns a copy of the policy that never retries.
     pub(crate) fn without_retries(self) -> Self {
         Self { attempts: 1, ..self }
     }
@@ -154,22 +154,22 @@ impl Retry {
         self.attempts > 1 || self.attempt_timeout.is_some()
     }
 
-    /// When an attempt that starts `now` is given up.
+    /// Returns when an attempt that starts at `now` times out.
     pub(crate) fn attempt_deadline(&self, now: Instant) -> Option<Instant> {
         now.checked_add(self.attempt_timeout?)
     }
 
-    /// Whether the policy wants another attempt, after `attempts` attempts of which the last failed with `error`.
+    /// Returns whether to retry after `attempts` attempts, the last of which failed with `error`.
     pub(crate) fn wants_retry(&self, error: &NodeError, attempts: u32) -> bool {
         error.is_transient() && self.allows_retry(error, attempts)
     }
 
-    /// Like [`wants_retry`](Self::wants_retry), whatever the class of the error is.
+    /// Like [`wants_retry`](Self::wants_retry), but does not require the error to be transient.
     pub(crate) fn allows_retry(&self, error: &NodeError, attempts: u32) -> bool {
         attempts < self.attempts && self.filter.is_none_or(|picks| picks(error))
     }
 
-    /// The back-off before the next attempt at a node that has failed `failures` times.
+    /// Returns the delay before retrying a node that has failed `failures` times.
     pub(crate) fn retry_delay(&self, failures: u32, jitter: f64) -> Duration {
         self.backoff.jittered_delay(failures, jitter).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     }

@@ -1,20 +1,21 @@
-//! Which slots of the table are free. Pure.
+//! Tracks which slots of the call table are free. This module is pure logic.
 
 use std::ops::Range;
 
 use super::{MAX_SLOTS, PERMANENT_SLOTS};
 
-/// The table shrinks when its calls have fallen by this factor, so that a load which only fluctuates keeps its memory.
+/// The table shrinks only after the number of calls has dropped by this factor, so that a fluctuating load
+/// keeps its memory.
 const SHRINK_FACTOR: usize = 4;
 
-/// Hands out free slots of the table of calls in ascending order. The search wraps around at 1.5 times the number of
-/// slots in use.
+/// Hands out the call table's free slots in ascending order. The search wraps around at 1.5 times the number
+/// of slots in use.
 ///
 /// Replies arrive in about the order in which their calls started, so slots are accessed sequentially and the CPU
 /// can prefetch them. That matters once the table outgrows the CPU cache.
 #[derive(Debug, Default)]
 pub(super) struct FreeSlots {
-    /// Whether each slot is free. It covers only the slots that were needed so far.
+    /// Whether each slot is free. Only the slots needed so far are included.
     is_free: Vec<bool>,
     pub(super) in_use: usize,
     /// The index at which the search for the next free slot starts.
@@ -24,13 +25,14 @@ pub(super) struct FreeSlots {
 }
 
 impl FreeSlots {
-    /// Takes a free slot and returns its index; `None` if all slots are in use.
+    /// Takes a free slot and returns its index, or `None` if all slots are in use.
     #[inline]
     pub(super) fn take(&mut self) -> Option<u32> {
         if self.in_use == MAX_SLOTS as usize {
             return None;
         }
-        // A third of the slots before `end` are free, so a search is short.
+
+        // At least a third of the slots before `end` are free, which keeps the search short.
         let end = (self.in_use + self.in_use / 2 + 1).min(MAX_SLOTS as usize);
         if end > PERMANENT_SLOTS as usize {
             self.shrinks_below = self.shrinks_below.max(self.in_use / SHRINK_FACTOR);
@@ -38,8 +40,10 @@ impl FreeSlots {
         if self.is_free.len() < end {
             self.is_free.resize(end, true);
         }
+
         let first_free = |mut slots: Range<usize>| slots.find(|&slot| self.is_free[slot]);
         let slot = first_free(self.search_start..end).or_else(|| first_free(0..end))?;
+
         self.is_free[slot] = false;
         self.in_use += 1;
         self.search_start = slot + 1;
@@ -59,13 +63,14 @@ impl FreeSlots {
         let len = self.is_free.iter().rposition(|is_free| !is_free).map_or(0, |last| last + 1);
         self.is_free.truncate(len);
         self.is_free.shrink_to_fit();
+
         let kept = 2 * self.in_use;
         let has_pages = len.max(kept) > PERMANENT_SLOTS as usize;
         self.shrinks_below = if has_pages { self.in_use.div_ceil(SHRINK_FACTOR) } else { 0 };
         kept as u32
     }
 
-    /// The indices of the slots in use.
+    /// Returns the indices of the slots in use.
     pub(super) fn used_slots(&self) -> Vec<u32> {
         let mut used = Vec::new();
         for (index, is_free) in self.is_free.iter().enumerate() {
@@ -91,18 +96,21 @@ mod tests {
         let (mut free, mut random) = (FreeSlots::default(), fastrand::Rng::with_seed(1));
         let mut calls: Vec<_> = (0..1_000).map(|_| free.take().unwrap()).collect();
         let mut in_use: HashSet<_> = calls.iter().copied().collect();
+
         let (mut last, mut rounds) = (0, 0);
         for _ in 0..10_000 {
             let ended = calls.swap_remove(random.usize(0..calls.len()));
             free.give_back(ended);
             in_use.remove(&ended);
+
             let slot = free.take().unwrap();
             assert!(in_use.insert(slot) && slot < 1_500, "{slot}");
             rounds += usize::from(slot < last);
             last = slot;
             calls.push(slot);
         }
-        // A round takes at least the 500 that are free when it starts.
+
+        // Each pass over the table allocates at least the 500 slots that were free when it began.
         assert!(rounds <= 20, "{rounds}");
         assert_eq!(free.in_use, 1_000);
         assert_eq!(free.used_slots().into_iter().collect::<HashSet<_>>(), in_use);
@@ -113,8 +121,10 @@ mod tests {
         let mut free = FreeSlots::default();
         assert!((0..MAX_SLOTS).all(|slot| free.take() == Some(slot)));
         assert_eq!(free.take(), None);
+
         free.give_back(7);
         assert_eq!((free.take(), free.take()), (Some(7), None));
+
         (0..MAX_SLOTS).for_each(|slot| _ = free.give_back(slot));
         for _ in 0..3 {
             assert_eq!(free.take(), Some(0));

@@ -1,11 +1,12 @@
-//! The slots of the table of calls that only a burst needs. They lie in pages, which are freed when the burst is over.
+//! Extra call table slots for bursts. They are allocated in pages, which are freed after the burst.
 
 use std::sync::OnceLock;
 
 use super::{MAX_SLOTS, PERMANENT_SLOTS, Slot};
 use crate::util::sync::{MappedMutexGuard, Mutex, map_guard};
 
-/// The slots that share a lock and an allocation. With this many, the empty pages for a million calls take 160 KiB.
+/// The number of slots that share a lock and an allocation. At this size, the empty pages for a million calls
+/// take 160 KiB.
 const PAGE_SLOTS: u32 = 256;
 
 #[derive(Debug, Default)]
@@ -14,12 +15,12 @@ pub(super) struct Pages(OnceLock<Box<[Mutex<Page>]>>);
 #[derive(Debug, Default)]
 struct Page {
     slots: Vec<Slot>,
-    /// The highest generation that a slot had when the page was freed.
+    /// The highest generation of any slot when the page was last freed.
     last_generation: u64,
 }
 
 impl Pages {
-    /// Locks a slot; `None` if its page is not allocated.
+    /// Locks a slot, or returns `None` if its page is not allocated.
     #[cold]
     pub(super) fn lock(&self, index: u32) -> Option<MappedMutexGuard<'_, Slot>> {
         let (page, offset) = page_and_offset(index);
@@ -33,6 +34,7 @@ impl Pages {
         let (page, offset) = page_and_offset(index);
         let pages =
             self.0.get_or_init(|| (0..MAX_SLOTS.div_ceil(PAGE_SLOTS)).map(|_| Mutex::default()).collect());
+
         let mut page = pages[page].lock();
         if page.slots.is_empty() {
             page.slots = (0..PAGE_SLOTS).map(|_| Slot::after(page.last_generation)).collect();
@@ -40,11 +42,12 @@ impl Pages {
         map_guard(page, move |page| &mut page.slots[offset])
     }
 
-    /// Frees the pages without a call, except those for the first `kept_slots` slots of the table.
+    /// Frees all empty pages, except those that cover the table's first `kept_slots` slots.
     #[cold]
     pub(super) fn free_unused(&self, kept_slots: u32) {
         let kept_pages = kept_slots.saturating_sub(PERMANENT_SLOTS).div_ceil(PAGE_SLOTS);
         let Some(pages) = self.0.get() else { return };
+
         for page in pages.get(kept_pages as usize..).unwrap_or_default() {
             let mut page = page.lock();
             if !page.slots.iter().any(|slot| slot.is_occupied) {

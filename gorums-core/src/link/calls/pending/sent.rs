@@ -1,14 +1,17 @@
-//! Remembers which calls a stream has carried, so that its end need not visit the calls of all other streams.
+//! Tracks which calls were sent on a stream, so that ending the stream does not require scanning every other
+//! stream's calls.
 
 use super::PendingTable;
 use crate::id::MessageId;
 use crate::link::ids::{Epoch, Ordinal};
 use crate::util::ordered::sort_by_key;
 
-/// How many answered calls may pile up before they are removed. They take 8 KiB, and make a removal cheap for each call.
+/// The number of answered calls that may accumulate before pruning. They take 8 KiB, and amortize the cost of
+/// pruning.
 const PRUNE_SLACK: usize = 2048;
 
-/// The slots of all calls that wait for a reply on one stream, and of some that no longer do.
+/// The slots of all calls that await a reply on one stream. It may also include calls that have since been
+/// answered.
 #[derive(Default)]
 pub(crate) struct SentCalls {
     pub(super) slots: Vec<u32>,
@@ -25,14 +28,16 @@ impl SentCalls {
         self.slots.len() > 2 * self.len_after_prune + PRUNE_SLACK
     }
 
-    /// Keeps only the calls that still wait on the stream `epoch` of the channel `ordinal`.
+    /// Keeps only the calls that still await a reply on the given channel and stream.
     #[cold]
     pub(crate) fn prune(&mut self, table: &PendingTable, ordinal: Ordinal, epoch: Epoch) {
-        // On a busy stream, the whole table is the shorter list. It is sorted, and has each slot once.
+        // On a busy stream, the table's own list of calls is shorter. It is also sorted and free of
+        // duplicates.
         let scans_table = table.calls_in_flight() < self.slots.len();
         if scans_table {
             *self = table.all_calls();
         }
+
         self.slots.retain(|&index| {
             table.lock_slot(index).is_some_and(|slot| slot.entry.awaits_reply_on_stream(ordinal, epoch))
         });
@@ -40,13 +45,14 @@ impl SentCalls {
             sort_by_key(&mut self.slots, |index| *index);
             self.slots.dedup();
         }
+
         self.slots.shrink_to_fit();
         self.len_after_prune = self.slots.len();
     }
 }
 
 impl PendingTable {
-    /// The calls of all streams.
+    /// Returns the in-flight calls of all streams.
     pub(crate) fn all_calls(&self) -> SentCalls {
         SentCalls { slots: self.free_slots.lock().used_slots(), len_after_prune: 0 }
     }

@@ -1,4 +1,4 @@
-//! Tests of ids, slots and races in the table of calls.
+//! Tests for the call table's ids, slots and races.
 
 use super::*;
 use crate::codec::payload::Payload;
@@ -39,9 +39,11 @@ fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
     let old = register_sent(&table);
     assert!(reply(&table, old, 0));
     end(&table, old).unwrap();
+
     let new = register(&table);
     assert_eq!(PendingTable::slot_index(old), PendingTable::slot_index(new));
     assert_ne!(old, new);
+
     assert!(table.mark_sent(new, Ordinal(1), Epoch(1)));
     assert!(!reply(&table, old, 1));
     assert!(end(&table, old).is_none());
@@ -52,6 +54,7 @@ fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
 #[test]
 fn ids_stay_unique_and_calls_stay_in_flight_while_pages_are_freed() {
     let (table, mut given) = (PendingTable::new(Initiator::Client), std::collections::HashSet::new());
+
     for round in 1..=3 {
         let begin = |entry: &mut Entry| entry.begin(None, Mode::Each, Instant::now());
         let burst: Vec<_> = (0..2 * PERMANENT_SLOTS).map(|_| table.register(begin).unwrap()).collect();
@@ -66,6 +69,7 @@ fn ids_stay_unique_and_calls_stay_in_flight_while_pages_are_freed() {
 fn ids_that_were_never_given_find_nothing() {
     let table = PendingTable::new(Initiator::Client);
     let id = register_sent(&table);
+
     for wrong in [
         MessageId::from_wire(0),
         MessageId::from_wire(u64::MAX),
@@ -76,6 +80,7 @@ fn ids_that_were_never_given_find_nothing() {
     ] {
         assert!(!reply(&table, wrong, 0), "{wrong}");
     }
+
     assert!(!reply(&table, id, 7), "from a node that was not called");
     assert!(reply(&table, id, 0));
 }
@@ -86,7 +91,9 @@ fn only_what_was_sent_on_the_stream_that_broke_fails() {
     let queued = register(&table);
     let [sent, resent] = [(); 2].map(|()| register_sent(&table));
     assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)));
+
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
+
     let failed = |id| !table.awaits_answer(id, Ordinal(0));
     assert_eq!([queued, sent, resent].map(failed), [false, true, false]);
 }
@@ -99,6 +106,7 @@ fn each_node_owes_the_calls_that_it_was_asked() {
     let [_both, one, ended] = [register_sent(&table), register(&table), register(&table)];
     assert!(table.mark_sent(one, Ordinal(1), Epoch(1)) && reply(&table, one, 1));
     end(&table, ended).unwrap();
+
     assert_eq!(owed(), [(Ordinal(0), 2), (Ordinal(1), 1)]);
 }
 
@@ -106,10 +114,12 @@ fn each_node_owes_the_calls_that_it_was_asked() {
 async fn a_wait_for_calls_ends_with_the_last_reply_end_or_deadline() {
     use std::time::Duration;
     const STEP: Duration = Duration::from_millis(777);
+
     let table = PendingTable::new(Initiator::Client);
     for way in ["reply", "failure", "end", "deadline"] {
         let (start, [first, last]) = (Instant::now(), [(); 2].map(|()| register_sent(&table)));
         table.with_entry(last, |entry| entry.set_deadline((way == "deadline").then(|| start + 2 * STEP)));
+
         let answers = async {
             tokio::time::sleep(STEP).await;
             assert!(reply(&table, first, 0));
@@ -130,20 +140,23 @@ async fn a_wait_for_calls_ends_with_the_last_reply_end_or_deadline() {
     }
 }
 
-/// I1: however many threads race, a call at a node ends exactly once.
+/// A request ends exactly once, even if several threads race to end it (I1).
 #[test]
 fn exactly_one_of_many_ends_a_call() {
     let table = PendingTable::new(Initiator::Client);
     for _ in 0..2_000 {
         let id = register_sent(&table);
         let ended = AtomicUsize::new(0);
+
         std::thread::scope(|scope| {
             scope.spawn(|| ended.fetch_add(usize::from(reply(&table, id, 0)), Relaxed));
             scope.spawn(|| ended.fetch_add(usize::from(table.fail(id, Ordinal(0), lost())), Relaxed));
         });
+
         assert_eq!(ended.into_inner(), 1);
         assert_eq!(end(&table, id).unwrap().len(), 1);
     }
+
     assert_eq!(table.calls_in_flight(), 0);
 }
 
@@ -173,7 +186,9 @@ fn pruning_keeps_exactly_the_calls_that_wait_on_the_stream() {
             sent.add(id);
             if number % 10 == 9 { waiting.push(id) } else { end(&table, id).map(drop).unwrap() }
         }
+
         sent.prune(&table, Ordinal(0), Epoch(1));
+
         assert_eq!(sent.slots.len(), waiting.len());
         table.fail_sent(&sent, Ordinal(0), Epoch(1), &lost());
         assert!(waiting.iter().all(|id| !table.awaits_answer(*id, Ordinal(0))));

@@ -1,4 +1,5 @@
-//! Finds the nodes of a pool by the servers that they have led to, so that checking one server scans no others. Pure.
+//! Indexes a pool's nodes by the servers they have connected to, so that checking a server does not require a
+//! full scan. This module is pure logic.
 
 use crate::link::ids::Ordinal;
 use crate::peer::identity::{ClusterId, ServerIdentity, differ};
@@ -6,9 +7,9 @@ use crate::util::ordered::{OrderedSet, sort_by_key};
 
 #[derive(Default)]
 pub(super) struct ServerIndex {
-    /// Each node under the [`keys`] of its servers.
+    /// The nodes, indexed by the [`keys`] of their servers.
     by_key: OrderedSet<(u64, Ordinal)>,
-    /// The nodes that have led to each cluster. Usually, there is at most one cluster.
+    /// The nodes that have connected to each cluster. There is usually at most one cluster.
     by_cluster: Vec<(ClusterId, OrderedSet<Ordinal>)>,
 }
 
@@ -32,7 +33,8 @@ impl ServerIndex {
         }
     }
 
-    /// The nodes that have led to this server, to one with the same node id, or to one of another cluster, and perhaps a few more.
+    /// Returns the nodes that have connected to this server, to a server with the same node id, or to a
+    /// different cluster. The result may include a few false positives.
     pub(super) fn possible_rivals(&self, server: ServerIdentity) -> Vec<Ordinal> {
         let mut rivals = Vec::new();
         for key in keys(server) {
@@ -43,11 +45,13 @@ impl ServerIndex {
                 rivals.push(*node);
             }
         }
+
         for (cluster, nodes) in &self.by_cluster {
             if differ(Some(*cluster), server.cluster_id()) {
                 rivals.extend(nodes.keys());
             }
         }
+
         sort_by_key(&mut rivals, |node| *node);
         rivals.dedup();
         rivals
@@ -62,7 +66,7 @@ impl ServerIndex {
     }
 }
 
-/// The numbers by which a server is found: a hash of its instance, and its node id if it has one.
+/// Returns a server's index keys: a hash of its instance, and its node id if it has one.
 fn keys(server: ServerIdentity) -> Vec<u64> {
     let mut keys = vec![(server.instance() >> u64::BITS ^ server.instance()) as u64];
     if let Some(id) = server.node_id() {

@@ -32,16 +32,16 @@ fn postponed(millis: u32) -> RenewalDial {
 /// One step in the life of a channel.
 #[derive(Clone, Copy)]
 enum Step {
-    /// The node refuses this token.
+    /// The node rejects this token.
     Refuse(&'static str),
     /// The dial fails without a refusal.
     Lose,
     Accept,
     /// This many milliseconds pass.
     Pass(u32),
-    /// A full bucket's worth of renewals are all dialled.
+    /// Enough renewals are dialled to empty a full bucket.
     UseUpBurst,
-    /// The token is renewed, which has to result in this decision; `None` if the dial is not limited.
+    /// The token is renewed. The value is the expected decision, or `None` if the dial should not be limited.
     Renew(Option<RenewalDial>),
     /// Like `Renew`, after the node has answered `Unavailable`.
     RenewUnavailable(Option<RenewalDial>),
@@ -52,7 +52,7 @@ fn renew(state: &mut RenewalState, is_unavailable: bool, now: Instant) -> Option
     state.take_renewal().map(|_| state.decide_dial(is_unavailable, now))
 }
 
-/// Runs each case's steps on a channel whose first token, "a", has just been refused.
+/// Runs each case's steps on a channel whose first token, "a", has just been rejected.
 fn check(cases: &[(&str, &[Step])]) {
     for (case, steps) in cases {
         let mut now = Instant::now();
@@ -151,7 +151,7 @@ fn renewal_stays_pending_until_it_is_dialled() {
 fn postponed_dial_waits_for_one_backoff_and_then_for_the_refill() {
     let postponement = Postponement { until_refill: 300 * MS };
 
-    // The back-off's delay and whether it fails fast, and the resulting pause.
+    // Each case lists the back-off's delay, whether it fails fast, and the expected pause.
     for (delay, fail_fast, pause) in [
         (100 * MS, false, 100 * MS),
         (800 * MS, false, 800 * MS),
@@ -168,7 +168,8 @@ fn postponed_dial_waits_for_one_backoff_and_then_for_the_refill() {
 fn requests_follow_the_backoff_unless_the_refusal_is_outdated() {
     let now = Instant::now();
 
-    // Whether the failures are outdated refusals, whether the back-off would fail fast, and the decisions.
+    // Each case lists whether the refusals are outdated, whether the back-off would fail fast, and the
+    // expected decisions.
     for (is_outdated, would_fail_fast, expected) in [
         (false, false, [Wait; 5]),
         (false, true, [FailFast; 5]),

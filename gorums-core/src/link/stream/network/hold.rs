@@ -3,7 +3,7 @@
 //! A stream may carry requests before the peer has accepted its token. If another node rejects that token and
 //! the user replaces it, the token is *superseded*. Unsent requests then stay queued until this peer has
 //! decided, so that they do not fail with the old token. They are sent sooner if the queue closes or is half
-//! full, because the peer may well accept it. See `link/dial/renewal.rs` for an overview.
+//! full, because the peer may still accept the token. See `link/dial/renewal.rs` for an overview.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::Network;
 use crate::link::pool::SentMetadata;
 
 impl Network {
-    /// Notes that the peer may still reject `metadata`.
+    /// Records that the peer may still reject `metadata`.
     pub(crate) fn set_unconfirmed_metadata(&mut self, metadata: Option<Arc<SentMetadata>>) {
         self.unconfirmed_metadata = metadata;
     }

@@ -1,5 +1,5 @@
-//! Decides what a stream to another process writes next: it measures what is waiting, reserves window for it,
-//! and lets a batch [wait for more messages](crate::link::stream::delay).
+//! Decides what a network stream writes next. This measures the pending messages, reserves window for them,
+//! and may let a batch [wait for more](crate::link::stream::delay).
 
 use std::pin::pin;
 use std::task::{Context, Poll};
@@ -15,12 +15,12 @@ use crate::link::stream::delay::{Load, Outlook, Round};
 use crate::link::stream::driver::NextPass;
 use crate::transport::TransportError;
 
-/// The window that is requested from the stream for one batch, in bytes.
+/// The maximum window to request for one batch, in bytes.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// The writer's next step. `room` is how many bytes the stream can take now.
+/// The writer's next step. `room` is the number of bytes that the stream can accept now.
 pub(super) enum WritePlan {
-    /// Write nothing more in this pass. The wake-up for the next one has been arranged.
+    /// Write nothing more in this pass. A wake-up for the next pass has already been arranged.
     Stop(NextPass),
     /// Assemble a batch, and write its first frame.
     StartBatch { room: usize, has_requests: bool },
@@ -67,14 +67,14 @@ impl Network {
         })
     }
 
-    /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
+    /// Returns how many bytes of requests may be sent. Any non-zero credit allows one request of any length.
     pub(super) fn request_credit(&self, router: &MessageRouter) -> usize {
         let peer_grants_credit = self.backpressure != Backpressure::HoldsWindow;
         if peer_grants_credit { router.credit.granted.remaining_bytes() } else { usize::MAX }
     }
 
-    /// Measures the replies, requests and uploads that wait to be written; `None` if there are none. Requests
-    /// count only if there is credit for them. If nothing waits, the queue will wake this task.
+    /// Measures the replies, requests and uploads waiting to be written, or returns `None` if there are none.
+    /// Requests count only if there is credit for them. If nothing is pending, the queue will wake this task.
     fn poll_pending_writes(
         &self,
         router: &MessageRouter,
@@ -117,18 +117,18 @@ impl Network {
         (load.has_replies || load.requests > 0).then_some(load)
     }
 
-    /// Requests window for `load`. Ready with the available bytes once some of `load` may be written.
+    /// Requests window for `load`. Returns the available bytes once at least part of `load` can be written.
     #[inline]
     fn poll_room_for(&mut self, load: Load, cx: &mut Context<'_>) -> Poll<Result<usize, TransportError>> {
         let has_requests = load.requests > 0;
 
-        // Only replies and the rest of a partly written batch may use the reserve. Replies lose that right
-        // for a while if they keep overtaking requests.
+        // Only replies and the rest of a partly written batch may use the reserve. Replies temporarily lose
+        // access to it if they keep overtaking requests.
         let may_send_replies = load.has_replies && !(has_requests && self.reply_precedence.poll_paused(cx));
         let may_use_reserve = !self.outgoing_batch.is_empty() || may_send_replies;
         let off_limits = if may_use_reserve { 0 } else { self.reply_reserve_bytes };
 
-        // Requests never use the reserve, so they need their window on top of it.
+        // Requests never use the reserve, so they need window in addition to it.
         let batch_bytes = (load.bytes + load.requests * MAX_EXTRA_TIMEOUT_DIGITS).min(MAX_BATCH_BYTES);
         let wanted = batch_bytes + if has_requests { self.reply_reserve_bytes } else { off_limits };
 

@@ -1,11 +1,11 @@
-//! The graceful shutdown of a stream to another process: when each end stops sending.
+//! Graceful shutdown for network streams: decides when each end stops sending.
 
 use super::Network;
 use crate::link::router::MessageRouter;
 
 impl Network {
-    /// Whether the stream has closed gracefully: this end has finished sending and, if it is the client, so has the
-    /// server.
+    /// Returns whether the stream has closed gracefully: this end has finished sending and, if it is the
+    /// client, so has the server.
     pub(super) fn has_closed_gracefully(&self) -> bool {
         self.has_output_ended && (self.has_input_ended || self.is_server_end())
     }
@@ -19,6 +19,7 @@ impl Network {
             } else {
                 self.advance_client_shutdown(router)
             };
+
             if ends && self.outgoing_batch.is_empty() && router.is_idle() {
                 self.has_output_ended = true;
                 if self.is_server_end() {
@@ -34,22 +35,27 @@ impl Network {
     /// Advances the server's part of a graceful shutdown. Returns whether the stream should close once it is idle.
     fn advance_server_shutdown(&self, router: &mut MessageRouter) -> bool {
         let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_kept_open());
+
         if is_closed {
-            // Discard new requests but keep reading, because running handlers may wait for replies from the client.
+            // Discard new requests but keep reading, because running handlers may be waiting for replies from
+            // the client.
             router.discard_further_requests();
         }
-        // Retire the stream of a departing client only once it is idle, because running handlers may still call that
-        // client back.
+
+        // Retire a departing client's stream only once it is idle, because running handlers may still call
+        // that client back.
         if router.retirement.go_away.is_received && !is_held && router.is_idle() {
             router.retire();
         }
+
         let has_last_request =
             router.retirement.go_away.is_sent && router.retirement.peer_retired_token.is_cancelled();
         self.has_input_ended || (is_closed || has_last_request) && !is_held
     }
 
-    /// Sends `GO_AWAY` if it is due. Returns whether the client should close its side of the stream once it is idle. A
-    /// closed channel waits while the server may still call back, because it could not answer afterwards.
+    /// Sends `GO_AWAY` if it is due. Returns whether the client should close its side of the stream once it
+    /// is idle. A closed channel keeps its side open while the server may still call back, because it could
+    /// not reply afterwards.
     fn advance_client_shutdown(&self, router: &mut MessageRouter) -> bool {
         let is_closed = self.channel.is_closed() && !self.channel.is_kept_open();
         let may_be_called = router.dispatcher.is_some()
@@ -58,6 +64,7 @@ impl Network {
         if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
             router.send_go_away();
         }
+
         // A Go server drops its replies as soon as the client closes its side.
         let would_lose_replies =
             || !router.retirement.peer_can_retire && self.channel.awaits_replies_on(router.outbox().epoch());

@@ -1,5 +1,5 @@
-//! Writes to a stream to another process, as [planned](super::plan): replies, requests and chunks in batches,
-//! and the window and credit for the peer.
+//! Writes to a network stream according to the [plan](super::plan). This sends batches of replies, requests
+//! and chunks, and returns window and credit to the peer.
 
 use std::task::Context;
 
@@ -52,8 +52,8 @@ impl Network {
         }
     }
 
-    /// Moves requests from the queue to the batch, as far as their credit and the `room` beyond the reply
-    /// reserve allow.
+    /// Moves requests from the queue to the batch, limited by the request credit and by the `room` left
+    /// beyond the reply reserve.
     #[inline]
     fn add_requests(&mut self, router: &mut MessageRouter, room: usize) {
         let reply_bytes = self.outgoing_batch.len();
@@ -78,7 +78,7 @@ impl Network {
         }
     }
 
-    /// Sends up to `room` bytes of the batch, if it has any.
+    /// Sends up to `room` bytes of the batch, unless it is empty.
     #[inline]
     fn send_frame(&mut self, room: usize) -> Result<(), TransportError> {
         if self.outgoing_batch.is_empty() {
@@ -92,13 +92,14 @@ impl Network {
         Ok(())
     }
 
-    /// Returns flow-control window and credit to the peer for all received data, except requests that still wait for a
-    /// handler.
+    /// Returns flow-control window and credit to the peer for all received data, except requests that are
+    /// still waiting for a handler.
     #[inline]
     fn return_window_and_credit(&mut self, router: &mut MessageRouter) {
         let waiting = router.waiting_request_bytes();
-        // With credit, withhold window only for bytes beyond the credit, so that a peer which ignores its credit is
-        // still stopped.
+
+        // When credit is in use, withhold window only for bytes beyond the credit. This still stops a peer
+        // that ignores its credit.
         let kept = if self.backpressure == Backpressure::HoldsWindow {
             waiting
         } else {
@@ -108,6 +109,7 @@ impl Network {
             self.duplex.release(self.unreleased_window_bytes - kept);
             self.unreleased_window_bytes = kept;
         }
+
         if self.backpressure == Backpressure::HoldsCredit
             && router.grant_request_credit(waiting, || self.duplex.receive_window())
         {
