@@ -37,6 +37,7 @@ impl Backoff {
     /// distributed between 0 and 1.
     pub(crate) fn jittered_delay(&self, failures: u32, jitter: f64) -> Duration {
         let doublings = failures.saturating_sub(1).min(20);
-        self.initial.saturating_mul(1 << doublings).min(self.max).mul_f64(jitter.clamp(0.0, 1.0))
+        let limit = self.initial.saturating_mul(1 << doublings).min(self.max);
+        limit.mul_f64(jitter.clamp(0.0, 1.0))
     }
 }

@@ -105,7 +105,8 @@ impl Channel {
     }
 
     fn from_endpoint(pool: Arc<Pool>, endpoint: Arc<Endpoint>, order_key: u8, is_local: bool) -> Self {
-        let (short_pauses, queue_limit) = (pool.options().short_pauses, pool.options().queue_limit);
+        let short_pauses = pool.options().short_pauses;
+        let queue_limit = pool.options().queue_limit;
         let queue = Queue::new(queue_limit).with_short_pauses(short_pauses);
         let queue = Arc::new(CachePadded(Mutex::new(queue)));
 
@@ -185,13 +186,15 @@ impl Channel {
 
     /// Returns a snapshot of the node's counters. This scans all in-flight calls.
     pub(crate) fn stats(&self) -> NodeStats {
-        self.endpoint
-            .stats(self.endpoint.unanswered_call_count(&self.pool.pending().unanswered_calls_by_channel()))
+        let calls_by_channel = self.pool.pending().unanswered_calls_by_channel();
+        let pending_calls = self.endpoint.unanswered_call_count(&calls_by_channel);
+        self.endpoint.stats(pending_calls)
     }
 
     /// Registers a stream that the peer has accepted, marks the channel as connected, and returns the stream's outbox.
     pub(crate) fn open_stream(&self) -> Arc<Outbox> {
-        let outbox = Arc::new(Outbox::new(Epoch(self.next_epoch.fetch_add(1, Relaxed))));
+        let epoch = Epoch(self.next_epoch.fetch_add(1, Relaxed));
+        let outbox = Arc::new(Outbox::new(epoch));
         self.stream_outboxes.lock().push(outbox.clone());
         self.mark_connected();
         outbox

@@ -68,11 +68,11 @@ pub(crate) fn channel_task_factory(listing: Arc<Listing>, settings: DialSettings
     });
 
     Arc::new(move |channel| {
-        let hold = (!channel.is_main()).then(|| node.listing.main_channel.keep_open());
+        let keep_main_open = (!channel.is_main()).then(|| node.listing.main_channel.keep_open());
         let mut dialler = Dialler::new(channel, node.clone());
         Box::pin(async move {
             dialler.run().await;
-            drop((dialler, hold));
+            drop((dialler, keep_main_open));
         })
     })
 }
@@ -165,7 +165,9 @@ impl Dialler {
 
     /// Runs a stream until it is retired, closed or broken.
     async fn serve(&mut self, mut stream: Box<DialledStream>) -> Result<(), TransportError> {
-        let (node, key, epoch) = (self.channel.id(), self.channel.order_key(), stream.driver.epoch().0);
+        let node = self.channel.id();
+        let key = self.channel.order_key();
+        let epoch = stream.driver.epoch().0;
         tracing::debug!(%node, key, epoch, "stream accepted");
 
         self.has_dialled_on_demand = false;
@@ -196,16 +198,16 @@ impl Dialler {
             self.renewal_state.record_accepted();
         }
 
-        let limit = self.channel.pool().options().drain_timeout;
+        let drain_timeout = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {
             // The stream has retired. Let it drain in the background while the next one opens.
-            let tried = CancellationToken::new();
-            self.keep_retired_stream_open = Some(tried.clone().drop_guard());
+            let next_stream_attempted = CancellationToken::new();
+            self.keep_retired_stream_open = Some(next_stream_attempted.clone().drop_guard());
             self.opener.mark_current_stream_draining();
             self.spawn_drain_task(Box::pin(async move {
-                let end = stream.drain(tried).await;
+                let end = stream.drain(next_stream_attempted).await;
                 if let Some(connection) = stream.end(&end) {
-                    connection.drain_secondary_streams(limit).await;
+                    connection.drain_secondary_streams(drain_timeout).await;
                 }
             }));
             return Ok(());
@@ -215,7 +217,7 @@ impl Dialler {
             sent.record_failure(error);
         }
         if let Some(connection) = stream.end(&end) {
-            self.spawn_drain_task(Box::pin(connection.drain_secondary_streams(limit)));
+            self.spawn_drain_task(Box::pin(connection.drain_secondary_streams(drain_timeout)));
         }
         if let End::Lost(error) = end { Err(error) } else { Ok(()) }
     }
@@ -241,7 +243,7 @@ impl Dialler {
         let pause =
             if mem::take(&mut self.has_dialled_on_demand) { pause.max(pause_on_demand) } else { pause };
 
-        let least_pause = sleep(pause_on_demand);
+        let min_pause = sleep(pause_on_demand);
         let demanded = async {
             self.channel.demanded().await;
             if pause == NEVER {
@@ -249,12 +251,12 @@ impl Dialler {
                 // passed the demand on.
                 pending::<()>().await;
             }
-            least_pause.await;
+            min_pause.await;
             self.has_dialled_on_demand = true;
         };
 
         let main_connection = &mut self.opener.main_connection;
-        let is_back = tokio::select! {
+        let should_reset_backoff = tokio::select! {
             biased;
             () = self.channel.metadata_renewed() => {
                 self.renewal_state.record_renewal();
@@ -267,7 +269,7 @@ impl Dialler {
             _ = main_connection.changed(), if !self.channel.is_main() => !matches!(*main_connection.borrow(), MainConnection::Down { .. }),
         };
 
-        if is_back {
+        if should_reset_backoff {
             // Reopen the queue first, because callers stop reopening it once the rejection is cleared.
             self.channel.resume_accepting();
             // A renewal and a redial request may both be pending, and one dial satisfies both.
@@ -318,8 +320,8 @@ impl Dialler {
         let channel = &self.channel;
         let now = Instant::now();
         channel.make_room(|queue| queue.expire(now));
-        let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
-        channel.counters().record_failure(lost);
+        let kind = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
+        channel.counters().record_failure(kind);
 
         let backoff = self.redial_state.record_failure(now, jitter);
         let sent = self.opener.sent_metadata.take().inspect(|sent| sent.record_failure(&error));

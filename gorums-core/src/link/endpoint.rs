@@ -147,13 +147,14 @@ impl Endpoint {
     /// Returns a snapshot of the node's counters. `pending_calls` is the number of calls waiting for the
     /// node.
     pub(crate) fn stats(&self, pending_calls: usize) -> NodeStats {
-        let (mut counts, mut wait) = (QueueCounts::default(), Duration::ZERO);
         let mut missed = {
             let mut ledger = self.ledger();
             ledger.expire(Instant::now());
             ledger.missed_count()
         };
 
+        let mut counts = QueueCounts::default();
+        let mut wait = Duration::ZERO;
         for key in self.order_keys.lock().values() {
             let queue = key.queue.lock();
             counts = counts + queue.counts();

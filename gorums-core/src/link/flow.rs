@@ -110,12 +110,10 @@ impl Window {
     /// `TOTAL_WINDOW_BYTES`.
     pub(crate) fn take_due_credit(&mut self, window_count: usize) -> Option<u64> {
         if self.unread_bytes == 0 && mem::take(&mut self.is_sender_blocked) {
-            let more = (TOTAL_WINDOW_BYTES / window_count.max(1))
-                .min(MAX_WINDOW)
-                .saturating_sub(self.size_bytes)
-                .min(self.size_bytes);
-            self.size_bytes += more;
-            self.ungranted_credit += more;
+            let max_size = (TOTAL_WINDOW_BYTES / window_count.max(1)).min(MAX_WINDOW);
+            let growth = max_size.saturating_sub(self.size_bytes).min(self.size_bytes);
+            self.size_bytes += growth;
+            self.ungranted_credit += growth;
         }
 
         (self.ungranted_credit >= MIN_GRANT).then(|| mem::take(&mut self.ungranted_credit) as u64)

@@ -81,8 +81,8 @@ pub(crate) fn run_with_current_request<T>(
     request: &Arc<impl CurrentRequest + 'static>,
     run: impl FnOnce() -> T,
 ) -> T {
-    let mut before: Option<Arc<dyn CurrentRequest>> = Some(request.clone());
-    let _guard = CurrentRequestGuard::new(&mut before);
+    let mut request: Option<Arc<dyn CurrentRequest>> = Some(request.clone());
+    let _guard = CurrentRequestGuard::new(&mut request);
     run()
 }
 
@@ -192,8 +192,8 @@ pub(crate) fn with_metadata(read: impl FnOnce(&MetadataMap)) {
 #[inline]
 pub(crate) fn possible_self_deadlock() -> Option<(Arc<Channel>, Status)> {
     with_current_request(|current| {
-        let held = current.channel().is_local() && current.holds_turn();
-        held.then(|| {
+        let holds_local_turn = current.channel().is_local() && current.holds_turn();
+        holds_local_turn.then(|| {
             let status = Status::internal(TurnHeld { method: current.method() }.to_string());
             (current.channel().clone(), status)
         })
@@ -204,8 +204,8 @@ pub(crate) fn possible_self_deadlock() -> Option<(Arc<Channel>, Status)> {
 /// the node has reported that one of its limits is delaying requests.
 pub(crate) fn likely_timeout_cause(channel: &Arc<Channel>) -> Option<Source> {
     with_current_request(|current| {
-        let own = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();
-        own.then(|| Arc::new(TurnHeld { method: current.method() }) as Source)
+        let holds_turn = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();
+        holds_turn.then(|| Arc::new(TurnHeld { method: current.method() }) as Source)
     })
     .or_else(|| channel.reported_delay_cause())
 }

@@ -262,8 +262,8 @@ type StateWatch = Option<(watch::Receiver<Connectivity>, Option<NodeState>)>;
 /// the node is closed.
 async fn next_state(watched: StateWatch) -> Option<(NodeState, StateWatch)> {
     let (mut connectivity, last) = watched?;
-    let differs = |now: &Connectivity| last != Some(now.into());
-    let state = NodeState::from(&*connectivity.wait_for(differs).await.ok()?);
+    let has_changed = |current: &Connectivity| last != Some(current.into());
+    let state = NodeState::from(&*connectivity.wait_for(has_changed).await.ok()?);
     let next = (state != NodeState::Closed).then_some((connectivity, Some(state)));
     Some((state, next))
 }

@@ -262,7 +262,9 @@ impl Outbox {
     /// before it sleeps again, and [`record_yield`](Self::record_yield) before it yields.
     pub(crate) fn unpark(&self) {
         let mut state = self.state.lock();
-        (state.driver_waker, state.was_woken, state.is_driver_running) = (None, false, true);
+        state.driver_waker = None;
+        state.was_woken = false;
+        state.is_driver_running = true;
         drop(state);
 
         if self.is_overdue() {
@@ -281,7 +283,8 @@ impl Outbox {
         let mut state = self.state.lock();
         let may_wait = !mem::take(&mut state.was_woken) && state.messages.len() <= seen_len;
         if may_wait {
-            (state.driver_waker, state.is_driver_running) = (Some(waker.clone()), false);
+            state.driver_waker = Some(waker.clone());
+            state.is_driver_running = false;
         }
         may_wait
     }

@@ -215,11 +215,12 @@ impl Pool {
     /// Spawns a task that publishes the metrics periodically, until the pool is closed or dropped.
     #[cfg(feature = "_metrics")]
     pub(crate) fn publish_metrics(self: &Arc<Self>) {
-        let Some((_, every)) = self.options.metrics else { return };
-        let (pool, closing) = (Arc::downgrade(self), self.close_token.clone());
+        let Some((_, interval)) = self.options.metrics else { return };
+        let pool = Arc::downgrade(self);
+        let closing = self.close_token.clone();
 
         crate::util::task::spawn(Box::pin(async move {
-            let mut ticks = crate::observe::metrics::Ticks::new(every);
+            let mut ticks = crate::observe::metrics::Ticks::new(interval);
             while closing.run_until_cancelled(ticks.tick()).await.is_some() {
                 let Some(pool) = pool.upgrade() else { return };
                 pool.metrics.iter().for_each(|metrics| metrics.publish(&pool.pending_calls));

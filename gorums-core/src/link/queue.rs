@@ -124,8 +124,8 @@ impl Queue {
             return true;
         }
         if matches!(request.awaits, Awaits::Reply | Awaits::Replies) {
-            let waits = self.bytes();
-            return waits == 0 || waits + request.len() <= self.eager_send_limit();
+            let queued_bytes = self.bytes();
+            return queued_bytes == 0 || queued_bytes + request.len() <= self.eager_send_limit();
         }
         self.backlog.work.has_room_to_detach(request.memory_size())
     }
@@ -213,12 +213,12 @@ impl Queue {
         self.counts.failed += requests.len() as u64;
 
         // Some calls have no entry to receive the error. They learn of the failure when they call `detach`.
-        let will_ask = |request: &&Outgoing| match request.holder {
+        let needs_report = |request: &&Outgoing| match request.holder {
             Holder::BlockedCall => true,
             Holder::Call => !request.is_awaited(),
             Holder::Queue | Holder::Nobody => false,
         };
-        for request in requests.iter().filter(will_ask) {
+        for request in requests.iter().filter(needs_report) {
             self.unreported_failures.insert((request.id, request.place), ());
             self.backlog.stop_waiting(request.place);
         }
@@ -289,13 +289,13 @@ impl Queue {
         self.withdrawn_from_batch.clear();
 
         let has_backlog = self.backlog.work.detached_bytes() > 0;
-        let may_be_late = !self.is_empty() && self.backlog.work.may_have_expired_requests(now);
+        let may_have_expired = !self.is_empty() && self.backlog.work.may_have_expired_requests(now);
 
         let copied = self.backlog.work.take(max_bytes, taken);
         self.counts.sent += taken.len() as u64;
         self.driver_holds_batch = true;
 
-        if may_be_late {
+        if may_have_expired {
             for request in taken.iter_mut().filter(|request| request.is_past_deadline(now)) {
                 self.counts.sent -= 1;
                 self.record_expired(std::slice::from_ref(request));
@@ -355,11 +355,11 @@ impl Queue {
     /// Withdraws a request that has not been sent yet. Returns false if it is not in the queue.
     pub(crate) fn withdraw(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let Some(index) = self.backlog.work.find(id, place) else {
-            let is_lost = self.take_unreported_failure(id, place);
-            if self.driver_holds_batch && !is_lost {
+            let has_failed = self.take_unreported_failure(id, place);
+            if self.driver_holds_batch && !has_failed {
                 self.withdrawn_from_batch.push(id);
             }
-            return is_lost;
+            return has_failed;
         };
 
         let withdrawn = self.backlog.work.withdraw_at(index);

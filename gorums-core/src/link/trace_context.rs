@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_with_its_own_trace_does_not_inherit_the_trace_state() {
+    fn call_with_own_trace_does_not_inherit_tracestate() {
         let mut own = Box::<MetadataMap>::default();
         own.insert(TRACEPARENT, "parent".parse().unwrap());
         let mut inherited = own.clone();

@@ -74,7 +74,8 @@ impl Uploads {
     pub(crate) fn new(short_pauses: bool, queue_limit: usize) -> Self {
         let uploads = Self(SharedBacklog::default());
         let mut backlog = uploads.0.lock();
-        (backlog.work.queue_limit, backlog.patience) = (queue_limit, (!short_pauses).then(Patience::default));
+        backlog.work.queue_limit = queue_limit;
+        backlog.patience = (!short_pauses).then(Patience::default);
         backlog.budget.set_tolerance(Tolerance::UPLOADS.or_short_pauses(short_pauses));
         drop(backlog);
         uploads
@@ -122,14 +123,15 @@ impl Uploads {
 
             let started = table.callers_busy_since(previous_push_at);
             table.lanes.change(id, |lane| {
-                let work = lane.take_consumed_by_quorum(chunks)
-                    + if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
+                let overhead = if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
+                let work = lane.take_consumed_by_quorum(chunks) + overhead;
 
                 lane.backlog_bytes += bytes;
                 for chunk in chunks {
                     lane.chunks.push_back(chunk.clone());
                 }
-                (lane.has_last_chunk, lane.state) = (has_last_chunk, LaneState::Running);
+                lane.has_last_chunk = has_last_chunk;
+                lane.state = LaneState::Running;
                 Event::Added { work, started }
             })
         });
@@ -161,13 +163,14 @@ impl Uploads {
     /// Dequeues some chunks from the next upload that is ready to send on `stream`. If they are the upload's
     /// first chunks, this also returns its id.
     pub(crate) fn take_sendable_chunks(&self, stream: &Outbox) -> (Vec<Bytes>, Option<MessageId>) {
-        let (mut pieces, mut begun) = (Vec::new(), None);
+        let mut pieces = Vec::new();
+        let mut started_upload = None;
 
         let mut take_turn = |id, lane: &mut Lane| {
             let before = lane.backlog_bytes;
             pieces = lane.take_sendable_chunks(id);
             let sent = before - lane.backlog_bytes;
-            begun = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
+            started_upload = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
             lane.unconfirmed_bytes += sent;
 
             // End the stall here, because the call that would otherwise end it may not be polled.
@@ -175,7 +178,9 @@ impl Uploads {
                 lane.state = LaneState::Running;
             }
 
-            (lane.take_progress(), lane.has_last_chunk && lane.chunks.is_empty(), lane.caller_waker.take())
+            let progress = lane.take_progress();
+            let is_complete = lane.has_last_chunk && lane.chunks.is_empty();
+            (progress, is_complete, lane.caller_waker.take())
         };
 
         self.0.change(|backlog, now| {
@@ -196,7 +201,7 @@ impl Uploads {
 
             stream.set_has_uploads(backlog.work.lanes.next_sendable(stream, None).is_some());
         });
-        (pieces, begun)
+        (pieces, started_upload)
     }
 
     /// Drops the unsent chunks of an upload, and wakes its call.
@@ -268,7 +273,10 @@ impl Uploads {
             }
 
             let key = (lane.number, id);
-            lanes.change(id, |lane| (lane.state, lane.caller_waker) = (LaneState::BlocksCaller, None));
+            lanes.change(id, |lane| {
+                lane.state = LaneState::BlocksCaller;
+                lane.caller_waker = None;
+            });
             backlog.detach(key, Waits::UnlessLagging, caller, Event::Other, now)
         })
     }
@@ -276,7 +284,7 @@ impl Uploads {
     /// Returns whether any unexpired upload still needs `stream`. An upload that has not received credit yet
     /// is not bound to a stream, and is assumed to need the current one.
     pub(crate) fn needs_stream(&self, stream: &Outbox, is_current: bool) -> bool {
-        let needs = |lane: &Lane| lane.uses_stream(stream) || is_current && lane.stream.is_none();
+        let needs = |lane: &Lane| lane.uses_stream(stream) || (is_current && lane.stream.is_none());
         self.0.lock().work.lanes.iter().any(|lane| needs(lane) && !lane.is_past_deadline(Instant::now()))
     }
 
@@ -353,8 +361,8 @@ impl Work for UploadTable {
     const NAME: &'static str = "uploads";
 
     fn load(&self) -> Load {
-        let (backlog, has_blocked_calls) =
-            (self.lanes.summary().backlog_bytes, !self.lanes.summary().stalled.is_empty());
+        let backlog = self.lanes.summary().backlog_bytes;
+        let has_blocked_calls = !self.lanes.summary().stalled.is_empty();
 
         // Each upload has its own limit, so concurrent uploads can hold more in total, and their progress is
         // correspondingly less even.

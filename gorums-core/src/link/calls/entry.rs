@@ -127,10 +127,8 @@ impl Entry {
     /// Initializes the entry for a new call, reusing the previous call's memory.
     #[inline(always)]
     pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
-        debug_assert!(
-            self.records.is_empty() && self.unread_replies.is_empty(),
-            "the previous call was not cleared"
-        );
+        debug_assert!(self.records.is_empty(), "the previous call was not cleared");
+        debug_assert!(self.unread_replies.is_empty(), "the previous call was not cleared");
 
         self.roster = roster;
         let size = self.target_channels().len();
@@ -179,9 +177,10 @@ impl Entry {
     /// Returns the caller's waker if the deadline is at or before `horizon`. The waker is returned only once,
     /// because the caller then sets its own timer.
     pub(crate) fn waker_once_if_deadline_near(&mut self, horizon: Instant) -> Option<Waker> {
-        (self.is_past_deadline(horizon) && !mem::replace(&mut self.has_deadline_timer, true))
-            .then(|| self.caller_waker())
-            .flatten()
+        if !self.is_past_deadline(horizon) || mem::replace(&mut self.has_deadline_timer, true) {
+            return None;
+        }
+        self.caller_waker()
     }
 
     pub(crate) fn caller_waker(&mut self) -> Option<Waker> {
@@ -193,13 +192,16 @@ impl Entry {
     pub(crate) fn clear(&mut self) -> impl Sized + use<> {
         debug_assert_eq!(
             self.unfinished_requests as usize,
-            self.records.iter().filter(|one| one.progress.is_unfinished()).count()
+            self.records.iter().filter(|record| record.progress.is_unfinished()).count()
         );
 
         self.records.clear();
-        (self.reply_windows, self.has_succeeded) = (None, false);
-        (self.replaced_reply_count, self.is_mailbox_overrun, self.has_deadline_timer, self.deadline) =
-            (0, false, false, None);
+        self.reply_windows = None;
+        self.has_succeeded = false;
+        self.replaced_reply_count = 0;
+        self.is_mailbox_overrun = false;
+        self.has_deadline_timer = false;
+        self.deadline = None;
 
         // Only encoded replies are safe to drop under the lock. Dropping a local value or an error's source
         // may run user code.
@@ -271,7 +273,8 @@ impl Entry {
         released_at: Instant,
     ) -> bool {
         let progress_at = |endpoint| {
-            let index = self.target_channels().iter().position(|one| Arc::ptr_eq(&one.endpoint, endpoint))?;
+            let index =
+                self.target_channels().iter().position(|channel| Arc::ptr_eq(&channel.endpoint, endpoint))?;
             Some(self.records[index].progress)
         };
 
@@ -289,8 +292,10 @@ impl Entry {
 
     /// Returns the target of the only unfinished request, if there is exactly one and it is queued or sent.
     pub(crate) fn sole_unfinished_target(&self) -> Option<Target> {
-        let in_flight = || self.records.iter().position(|record| record.progress.is_in_flight());
-        (self.unfinished_requests == 1).then(in_flight).flatten().map(Target::at)
+        if self.unfinished_requests != 1 {
+            return None;
+        }
+        self.records.iter().position(|record| record.progress.is_in_flight()).map(Target::at)
     }
 
     /// Marks the call as successful. From now on, the caller is woken for every reply, so that it can read
@@ -428,7 +433,8 @@ impl Entry {
     #[inline]
     fn end_request(&mut self, target: Target, end: Progress) {
         let progress = &mut self.record_mut(target).progress;
-        debug_assert!(progress.is_unfinished() && !end.is_unfinished(), "{progress:?} cannot end as {end:?}");
+        debug_assert!(progress.is_unfinished(), "{progress:?} cannot end as {end:?}");
+        debug_assert!(!end.is_unfinished(), "{progress:?} cannot end as {end:?}");
 
         *progress = end;
         self.unfinished_requests -= 1;

@@ -233,19 +233,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_about_a_call_is_stronger() {
+    fn call_options_override_configuration_options() {
         let second = Duration::from_secs(1);
         let configuration = CallOptions::new().timeout(second).wait_for_ready(true).order_key(7);
 
         let call = CallOptions::new().timeout(2 * second).with_defaults(&configuration);
 
         assert!(matches!(call.timeout, Some(Timeout::After(timeout)) if timeout == 2 * second));
-        assert_eq!((call.wait_for_ready, call.order_key), (Some(true), Some(7)));
-        assert!(call.retry.is_none() && call.overflow.is_none());
+        assert_eq!(call.wait_for_ready, Some(true));
+        assert_eq!(call.order_key, Some(7));
+        assert!(call.retry.is_none());
+        assert!(call.overflow.is_none());
     }
 
     #[test]
-    fn metadata_is_joined_and_keys_of_the_call_win() {
+    fn merged_metadata_prefers_call_values() {
         let configuration =
             CallOptions::new().metadata(metadata(&[("tenant", "a"), ("tenant", "b"), ("user", "c")]));
 
@@ -257,6 +259,7 @@ mod tests {
         let values =
             |key| headers.get_all(key).iter().map(|value| value.to_str().unwrap()).collect::<Vec<_>>();
         assert_eq!(values("tenant"), ["a", "b"]);
-        assert_eq!((values("user"), values("trace")), (vec!["d"], vec!["e"]));
+        assert_eq!(values("user"), ["d"]);
+        assert_eq!(values("trace"), ["e"]);
     }
 }

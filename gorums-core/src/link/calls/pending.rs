@@ -117,7 +117,7 @@ impl PendingTable {
     /// about a million calls.
     #[inline]
     pub(crate) fn register(&self, init_entry: impl FnOnce(&mut Entry)) -> Option<MessageId> {
-        let (index, open) = {
+        let (index, calls_in_flight) = {
             let mut free = self.free_slots.lock();
             (free.take()?, free.in_use)
         };
@@ -127,7 +127,7 @@ impl PendingTable {
 
         if self.histogram_sampler.is_some_and(|is_sampled| is_sampled()) {
             slot.entry.sample_latency();
-        } else if open > LATENCY_SAMPLING_INTERVAL
+        } else if calls_in_flight > LATENCY_SAMPLING_INTERVAL
             && !(slot.generation + u64::from(index)).is_multiple_of(LATENCY_SAMPLING_INTERVAL as u64)
         {
             slot.entry.skip_latency_unless_staged();
@@ -158,13 +158,13 @@ impl PendingTable {
         let result = before_removal(&mut slot.entry);
 
         slot.previous_call_start = slot.entry.take_start_times();
-        let kept = slot.entry.clear();
+        let leftovers = slot.entry.clear();
         slot.is_occupied = false;
         slot.generation = (slot.generation & !ONE_WAY) + 1;
         self.unlock_changed(slot);
 
         // Dropping these values may run user code, so no lock may be held.
-        drop(kept);
+        drop(leftovers);
 
         let shrunk_to = self.free_slots.lock().give_back(Self::slot_index(id));
         if let Some(kept_slots) = shrunk_to {
@@ -202,13 +202,13 @@ impl PendingTable {
         }
 
         let Some(target) = slot.entry.target_of(ordinal) else { return Err(LateAnswer::default()) };
-        let effect = slot.entry.deliver(target, incoming(), now);
-        if !effect.was_applied {
+        let update = slot.entry.deliver(target, incoming(), now);
+        if !update.was_applied {
             return Err(LateAnswer::default());
         }
 
         self.unlock_changed(slot);
-        wake(effect.caller_to_wake);
+        wake(update.caller_to_wake);
         Ok(())
     }
 
@@ -232,9 +232,9 @@ impl PendingTable {
         for &index in &calls.slots {
             let Some(mut slot) = self.lock_slot(index) else { continue };
             if let Some(target) = slot.entry.target_sent_on(ordinal, epoch) {
-                let effect = slot.entry.fail(target, fault.clone());
+                let update = slot.entry.fail(target, fault.clone());
                 drop(slot);
-                wake(effect.caller_to_wake);
+                wake(update.caller_to_wake);
             }
         }
     }
@@ -242,13 +242,13 @@ impl PendingTable {
     /// Counts the unanswered calls on each channel, in a single scan of the table. Channels with no
     /// unanswered calls are omitted.
     pub(crate) fn unanswered_calls_by_channel(&self) -> OrderedMap<Ordinal, usize> {
-        let mut owed = OrderedMap::default();
+        let mut counts = OrderedMap::default();
         for slot in self.occupied_slots() {
             for ordinal in slot.entry.channels_in_flight() {
-                *owed.get_or_insert_with(ordinal, || 0) += 1;
+                *counts.get_or_insert_with(ordinal, || 0) += 1;
             }
         }
-        owed
+        counts
     }
 
     /// Returns whether any in-flight call matches `predicate`. Calls past their deadline are ignored, even if
@@ -324,11 +324,11 @@ impl PendingTable {
     ) -> bool {
         let Some(mut slot) = self.lock_call_slot(id) else { return false };
         let Some(target) = slot.entry.target_of(ordinal) else { return false };
-        let effect = change(&mut slot.entry, target);
+        let update = change(&mut slot.entry, target);
 
         self.unlock_changed(slot);
-        wake(effect.caller_to_wake);
-        effect.was_applied
+        wake(update.caller_to_wake);
+        update.was_applied
     }
 
     fn slot_index(id: MessageId) -> u32 {

@@ -24,7 +24,8 @@ impl Channel {
     /// Runs `change` on the queue, then wakes the affected calls and starts the backlog's timer if needed.
     pub(super) fn change_queue<T>(self: &Arc<Self>, now: Instant, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
-        let (output, woken) = (change(&mut queue), queue.backlog.settle(|| now));
+        let output = change(&mut queue);
+        let woken = queue.backlog.settle(|| now);
         queue.backlog.start_timer(self, self.pool.home_runtime(), now);
         drop(queue);
 

@@ -39,10 +39,11 @@ impl Channel {
     }
 
     pub(crate) fn close_because(&self, cause: Option<Source>) {
-        wake(self.make_room(|queue| {
+        let driver_waker = self.make_room(|queue| {
             self.closed_at.get_or_init(Instant::now);
             queue.close(cause)
-        }));
+        });
+        wake(driver_waker);
         self.wake_tasks();
     }
 

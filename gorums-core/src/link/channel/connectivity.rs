@@ -175,7 +175,7 @@ mod tests {
     use crate::link::node::Node;
 
     #[tokio::test]
-    async fn order_keys_accept_requests_as_soon_as_the_main_channel_does() {
+    async fn secondary_channels_resume_with_main_channel() {
         for resume in [Channel::request_redial, Channel::mark_connected] {
             let nodes = Node::detached(1);
             let main = nodes.nodes()[0].channel();

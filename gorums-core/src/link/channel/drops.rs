@@ -30,9 +30,8 @@ pub(crate) fn on_message_dropped(channel: &Arc<Channel>) {
         log_new_drops(channel);
 
         let _runtime = channel.pool().enter_home_runtime();
-        channel
-            .pool()
-            .spawn(log_drops_periodically(Arc::downgrade(channel), channel.endpoint.connectivity()));
+        let task = log_drops_periodically(Arc::downgrade(channel), channel.endpoint.connectivity());
+        channel.pool().spawn(task);
     }
 }
 
@@ -41,7 +40,8 @@ fn log_new_drops(channel: &Channel) -> bool {
     let total = channel.with_queue(|queue| queue.counts().dropped);
     let new = total.saturating_sub(channel.drop_log.logged_drops.fetch_max(total, SeqCst));
     if new > 0 {
-        let (node, address) = (channel.id(), channel.address());
+        let node = channel.id();
+        let address = channel.address();
         tracing::warn!(%node, %address, dropped = new, total, "queue full, dropped");
     }
     new > 0
@@ -52,14 +52,14 @@ async fn log_drops_periodically(channel: Weak<Channel>, mut connectivity: watch:
     loop {
         // This wait also ends when the node is dropped, because that drops the sender.
         let closed = connectivity.wait_for(|state| matches!(state, Connectivity::Closed));
-        let closed = timeout(LOG_INTERVAL, closed).await.is_ok();
+        let is_closed = timeout(LOG_INTERVAL, closed).await.is_ok();
         let Some(channel) = channel.upgrade() else { return };
 
         // Clear the flag before counting the drops, so that a concurrent drop is either counted here or starts a new
         // log task.
         let is_log_task_running = &channel.drop_log.is_log_task_running;
         is_log_task_running.store(false, SeqCst);
-        if !log_new_drops(&channel) || closed || is_log_task_running.swap(true, SeqCst) {
+        if !log_new_drops(&channel) || is_closed || is_log_task_running.swap(true, SeqCst) {
             return;
         }
     }

@@ -38,9 +38,8 @@ impl Channel {
     pub(crate) fn set_load_report(&self, report: LoadReport) {
         self.endpoint.set_reported_wait(self.order_key, Duration::from_micros(report.longest_wait));
 
-        self.reported_load
-            .has_queue_delay
-            .store(report.turn_wait > 0 || !report.method_waits.is_empty(), Relaxed);
+        let has_queue_delay = report.turn_wait > 0 || !report.method_waits.is_empty();
+        self.reported_load.has_queue_delay.store(has_queue_delay, Relaxed);
         *self.reported_load.report.lock() = report;
     }
 
@@ -95,8 +94,7 @@ pub(crate) fn quorum_queue_delay<'a>(
     let mut waits: Vec<_> = connected.map(|channel| channel.expected_reply_delay(method)).collect();
     sort_by_key(&mut waits, |wait| *wait);
 
-    let of_quorum = waits.get(quorum_size.saturating_sub(1)).copied().unwrap_or_default();
-    waits
-        .last()
-        .map_or(of_quorum, |&longest| longest.min(of_quorum.saturating_mul(MAX_SLOWEST_TO_QUORUM_WAIT_RATIO)))
+    let quorum_wait = waits.get(quorum_size.saturating_sub(1)).copied().unwrap_or_default();
+    let cap = quorum_wait.saturating_mul(MAX_SLOWEST_TO_QUORUM_WAIT_RATIO);
+    waits.last().map_or(quorum_wait, |&longest| longest.min(cap))
 }

@@ -33,7 +33,10 @@ impl Channel {
         let age = (now - self.created).as_millis() as u64;
         if age >= self.next_refusal_warning.load(Relaxed) {
             self.next_refusal_warning.store(age + WARNING_INTERVAL.as_millis() as u64, Relaxed);
-            let (node, address, code, reason) = (self.id(), self.address(), status.code(), status.message());
+            let node = self.id();
+            let address = self.address();
+            let code = status.code();
+            let reason = status.message();
             tracing::warn!(%node, %address, method, ?code, reason, "node refused a one-way message: `missed` counts them");
         }
     }

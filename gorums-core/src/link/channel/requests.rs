@@ -76,11 +76,11 @@ impl Channel {
     /// Takes the next upload chunks that can be sent on `stream`.
     #[cold]
     pub(crate) fn take_upload_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
-        let (pieces, begun) = self.uploads.take_sendable_chunks(stream);
-        if let Some(id) = begun {
+        let (chunks, started_upload) = self.uploads.take_sendable_chunks(stream);
+        if let Some(id) = started_upload {
             self.pool.pending().with_entry(id, |entry| entry.record_chunks_sent(self.ordinal));
         }
-        pieces
+        chunks
     }
 
     /// Withdraws a request if it is still queued, and otherwise cancels it at the node.

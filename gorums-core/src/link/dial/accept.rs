@@ -33,7 +33,7 @@ pub(super) async fn accepted(
     }
 
     let hop = duplex.hop();
-    if hop.is_go_node() || hop.is_rust_node() && !is_main {
+    if hop.is_go_node() || (hop.is_rust_node() && !is_main) {
         return Ok(None);
     }
     if hop.is_rust_node() {

@@ -144,7 +144,8 @@ impl Listing {
         server: Option<ServerIdentity>,
         is_id_certified: bool,
     ) -> Result<Option<ServerClaim>, WrongServer> {
-        let (mut state, channel) = (self.claims.state.lock(), &self.main_channel);
+        let mut state = self.claims.state.lock();
+        let channel = &self.main_channel;
         state.update(channel, |node| node.last_seen_server = server);
         let Some(server) = server else { return Ok(None) };
 
@@ -156,11 +157,11 @@ impl Listing {
             state.update(channel, |node| node.add_claim(server));
         }
 
-        let concerns_others = state.find_node_in_other_cluster(server).is_some()
-            || state.is_view_member(channel)
-                && state.find_other_node_with_server(channel, server, IdSource::is_user_listed).is_some();
+        let affects_other_nodes = state.find_node_in_other_cluster(server).is_some()
+            || (state.is_view_member(channel)
+                && state.find_other_node_with_server(channel, server, IdSource::is_user_listed).is_some());
         drop(state);
-        if concerns_others {
+        if affects_other_nodes {
             self.claims.recheck_signal.send_replace(());
         }
 
@@ -170,9 +171,12 @@ impl Listing {
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        let (ClaimTable { nodes, index, .. }, ordinal) =
-            (&mut *self.claims.state.lock(), self.main_channel.ordinal());
-        nodes.remove(&ordinal).inspect(|node| node.update_index(index, ordinal, ServerIndex::remove));
+        let mut state = self.claims.state.lock();
+        let ClaimTable { nodes, index, .. } = &mut *state;
+        let ordinal = self.main_channel.ordinal();
+        if let Some(node) = nodes.remove(&ordinal) {
+            node.update_index(index, ordinal, ServerIndex::remove);
+        }
     }
 }
 
@@ -269,11 +273,11 @@ impl ClaimTable {
         for node in others.filter(|node| node.is_distinct_from(channel)) {
             for used in &node.server_uses {
                 let has_same_name = server.node_id().is_some() && used.server.name == server.name;
-                let is_same =
-                    used.server.instance == server.instance || has_same_name && server.cluster_id().is_some();
+                let is_same = used.server.instance == server.instance
+                    || (has_same_name && server.cluster_id().is_some());
                 let is_rival = is_same
-                    || node.id_source != IdSource::Seed
-                        && differ(used.server.cluster_id(), server.cluster_id());
+                    || (node.id_source != IdSource::Seed
+                        && differ(used.server.cluster_id(), server.cluster_id()));
 
                 let conflicts = if used.claim_count > 0 {
                     is_rival
@@ -373,7 +377,8 @@ impl Drop for ServerClaim {
     fn drop(&mut self) {
         self.listing.claims.state.lock().update(&self.listing.main_channel, |node| {
             for used in node.server_uses.iter_mut().filter(|used| used.server == self.server) {
-                (used.claim_count, used.last_released_at) = (used.claim_count - 1, Instant::now());
+                used.claim_count -= 1;
+                used.last_released_at = Instant::now();
             }
         });
     }

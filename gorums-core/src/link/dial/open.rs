@@ -106,7 +106,8 @@ impl Opener {
 
     async fn open_main_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
         let channel = &self.channel.clone();
-        let (options, address) = (channel.pool().options(), channel.address());
+        let options = channel.pool().options();
+        let address = channel.address();
         options.access.check_peer_allowed(channel.id().into()).map_err(TransportError::Revoked)?;
 
         let connecting = async {
@@ -135,28 +136,34 @@ impl Opener {
         channel.counters().record_connection();
 
         let mut connection = Connection::new(connection, certificates);
-        let asked = self.node.listing.expected_server_name();
-        let mut duplex = self.send_open_request(&mut streams, asked)?;
+        let expected_server = self.node.listing.expected_server_name();
+        let mut duplex = self.send_open_request(&mut streams, expected_server)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers = headers.map_err(|error| connection.prefer_connection_error(error))?;
 
         let shared = connection.shared.clone();
         let permit = self.acquire_permit(&shared)?;
-        let is_proven = shared.certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
-        let (listing, holder) = (self.node.listing.clone(), shared.clone());
-        let check = move |headers: &HeaderMap| {
-            if let Some(claim) = listing.claim(ServerIdentity::read(headers), is_proven)? {
-                let _ = holder.server_claim.set(claim);
+        let is_id_certified = shared
+            .certificates
+            .as_ref()
+            .is_some_and(|certificates| certificates.node_ids() == [channel.id()]);
+
+        let listing = self.node.listing.clone();
+        let claim_holder = shared.clone();
+        let check_server = move |headers: &HeaderMap| {
+            if let Some(claim) = listing.claim(ServerIdentity::read(headers), is_id_certified)? {
+                let _ = claim_holder.server_claim.set(claim);
             }
             Ok(())
         };
-        check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
+        check_server(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
 
         self.node.main_connection.send_replace(MainConnection::Up(streams, shared.clone()));
-        let mut stream = self.start_driver(duplex, headers, permit, shared, Role::Main(connection, asked));
+        let mut stream =
+            self.start_driver(duplex, headers, permit, shared, Role::Main(connection, expected_server));
         // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
         // identity before any reply is accepted.
-        stream.driver.transport().set_late_header_check(Box::new(check));
+        stream.driver.transport().set_late_header_check(Box::new(check_server));
         Ok(stream)
     }
 
@@ -182,18 +189,20 @@ impl Opener {
 
         let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
-        let asked = self.node.listing.expected_server_name();
-        let mut duplex = self.send_open_request(&mut streams, asked)?;
+        let expected_server = self.node.listing.expected_server_name();
+        let mut duplex = self.send_open_request(&mut streams, expected_server)?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
 
-        Ok(self.start_driver(duplex, headers, self.acquire_permit(&shared)?, shared, role))
+        let permit = self.acquire_permit(&shared)?;
+        Ok(self.start_driver(duplex, headers, permit, shared, role))
     }
 
     /// Gets the access permit for a new stream. Fails if the node was banned, left the committee, or lost its pinned
     /// key while the stream was being opened.
     fn acquire_permit(&self, connection: &SharedConnectionState) -> Result<Arc<Permit>, TransportError> {
-        let (options, node) = (self.channel.pool().options(), self.channel.id());
+        let options = self.channel.pool().options();
+        let node = self.channel.id();
         let pin = options.security.watch_key(node, connection.certificates.as_ref());
         pin.and_then(|pin| options.access.admit_stream(node.into(), &[], None, pin))
             .map_err(TransportError::Revoked)
@@ -211,14 +220,14 @@ impl Opener {
             channel.with_queue(Queue::mark_opening);
         }
 
-        let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
+        let Self { channel, node, channel_token, open_attempts, .. } = self;
         let options = channel.pool().options();
         let sent = self.sent_metadata.insert(channel.pool().last_sent_metadata.refresh(&options.headers));
 
         let mut headers = sent.snapshot.to_headers();
         expected_server.write(&mut headers);
-        set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
-        set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));
+        set_header(&mut headers, wire::CLIENT, Some(format!("{channel_token}-{open_attempts}")));
+        set_header(&mut headers, wire::STREAM, Some(format!("{channel_token}.{open_attempts}")));
         set_header(&mut headers, wire::DRAINING, self.draining_stream_number);
         set_header(&mut headers, wire::ORDER_KEY, (!channel.is_main()).then(|| channel.order_key()));
         set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(node.main_channel_token));
@@ -244,7 +253,8 @@ impl Opener {
         shared: Arc<SharedConnectionState>,
         role: Role,
     ) -> Box<DialledStream> {
-        let (outbox, handling) = (self.channel.open_stream(), self.callback_handling.clone());
+        let outbox = self.channel.open_stream();
+        let handling = self.callback_handling.clone();
         let dispatcher = handling.as_ref().map(|handling| {
             handling.dispatcher(outbox.clone(), shared.certificates.clone(), Some(permit.clone()))
         });

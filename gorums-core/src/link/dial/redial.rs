@@ -76,7 +76,9 @@ impl RedialState {
     /// Records that a stream has retired without an error. Returns the delay before the next dial, which is
     /// zero unless streams retire in quick succession.
     pub(crate) fn record_retirement(&mut self, now: Instant, jitter: f64) -> Duration {
-        (self.has_stream_proved_healthy, self.consecutive_failures, self.down_since) = (false, 0, None);
+        self.has_stream_proved_healthy = false;
+        self.consecutive_failures = 0;
+        self.down_since = None;
 
         let is_frequent =
             self.last_stream_retired_at.replace(now).is_some_and(|last| now - last < STABLE_STREAM_AGE);
@@ -108,24 +110,24 @@ mod tests {
     use proptest::prelude::*;
 
     const MS: Duration = Duration::from_millis(1);
-    const AT_ONCE: Redial = Redial { delay: Duration::ZERO, fail_fast: false };
+    const IMMEDIATE: Redial = Redial { delay: Duration::ZERO, fail_fast: false };
 
     fn dialling(now: Instant) -> RedialState {
-        let mut link = RedialState::new(Backoff::default());
-        link.record_dial_start(now);
-        link
+        let mut state = RedialState::new(Backoff::default());
+        state.record_dial_start(now);
+        state
     }
 
     #[test]
-    fn waits_longer_and_longer_up_to_the_maximum() {
+    fn delay_doubles_up_to_maximum() {
         let now = Instant::now();
-        let mut link = dialling(now);
-        let waits: Vec<_> = (0..9).map(|_| link.record_failure(now, 1.0).delay).collect();
+        let mut state = dialling(now);
+        let waits: Vec<_> = (0..9).map(|_| state.record_failure(now, 1.0).delay).collect();
         assert_eq!(waits, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000, 5_000].map(|ms| ms * MS));
     }
 
     #[test]
-    fn the_first_failure_is_forgiven_unless_it_took_long() {
+    fn first_failure_fails_fast_only_if_slow() {
         let now = Instant::now();
         let mut quick = dialling(now);
         assert!(!quick.record_failure(now + MS, 0.5).fail_fast);
@@ -136,68 +138,72 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_lived_is_dialled_again_at_once() {
+    fn redials_immediately_only_after_stable_stream() {
         let now = Instant::now();
-        let mut link = dialling(now);
-        link.record_connected(now);
-        link.record_answer(now, true);
-        assert_eq!(link.record_failure(now + STABLE_STREAM_AGE, 1.0), AT_ONCE);
-        link.record_connected(now);
-        link.record_answer(now, true);
-        assert_eq!(link.record_failure(now, 1.0), Redial { delay: 100 * MS, fail_fast: false });
+        let mut state = dialling(now);
+
+        state.record_connected(now);
+        state.record_answer(now, true);
+        assert_eq!(state.record_failure(now + STABLE_STREAM_AGE, 1.0), IMMEDIATE);
+
+        state.record_connected(now);
+        state.record_answer(now, true);
+        assert_eq!(state.record_failure(now, 1.0), Redial { delay: 100 * MS, fail_fast: false });
     }
 
     #[test]
-    fn answers_to_pings_count_only_if_the_stream_lived() {
+    fn ping_response_resets_backoff_only_on_stable_stream() {
         let now = Instant::now();
-        let mut link = RedialState::new(Backoff::default());
-        for (after, fail_fast) in [(100 * MS, false), (200 * MS, true), (400 * MS, true)] {
-            link.record_dial_start(now);
-            link.record_connected(now);
-            link.record_answer(now + STABLE_STREAM_AGE / 2, false);
-            let redial = link.record_failure(now + STABLE_STREAM_AGE / 2, 1.0);
-            assert_eq!(redial, Redial { delay: after, fail_fast });
+        let mut state = RedialState::new(Backoff::default());
+
+        for (delay, fail_fast) in [(100 * MS, false), (200 * MS, true), (400 * MS, true)] {
+            state.record_dial_start(now);
+            state.record_connected(now);
+            state.record_answer(now + STABLE_STREAM_AGE / 2, false);
+            let redial = state.record_failure(now + STABLE_STREAM_AGE / 2, 1.0);
+            assert_eq!(redial, Redial { delay, fail_fast });
         }
 
-        link.record_connected(now);
-        link.record_answer(now + STABLE_STREAM_AGE, false);
-        assert_eq!(link.record_failure(now + STABLE_STREAM_AGE, 1.0), AT_ONCE);
+        state.record_connected(now);
+        state.record_answer(now + STABLE_STREAM_AGE, false);
+        assert_eq!(state.record_failure(now + STABLE_STREAM_AGE, 1.0), IMMEDIATE);
     }
 
     #[test]
-    fn a_sighting_forgives_what_was_before() {
+    fn reset_backoff_clears_earlier_failures() {
         let now = Instant::now();
-        let mut link = dialling(now);
+        let mut state = dialling(now);
         for _ in 0..5 {
-            link.record_failure(now, 1.0);
+            state.record_failure(now, 1.0);
         }
 
-        link.reset_backoff();
-        link.record_dial_start(now + 60_000 * MS);
-        let redial = link.record_failure(now + 60_001 * MS, 1.0);
+        state.reset_backoff();
+        state.record_dial_start(now + 60_000 * MS);
+
+        let redial = state.record_failure(now + 60_001 * MS, 1.0);
         assert_eq!(redial, Redial { delay: 100 * MS, fail_fast: false });
-        assert!(link.record_failure(now + 60_002 * MS, 1.0).fail_fast);
+        assert!(state.record_failure(now + 60_002 * MS, 1.0).fail_fast);
     }
 
     #[test]
-    fn a_stream_that_the_peer_never_answered_counts_as_a_failure() {
+    fn unanswered_stream_counts_as_failure() {
         let now = Instant::now();
-        let mut link = RedialState::new(Backoff::default());
+        let mut state = RedialState::new(Backoff::default());
 
         for delay in [100 * MS, 200 * MS, 400 * MS] {
-            link.record_dial_start(now);
-            link.record_connected(now);
-            assert_eq!(link.record_failure(now + STABLE_STREAM_AGE, 1.0).delay, delay);
+            state.record_dial_start(now);
+            state.record_connected(now);
+            assert_eq!(state.record_failure(now + STABLE_STREAM_AGE, 1.0).delay, delay);
         }
     }
 
     proptest! {
         #[test]
-        fn never_longer_than_the_maximum(failures in 1..200_u32, jitter in 0.0..=1.0) {
+        fn delay_never_exceeds_maximum(failures in 1..200_u32, jitter in 0.0..=1.0) {
             let now = Instant::now();
-            let mut link = dialling(now);
+            let mut state = dialling(now);
             for _ in 0..failures {
-                prop_assert!(link.record_failure(now, jitter).delay <= Duration::from_secs(5));
+                prop_assert!(state.record_failure(now, jitter).delay <= Duration::from_secs(5));
             }
         }
     }

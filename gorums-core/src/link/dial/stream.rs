@@ -46,10 +46,10 @@ impl DialledStream {
     /// Runs the stream until it must retire or has ended.
     pub(super) async fn serve(&mut self) -> Result<(), End> {
         let shared = self.connection_state.clone();
-        let asked = if let Role::Main(_, asked) = self.role { Some(asked) } else { None };
+        let expected_server = if let Role::Main(_, name) = self.role { Some(name) } else { None };
         let outdated = async {
-            match asked {
-                Some(asked) => shared.server_claim.wait().await.wait_until_outdated(asked).await,
+            match expected_server {
+                Some(name) => shared.server_claim.wait().await.wait_until_outdated(name).await,
                 None => pending().await,
             }
         };
@@ -57,7 +57,7 @@ impl DialledStream {
         // Box the future to save memory: each future that wraps it would otherwise reserve space for its own copy.
         let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(boxed(outdated));
         let verdict = self.run(boxed(shared.retire_signal.run_until_cancelled(outdated))).await?;
-        verdict.flatten().unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
+        verdict.flatten().unwrap_or(Ok(())).map_err(|wrong_server| End::Lost(wrong_server.into()))
     }
 
     /// Stops sending new requests on this stream, and runs it until the next stream can start without reordering
@@ -70,9 +70,9 @@ impl DialledStream {
         if self.driver.peer_can_retire() {
             // Wait for the node to confirm the retirement, which can take a long time if there is a backlog.
             // Time out only if the node is shutting down, because it then sends no confirmation.
-            let goes_away = self.driver.peer_shutdown_token();
+            let peer_shutdown = self.driver.peer_shutdown_token();
             self.run_while_alive(confirmed.run_until_cancelled(async {
-                goes_away.cancelled().await;
+                peer_shutdown.cancelled().await;
                 sleep(limit).await;
             }))
             .await?;
@@ -146,7 +146,8 @@ impl DialledStream {
 
     /// Runs a retired stream until no call that matches `call_filter` is waiting for a reply on it.
     async fn run_until_calls_answered(&mut self, call_filter: fn(&Entry) -> bool) -> Result<(), End> {
-        let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
+        let channel = self.driver.channel().clone();
+        let epoch = self.driver.epoch();
         let is_awaited =
             |entry: &Entry| call_filter(entry) && entry.awaits_reply_on_stream(channel.ordinal(), epoch);
         self.run(boxed(channel.pool().pending().wait_for_calls(is_awaited))).await
@@ -162,7 +163,7 @@ impl DialledStream {
     /// Implements [`run`](Self::run) with a trait object, so that the driver is compiled only once.
     async fn run_untyped(&mut self, until: Pin<&mut (dyn Future<Output = ()> + Send)>) -> Result<(), End> {
         let Self { driver, role, connection_state: shared, permit, .. } = self;
-        let beside = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
+        let poll_connection = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
             // There is no need to handle the end of the connection here. The stream reads its remaining data,
             // and then fails on its own.
             if let Role::Main(connection, _) = role
@@ -180,16 +181,15 @@ impl DialledStream {
             }
         });
 
-        driver.run_beside(beside, until).await.unwrap_or_else(Err).map_err(|end| {
-            match (end, role, shared.failure.get()) {
-                (End::Lost(error), Role::Main(connection, _), _) => {
-                    End::Lost(connection.prefer_connection_error(error))
-                }
-                (End::Lost(error), _, Some(failure)) if error.is_vague() => {
-                    End::Lost(TransportError::Connection(failure.clone()))
-                }
-                (end, ..) => end,
+        let result = driver.run_beside(poll_connection, until).await.unwrap_or_else(Err);
+        result.map_err(|end| match (end, role, shared.failure.get()) {
+            (End::Lost(error), Role::Main(connection, _), _) => {
+                End::Lost(connection.prefer_connection_error(error))
             }
+            (End::Lost(error), _, Some(failure)) if error.is_vague() => {
+                End::Lost(TransportError::Connection(failure.clone()))
+            }
+            (end, ..) => end,
         })
     }
 

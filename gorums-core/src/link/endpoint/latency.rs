@@ -85,10 +85,10 @@ impl LatencyAverage {
     /// Records that a call preferred other nodes. Returns whether the call should [probe](Self::begin_trial)
     /// this node instead.
     pub(crate) fn record_passed_over(&self, now: Instant) -> bool {
-        let count_up = |times| (times < CALLS_BETWEEN_TRIALS).then(|| times + 1);
+        let increment = |times| (times < CALLS_BETWEEN_TRIALS).then(|| times + 1);
         let last_trial = self.created + Duration::from_millis(self.last_trial_millis.load(Relaxed));
-        self.times_passed_over.fetch_update(Relaxed, Relaxed, count_up).is_err()
-            && now >= last_trial + TRIAL_INTERVAL
+        let has_enough_calls = self.times_passed_over.fetch_update(Relaxed, Relaxed, increment).is_err();
+        has_enough_calls && now >= last_trial + TRIAL_INTERVAL
     }
 
     pub(crate) fn begin_trial(&self, now: Instant) {
@@ -105,7 +105,8 @@ impl LatencyAverage {
     /// waiting.
     pub(crate) fn record_unanswered_failover(&self) {
         self.average_after_failover.store(self.average.load(Relaxed), Relaxed);
-        self.unanswered_failover.store(UNANSWERED_FAILOVERS.fetch_add(1, Relaxed) + 1, Relaxed);
+        let sequence = UNANSWERED_FAILOVERS.fetch_add(1, Relaxed) + 1;
+        self.unanswered_failover.store(sequence, Relaxed);
     }
 
     /// Clears the unanswered failover, because the node has replied to a failover or may have restarted.
@@ -128,7 +129,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn the_reply_to_a_trial_replaces_only_a_higher_average() {
+    fn probe_reply_replaces_average_only_if_faster() {
         for (reply, average) in [(8 * MS, 8 * MS), (160 * MS, 90 * MS)] {
             let latency = LatencyAverage::default();
             latency.record(80 * MS);

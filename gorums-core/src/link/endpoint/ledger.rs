@@ -80,10 +80,8 @@ impl Ledger {
     /// Marks a straggler as queued again after stream `epoch` has broken. Returns false if it was not waiting
     /// for a reply on that stream.
     pub(crate) fn mark_requeued(&mut self, id: MessageId, epoch: Epoch) -> bool {
-        let straggler = self.stragglers.get_mut(&id);
-        straggler
-            .and_then(|straggler| straggler.sent_on_stream.take_if(|sent_on| *sent_on == epoch))
-            .is_some()
+        let Some(straggler) = self.stragglers.get_mut(&id) else { return false };
+        straggler.sent_on_stream.take_if(|sent_on| *sent_on == epoch).is_some()
     }
 
     /// Stops tracking a request without counting a miss, for example after a successful reply or once a one-way
@@ -119,7 +117,8 @@ impl Ledger {
     /// Returns whether any straggler sent on the given stream is still unanswered and within its deadline.
     pub(crate) fn awaits_reply_on(&self, channel: Ordinal, epoch: Epoch, now: Instant) -> bool {
         self.stragglers.values().any(|straggler| {
-            (straggler.channel, straggler.sent_on_stream) == (channel, Some(epoch))
+            straggler.channel == channel
+                && straggler.sent_on_stream == Some(epoch)
                 && straggler.deadline.is_none_or(|deadline| now < deadline)
         })
     }
@@ -162,8 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_is_missed_once_whatever_ends_it() {
-        let (now, id) = (Instant::now(), MessageId::from_wire(1));
+    fn straggler_is_counted_as_missed_at_most_once() {
+        let now = Instant::now();
+        let id = MessageId::from_wire(1);
         let ends: [&dyn Fn(&mut Ledger); 3] = [
             &|ledger| _ = ledger.record_missed(id),
             &|ledger| _ = ledger.end_stream(Ordinal(0), Epoch(1)),
@@ -195,8 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn expired_stragglers_are_removed_although_nobody_reads_the_counters() {
-        let (mut ledger, now) = (Ledger::default(), Instant::now());
+    fn insert_removes_expired_stragglers() {
+        let mut ledger = Ledger::default();
+        let now = Instant::now();
 
         (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), queued(now), || now));
 

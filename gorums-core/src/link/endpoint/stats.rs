@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latency_is_an_average_that_moves() {
+    fn latency_is_a_moving_average() {
         let counters = Counters::default();
         assert_eq!(counters.latency(), None);
 

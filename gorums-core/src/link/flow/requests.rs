@@ -50,14 +50,15 @@ impl RequestWindow {
             return None;
         }
 
-        let (before, keeps_up) = (self.size_bytes, waiting_bytes < self.size_bytes / 2);
-        let largest = if keeps_up { usize::MAX } else { before };
-        // Granted credit cannot be revoked. So the window shrinks only by withholding up to half of the freed bytes.
-        let smallest = before.saturating_sub(freed / 2).max(REQUEST_CREDIT);
+        let old_size = self.size_bytes;
+        let handlers_keep_up = waiting_bytes < old_size / 2;
+        let largest = if handlers_keep_up { usize::MAX } else { old_size };
+        // Granted credit cannot be revoked, so the window shrinks by withholding up to half of the freed bytes.
+        let smallest = old_size.saturating_sub(freed / 2).max(REQUEST_CREDIT);
 
         self.size_bytes = link_window().clamp(smallest, largest);
         self.unreturned_credit = waiting_bytes;
-        Some((freed + self.size_bytes - before) as u64)
+        Some((freed + self.size_bytes - old_size) as u64)
     }
 
     /// Returns how many of the `waiting` bytes exceed the peer's credit. The newest request is excluded,
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_grows_only_while_handlers_keep_up() {
+    fn window_grows_only_while_handlers_keep_up() {
         let mut window = RequestWindow::default();
         window.record_arrival(4 * MIB);
         assert_eq!(window.take_due_credit(3 * MIB, || 8 * MIB), Some(MIB as u64));
@@ -116,8 +117,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_sender_that_keeps_to_its_credit_has_no_excess_and_is_never_stuck(steps in steps()) {
-            let (mut credit, mut window) = (Credit::new(REQUEST_CREDIT), RequestWindow::default());
+        fn compliant_sender_never_exceeds_credit_or_stalls(steps in steps()) {
+            let mut credit = Credit::new(REQUEST_CREDIT);
+            let mut window = RequestWindow::default();
             let mut queue = VecDeque::new();
 
             for step in steps {

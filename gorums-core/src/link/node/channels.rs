@@ -58,17 +58,19 @@ impl NodeChannels {
     }
 
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {
-        let Some((serve, runtime)) = &self.task_factory else { return };
+        let Some((factory, runtime)) = &self.task_factory else { return };
         let guard = CloseChannelOnDrop(channel.clone());
 
         // Do not upgrade once the pool is closing. That reference could be the last one, and dropping it would
         // drop the user's connector and services under a lock.
         let is_open = !channel.pool().closing().is_cancelled();
-        let Some(serve) = is_open.then(|| serve.upgrade()).flatten() else { return };
-        let (task, _runtime) = (serve(channel.clone()), runtime.enter());
+        let Some(factory) = is_open.then(|| factory.upgrade()).flatten() else { return };
+
+        let task = factory(channel.clone());
+        let _runtime = runtime.enter();
         self.directory.pool.spawn(async move {
             task.await;
-            drop((serve, guard));
+            drop((factory, guard));
         });
     }
 }

@@ -29,7 +29,8 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(crate) fn new(pool: Arc<Pool>, naming: IdSource, settings: DialSettings) -> Arc<Self> {
-        let (uses_tcp, settings) = (settings.connector.is_none(), Mutex::new(settings));
+        let uses_tcp = settings.connector.is_none();
+        let settings = Mutex::new(settings);
         Arc::new(Self { pool, claims: Arc::default(), naming, uses_tcp, settings, nodes: Mutex::default() })
     }
 
@@ -47,8 +48,8 @@ impl Directory {
     /// Returns the nodes with the given id, oldest first.
     pub(crate) fn nodes_with_id(&self, id: NodeId) -> Vec<Node> {
         let nodes = self.nodes.lock();
-        let same = nodes.iter_from((id, Ordinal(0))).take_while(|((other, _), _)| *other == id);
-        same.filter_map(|(_, node)| Node::upgrade(node)).collect()
+        let matching = nodes.iter_from((id, Ordinal(0))).take_while(|((other, _), _)| *other == id);
+        matching.filter_map(|(_, node)| Node::upgrade(node)).collect()
     }
 
     /// Adds a node that this process dials.

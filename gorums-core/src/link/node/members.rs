@@ -72,10 +72,10 @@ impl Members {
 
     /// Returns the same nodes, with handles that use the channels of this order key.
     pub(crate) fn with_order_key(&self, key: u8) -> Arc<Self> {
-        let mut ordered = self.by_order_key.lock();
+        let mut cache = self.by_order_key.lock();
         let nodes = || self.nodes.iter().map(|node| node.with_order_key(key)).collect();
         let members = || Arc::new(self.with_nodes(nodes(), self.call_options.clone()));
-        ordered.get_or_insert_with(key, members).clone()
+        cache.get_or_insert_with(key, members).clone()
     }
 }
 

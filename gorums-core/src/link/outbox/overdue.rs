@@ -72,8 +72,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handler_gives_way_to_each_overdue_batch_but_not_for_ever() {
-        let (mut age, mut given, start) = (BatchAge::default(), GivenWay::default(), Instant::now());
+    fn handler_yields_then_sleeps_once_per_overdue_batch() {
+        let mut age = BatchAge::default();
+        let mut given = GivenWay::default();
+        let start = Instant::now();
 
         for _ in 0..2 {
             let is_overdue = [0, 1, 2].map(|halves| age.record_overtaking(start + halves * MAX_DELAY / 2));
@@ -87,14 +89,16 @@ mod tests {
     }
 
     #[test]
-    fn all_handlers_share_one_deadline_from_the_first_sleep_on() {
-        let (mut age, start) = (BatchAge::default(), Instant::now());
+    fn handlers_share_a_deadline_that_starts_at_first_sleep() {
+        let mut age = BatchAge::default();
+        let start = Instant::now();
         // The handler that overtakes the batch may run for longer than `MAX_SLEEP`, so this must not start
         // the deadline.
         age.record_overtaking(start);
 
         let mut new_handler_sleeps = |after| {
-            let (mut given, now) = (GivenWay::default(), start + after);
+            let mut given = GivenWay::default();
+            let now = start + after;
             assert_eq!(age.next_step(&mut given, now), Some(GiveWay::Yield));
             age.next_step(&mut given, now) == Some(GiveWay::Sleep)
         };

@@ -39,12 +39,12 @@ impl Pool {
 
     #[cold]
     fn try_start_clock(self: &Arc<Self>, runtime: u64) -> bool {
-        let starts = !self.close_token.is_cancelled()
+        let should_start = !self.close_token.is_cancelled()
             && self.clock_runtime_id.compare_exchange(0, runtime, Relaxed, Relaxed).is_ok();
-        if starts {
+        if should_start {
             self.spawn(run_clock(ClockGuard(Arc::downgrade(self))));
         }
-        starts
+        should_start
     }
 }
 
@@ -64,8 +64,8 @@ async fn run_clock(clock: ClockGuard) {
         }
 
         let Some(pool) = clock.0.upgrade() else { return };
-        let near = Instant::now() + NEAR_DEADLINE;
-        pool.pending_calls.wake_selected_callers(&|entry| entry.waker_once_if_deadline_near(near));
+        let horizon = Instant::now() + NEAR_DEADLINE;
+        pool.pending_calls.wake_selected_callers(&|entry| entry.waker_once_if_deadline_near(horizon));
         if pool.pending_calls.calls_in_flight() == 0 {
             return;
         }
@@ -118,33 +118,35 @@ mod tests {
             assert_eq!(unanswered(&nodes, timeout).await, timeout);
         }
 
-        let together = timeouts.map(|timeout| unanswered(&nodes, timeout));
-        assert_eq!(futures_util::future::join_all(together).await, timeouts);
+        let concurrent = timeouts.map(|timeout| unanswered(&nodes, timeout));
+        assert_eq!(futures_util::future::join_all(concurrent).await, timeouts);
 
         sleep(TICK).await;
-        assert_eq!(nodes.pool().tasks.len(), 0, "the clock has stopped");
+        assert_eq!(nodes.pool().tasks.len(), 0, "the clock should have stopped");
     }
 
     /// Calls fall back to their own timers if the clock stops, or if it runs on another runtime.
     #[test]
-    fn deadlines_hold_without_the_clock() {
+    fn calls_time_out_when_clock_is_unavailable() {
         let runtime =
             || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
 
         // The clock stops while a call is waiting.
         let nodes = Node::detached(3);
         runtime().unwrap().block_on(async {
-            let closes = async {
+            let close_pool = async {
                 sleep(1_234 * MS).await;
                 nodes.pool().close_token.cancel();
             };
-            assert_eq!(tokio::join!(unanswered(&nodes, 10_000 * MS), closes).0, 10_000 * MS);
+            let (elapsed, ()) = tokio::join!(unanswered(&nodes, 10_000 * MS), close_pool);
+            assert_eq!(elapsed, 10_000 * MS);
         });
 
         // The clock starts on a runtime that is never driven again.
-        let (nodes, stands) = (Node::detached(3), runtime().unwrap());
+        let nodes = Node::detached(3);
+        let idle_runtime = runtime().unwrap();
         let mut starts_clock = Box::pin(unanswered(&nodes, 10_000 * MS));
-        stands.block_on(async { assert!(starts_clock.as_mut().now_or_never().is_none()) });
+        idle_runtime.block_on(async { assert!(starts_clock.as_mut().now_or_never().is_none()) });
         runtime().unwrap().block_on(async { assert_eq!(unanswered(&nodes, 10_000 * MS).await, 10_000 * MS) });
     }
 }

@@ -82,15 +82,15 @@ impl Metrics {
     /// Publishes the number of pending calls and each node's current statistics to the metrics recorder.
     pub(crate) fn publish(&self, pending: &PendingTable) {
         let mut nodes = self.nodes.lock();
-        let owed = pending.unanswered_calls_by_channel();
+        let unanswered = pending.unanswered_calls_by_channel();
         self.gauges.set("gorums_client_pending_calls", pending.calls_in_flight() as f64);
-        nodes.for_each_mut(|_, node| node.publish(node.endpoint.unanswered_call_count(&owed)));
+        nodes.for_each_mut(|_, node| node.publish(node.endpoint.unanswered_call_count(&unanswered)));
     }
 
     /// Publishes a node's final counts when its channel is dropped, and stops tracking the node.
     pub(crate) fn remove_node(&self, ordinal: Ordinal) {
-        let gone = self.nodes.lock().remove(&ordinal);
-        if let Some(mut node) = gone {
+        let removed = self.nodes.lock().remove(&ordinal);
+        if let Some(mut node) = removed {
             node.publish_counters(&node.endpoint.stats(0));
         }
     }
@@ -132,12 +132,12 @@ impl NodeMetrics {
             ("gorums_node_calls_refused_total", stats.refused),
         ];
 
-        for ((name, now), before) in counts.into_iter().zip(&mut self.published_counts) {
-            // The count of sent requests falls when requests are requeued after a reconnect, but a published counter
-            // must never fall.
-            let added = now.saturating_sub(*before);
+        for ((name, count), published) in counts.into_iter().zip(&mut self.published_counts) {
+            // The number of sent requests decreases when requests are requeued after a reconnect, but a
+            // published counter must never decrease.
+            let added = count.saturating_sub(*published);
             counter!(name, self.gauges.labels()).increment(added);
-            *before += added;
+            *published += added;
         }
     }
 }
@@ -187,7 +187,7 @@ mod tests {
     /// Publishing can run concurrently, for example if a configuration is closed during an abort or a
     /// periodic publish.
     #[test]
-    fn who_publishes_at_once_counts_nothing_twice() {
+    fn concurrent_publishing_does_not_double_count() {
         let recorder = &DebuggingRecorder::new();
         let options =
             PoolOptions { metrics: Some(("at once".into(), Duration::MAX)), ..PoolOptions::default() };
@@ -201,15 +201,16 @@ mod tests {
 
         std::thread::scope(|scope| {
             for _ in 0..4 {
-                let often = || (0..1_000).for_each(|_| publish());
-                scope.spawn(move || metrics::with_local_recorder(recorder, often));
+                let publish_repeatedly = || (0..1_000).for_each(|_| publish());
+                scope.spawn(move || metrics::with_local_recorder(recorder, publish_repeatedly));
             }
         });
         // Dropping the node publishes once more, which must not add anything.
         metrics::with_local_recorder(recorder, || drop(node));
 
-        let found = recorder.snapshotter().snapshot().into_vec().into_iter();
-        let connections: Vec<_> = found
+        let snapshot = recorder.snapshotter().snapshot().into_vec();
+        let connections: Vec<_> = snapshot
+            .into_iter()
             .filter(|(key, ..)| key.key().name() == "gorums_node_connections_total")
             .map(|(.., value)| value)
             .collect();

@@ -86,13 +86,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_used_again_unless_there_is_much() {
+    fn reuses_memory_up_to_retention_limit() {
         let mut buffer = Buffer::default();
         for _ in 0..3 {
             buffer.reserve_for_append().resize(MAX_RETAINED_BYTES, 0);
-            let at = buffer.take().as_ptr();
+            let address = buffer.take().as_ptr();
             buffer.reserve_for_append().resize(MAX_RETAINED_BYTES, 0);
-            assert_eq!(buffer.take().as_ptr(), at);
+            assert_eq!(buffer.take().as_ptr(), address);
         }
 
         buffer.reserve_for_append().resize(MAX_RETAINED_BYTES + 1, 0);

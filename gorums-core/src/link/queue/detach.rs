@@ -47,8 +47,10 @@ impl Queue {
             Waits::Never
         };
 
-        (request.awaits, request.holder) = (awaits, Holder::BlockedCall);
-        let (place, is_uncancellable) = (request.place, request.is_uncancellable);
+        request.awaits = awaits;
+        request.holder = Holder::BlockedCall;
+        let place = request.place;
+        let is_uncancellable = request.is_uncancellable;
         let outcome = self.backlog.detach(place, waits, caller, event, now);
 
         // An uncancellable request takes any remaining room, even if the node is lagging or other calls are

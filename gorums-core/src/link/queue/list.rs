@@ -120,13 +120,13 @@ impl RequestList {
 
     /// Returns a request's index, if it is queued. If `place` is `None`, the whole queue is searched.
     pub(super) fn find(&self, id: MessageId, place: Option<Place>) -> Option<usize> {
-        let is_it = |request: &Outgoing| request.id == id && request.holder != Holder::Nobody;
+        let is_match = |request: &Outgoing| request.id == id && request.holder != Holder::Nobody;
         if place.is_none() {
-            return self.requests.iter().rposition(is_it);
+            return self.requests.iter().rposition(is_match);
         }
 
         let index = self.first_index_at_or_after(place);
-        self.requests.get(index).is_some_and(is_it).then_some(index)
+        self.requests.get(index).is_some_and(is_match).then_some(index)
     }
 
     /// Returns the index of the first request at or after `place`.
@@ -135,8 +135,10 @@ impl RequestList {
     /// found quickly.
     #[inline]
     fn first_index_at_or_after(&self, place: Option<Place>) -> usize {
-        let since = self.accepted_count.saturating_sub(place.map_or(0, Place::requests_before)) as usize;
-        let (mut low, mut high) = (self.requests.len().saturating_sub(since), self.requests.len());
+        let accepted_since =
+            self.accepted_count.saturating_sub(place.map_or(0, Place::requests_before)) as usize;
+        let mut low = self.requests.len().saturating_sub(accepted_since);
+        let mut high = self.requests.len();
 
         while low < high {
             let middle = usize::midpoint(low, high);
@@ -195,11 +197,11 @@ impl RequestList {
         start: usize,
         predicate: &dyn Fn(&Outgoing) -> bool,
     ) -> Vec<Outgoing> {
-        let behind = self.requests.split_off(start);
-        let mut copied = self.copied_messages.take_tail(behind.iter().map(Outgoing::copied_len).sum());
+        let tail = self.requests.split_off(start);
+        let mut copied = self.copied_messages.take_tail(tail.iter().map(Outgoing::copied_len).sum());
 
         let mut taken = Vec::new();
-        for request in behind {
+        for request in tail {
             let bytes = copied.split_to(request.copied_len());
             if request.holder == Holder::Nobody {
                 self.tombstone_count -= 1;
@@ -222,8 +224,9 @@ impl RequestList {
     /// Removes and returns the expired requests, unless the queue was scanned very recently. If `keeps_probe`
     /// is set, one expired request stays in the queue as a probe.
     pub(super) fn expire_requests(&mut self, now: Instant, keeps_probe: bool) -> Vec<Outgoing> {
-        let was_searched = self.last_expiry_scan.is_some_and(|searched| now < searched + EXPIRY_INTERVAL);
-        if was_searched && !self.has_probe || !self.may_have_expired_requests(now) {
+        let was_just_scanned =
+            self.last_expiry_scan.is_some_and(|last_scan| now < last_scan + EXPIRY_INTERVAL);
+        if (was_just_scanned && !self.has_probe) || !self.may_have_expired_requests(now) {
             return Vec::new();
         }
 
@@ -235,7 +238,8 @@ impl RequestList {
             self.remove_matching(0, &|request| request.is_past_deadline(now) && request.place != probe);
 
         self.earliest_deadline = self.earliest_deadline_after(Some(now));
-        (self.last_expiry_scan, self.has_probe) = (Some(now), probe.is_some());
+        self.last_expiry_scan = Some(now);
+        self.has_probe = probe.is_some();
         expired
     }
 
@@ -276,7 +280,10 @@ impl RequestList {
         // Fast path: the whole queue fits in the batch.
         if self.bytes <= max_bytes && taken.is_empty() {
             mem::swap(&mut self.requests, taken);
-            (self.bytes, self.detached_bytes, self.earliest_deadline, self.has_probe) = (0, 0, None, false);
+            self.bytes = 0;
+            self.detached_bytes = 0;
+            self.earliest_deadline = None;
+            self.has_probe = false;
             return self.copied_messages.take();
         }
 
@@ -284,13 +291,16 @@ impl RequestList {
             self.earliest_deadline = self.earliest_deadline_after(None);
         }
 
-        let (mut bytes, mut copied) = (0, 0);
+        let mut bytes = 0;
+        let mut copied = 0;
         while self.requests.front().is_some_and(|next| taken.is_empty() || bytes + next.len() <= max_bytes)
             && let Some(request) = self.requests.pop_front()
         {
             bytes += request.len();
             copied += request.copied_len();
-            self.detached_bytes -= if request.holder == Holder::Queue { request.memory_size() } else { 0 };
+            if request.holder == Holder::Queue {
+                self.detached_bytes -= request.memory_size();
+            }
             taken.push_back(request);
         }
 
@@ -302,7 +312,8 @@ impl RequestList {
     /// Moves previously sent requests back to the front of the queue, in their original order. Returns how
     /// many there were.
     pub(super) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) -> usize {
-        let (mut waiting, copied) = (mem::take(&mut self.requests), self.copied_messages.take());
+        let mut waiting = mem::take(&mut self.requests);
+        let copied = self.copied_messages.take();
 
         for mut request in requests {
             request.sent_before = true;

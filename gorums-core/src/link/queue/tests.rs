@@ -28,7 +28,7 @@ fn client(id: u64) -> MessageId {
 }
 
 /// Empties the queue, and returns the ids of its requests.
-fn ids(queue: &mut Queue) -> Vec<u64> {
+fn drain_ids(queue: &mut Queue) -> Vec<u64> {
     std::iter::from_fn(|| queue.pop()).map(|request| request.id.sequence()).collect()
 }
 
@@ -53,7 +53,7 @@ fn push(queue: &mut Queue, request: Outgoing) -> bool {
 /// Offers a message with `DropOldest`, and returns the id of the dropped message.
 fn drop_oldest_for(queue: &mut Queue, id: u64) -> u64 {
     let newest = Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
-    let Push::Dropped(dropped, _) = offer(queue, newest) else { panic!("not dropped") };
+    let Push::Dropped(dropped, _) = offer(queue, newest) else { panic!("expected a message to be dropped") };
     dropped[0].id.sequence()
 }
 
@@ -62,7 +62,7 @@ fn unsent(id: u64, is_needed: bool) -> UnsentRequest {
     UnsentRequest { id: client(id), place: None, awaits, call_needs_node: is_needed, started: Instant::now() }
 }
 
-fn leave(queue: &mut Queue, id: u64) -> Detach {
+fn detach(queue: &mut Queue, id: u64) -> Detach {
     queue.detach(unsent(id, false), Waker::noop(), Instant::now())
 }
 
@@ -70,7 +70,7 @@ fn leave(queue: &mut Queue, id: u64) -> Detach {
 fn full_queue(room: u64, calls: u64) -> Queue {
     let mut queue = room_for(room as usize);
     assert!((1..=calls).all(|id| push(&mut queue, call(id))));
-    assert!((1..=room).all(|id| leave(&mut queue, id) == Detach::Accepted));
+    assert!((1..=room).all(|id| detach(&mut queue, id) == Detach::Accepted));
     queue
 }
 
@@ -84,7 +84,7 @@ fn wait_until_lagging(queue: &mut Queue, mut now: Instant) -> (Instant, usize) {
             return (now, check.woken.len());
         }
     }
-    panic!("the node does not lag");
+    panic!("the node never started lagging");
 }
 
 fn has_caught_up(queue: &mut Queue, now: Instant) -> bool {
@@ -92,39 +92,43 @@ fn has_caught_up(queue: &mut Queue, now: Instant) -> bool {
 }
 
 #[test]
-fn one_oversized_request_is_taken_when_nothing_waits() {
+fn empty_queue_accepts_one_oversized_request() {
     let mut queue = Queue::new(100);
-    assert!(push(&mut queue, request(1, 1_000)) && !push(&mut queue, request(2, 1)));
-    assert_eq!(ids(&mut queue), [1]);
+    assert!(push(&mut queue, request(1, 1_000)));
+    assert!(!push(&mut queue, request(2, 1)));
+    assert_eq!(drain_ids(&mut queue), [1]);
 }
 
 #[test]
-fn drop_oldest_spares_what_calls_have_left() {
+fn drop_oldest_keeps_detached_call_requests() {
     let mut queue = room_for(3);
     assert!(push(&mut queue, call(1)));
-    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
-    assert!(push(&mut queue, request(2, 1)) && push(&mut queue, request(3, 1)));
+    assert_eq!(detach(&mut queue, 1), Detach::Accepted);
+    assert!(push(&mut queue, request(2, 1)));
+    assert!(push(&mut queue, request(3, 1)));
 
     assert_eq!([4, 5].map(|id| drop_oldest_for(&mut queue, id)), [2, 3]);
-    assert_eq!(ids(&mut queue), [1, 4, 5]);
+    assert_eq!(drain_ids(&mut queue), [1, 4, 5]);
 }
 
 #[test]
-fn drop_oldest_drops_itself_when_nothing_else_may_go() {
+fn drop_oldest_drops_new_message_if_nothing_is_droppable() {
     let mut queue = full_queue(1, 1);
     assert_eq!(drop_oldest_for(&mut queue, 2), 2);
-    assert_eq!((ids(&mut queue), queue.missed_one_way_count()), (vec![1], 1));
+    assert_eq!(drain_ids(&mut queue), [1]);
+    assert_eq!(queue.missed_one_way_count(), 1);
 }
 
 /// A message that had to wait for room keeps its place in the queue, so it is still dropped before newer
 /// ones.
 #[test]
-fn drop_oldest_finds_what_has_waited_for_room() {
+fn drop_oldest_finds_previously_blocked_message() {
     let mut queue = room_for(2);
-    let waits = Outgoing { overflow: Overflow::Wait, awaits: Awaits::Handover, ..request(2, 1) };
-    assert!(push(&mut queue, request(1, 1)) && push(&mut queue, waits) && push(&mut queue, request(3, 1)));
-    let left = unsent(2, true);
-    assert_eq!(queue.detach(left, Waker::noop(), Instant::now()), Detach::Blocked);
+    let blocked = Outgoing { overflow: Overflow::Wait, awaits: Awaits::Handover, ..request(2, 1) };
+    assert!(push(&mut queue, request(1, 1)));
+    assert!(push(&mut queue, blocked));
+    assert!(push(&mut queue, request(3, 1)));
+    assert_eq!(queue.detach(unsent(2, true), Waker::noop(), Instant::now()), Detach::Blocked);
 
     assert_eq!([4, 5].map(|id| drop_oldest_for(&mut queue, id)), [1, 3]);
 
@@ -136,49 +140,54 @@ fn drop_oldest_finds_what_has_waited_for_room() {
 /// A running call's request always fits. Detaching it requires room in the backlog, and calls wait for that
 /// room in order.
 #[test]
-fn what_calls_leave_behind_waits_for_room() {
+fn detach_blocks_calls_in_order_until_there_is_room() {
     let mut queue = full_queue(1, 5);
-    assert!((2..=5).all(|id| leave(&mut queue, id) == Detach::Blocked));
+    assert!((2..=5).all(|id| detach(&mut queue, id) == Detach::Blocked));
     assert!(queue.unblock_calls().is_empty());
 
     // Withdraw one request and send another, which makes room for the next blocked call.
     assert!(queue.withdraw(client(2), None));
     assert_eq!(queue.pop().unwrap().id, client(1));
     assert_eq!(queue.unblock_calls().len(), 2);
-    assert_eq!(leave(&mut queue, 3), Detach::Accepted);
-    assert_eq!(leave(&mut queue, 4), Detach::Blocked);
-    assert_eq!(ids(&mut queue), [3, 4, 5]);
+    assert_eq!(detach(&mut queue, 3), Detach::Accepted);
+    assert_eq!(detach(&mut queue, 4), Detach::Blocked);
+
+    assert_eq!(drain_ids(&mut queue), [3, 4, 5]);
     assert_eq!(queue.unblock_calls().len(), 2);
-    assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (1, 0));
+    assert_eq!(queue.counts().failed, 1);
+    assert_eq!(queue.missed_one_way_count(), 0);
 }
 
 /// A stalled node misses the requests that calls try to detach, but none that a call is still waiting for.
 #[test]
-fn a_node_that_lags_is_left_behind() {
+fn lagging_node_misses_detached_requests_until_it_catches_up() {
     let now = Instant::now();
     let mut queue = full_queue(1, 4);
-    assert_eq!(leave(&mut queue, 2), Detach::Blocked);
+    assert_eq!(detach(&mut queue, 2), Detach::Blocked);
 
     let (since, woken) = wait_until_lagging(&mut queue, now);
-    assert!(woken == 1 && queue.backlog.budget.is_lagging());
+    assert_eq!(woken, 1);
+    assert!(queue.backlog.budget.is_lagging());
     assert!(queue.backlog.check(since + MIN_CHECK_DELAY).lag_change.is_none());
-    assert_eq!(leave(&mut queue, 2), Detach::Dropped);
-    assert_eq!(leave(&mut queue, 3), Detach::Dropped);
+    assert_eq!(detach(&mut queue, 2), Detach::Dropped);
+    assert_eq!(detach(&mut queue, 3), Detach::Dropped);
 
     let later = now + Duration::from_secs(60);
     assert!(!has_caught_up(&mut queue, later));
     assert_eq!(queue.pop().unwrap().id, client(1));
-    assert!(!has_caught_up(&mut queue, since + MIN_CHECK_DELAY), "a moment ago");
-    assert!(has_caught_up(&mut queue, later) && !queue.backlog.budget.is_lagging());
-    assert_eq!(leave(&mut queue, 4), Detach::Accepted);
-    assert_eq!(ids(&mut queue), [4]);
+    assert!(!has_caught_up(&mut queue, since + MIN_CHECK_DELAY), "the node only just started lagging");
+    assert!(has_caught_up(&mut queue, later));
+    assert!(!queue.backlog.budget.is_lagging());
+    assert_eq!(detach(&mut queue, 4), Detach::Accepted);
+    assert_eq!(drain_ids(&mut queue), [4]);
 }
 
 #[test]
-fn a_node_that_has_just_lagged_lags_again_before_small_requests_block_a_call() {
+fn recently_lagging_node_lags_again_before_calls_block() {
     const TIME_PER_CALL: Duration = Duration::from_micros(10);
 
-    let (mut queue, mut next_id) = (room_for(20_000), 0..);
+    let mut queue = room_for(20_000);
+    let mut next_id = 0..;
 
     // Makes calls until one is not accepted. Returns the number accepted, the last call's outcome, and the
     // time.
@@ -196,10 +205,11 @@ fn a_node_that_has_just_lagged_lags_again_before_small_requests_block_a_call() {
     };
 
     let (accepted, outcome, now) = fill(&mut queue, Instant::now());
-    assert_eq!((accepted, outcome), (20_000, Detach::Blocked));
+    assert_eq!(accepted, 20_000);
+    assert_eq!(outcome, Detach::Blocked);
 
     let (since, _) = wait_until_lagging(&mut queue, now);
-    ids(&mut queue);
+    drain_ids(&mut queue);
     queue.unblock_calls();
     let now = since + Duration::from_secs(1);
     assert!(has_caught_up(&mut queue, now));
@@ -207,72 +217,83 @@ fn a_node_that_has_just_lagged_lags_again_before_small_requests_block_a_call() {
     // The first request beyond 16,384 starts the last 20 ms of the node's budget, during which 2,000 more
     // calls are made.
     let (accepted, outcome, _) = fill(&mut queue, now);
-    assert_eq!((accepted, outcome), (16_384 + 1 + 2_000, Detach::Dropped));
+    assert_eq!(accepted, 16_384 + 1 + 2_000);
+    assert_eq!(outcome, Detach::Dropped);
 }
 
 /// The node stalls right after making room for some, but not all, of the blocked calls.
 #[test]
-fn a_node_that_stops_between_two_calls_is_left_behind() {
-    let (now, mut queue) = (Instant::now(), full_queue(4, 10));
-    assert!((5..=10).all(|id| leave(&mut queue, id) == Detach::Blocked));
+fn node_lags_if_it_stalls_after_partial_progress() {
+    let now = Instant::now();
+    let mut queue = full_queue(4, 10);
+    assert!((5..=10).all(|id| detach(&mut queue, id) == Detach::Blocked));
 
     let mut taken = VecDeque::new();
     queue.take(3 * call(1).len(), &mut taken, now);
-    assert_eq!((taken.len(), queue.unblock_calls().len()), (3, 3));
-    assert_eq!(wait_until_lagging(&mut queue, now).1, 3);
+    assert_eq!(taken.len(), 3);
+    assert_eq!(queue.unblock_calls().len(), 3);
+
+    let (_, woken) = wait_until_lagging(&mut queue, now);
+    assert_eq!(woken, 3);
     assert!(queue.backlog.budget.is_lagging());
 }
 
 /// One-way messages refill the queue as fast as the node drains it, so the queue is never empty.
 #[test]
-fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
-    let (now, mut queue) = (Instant::now(), full_queue(4, 5));
-    assert_eq!(leave(&mut queue, 5), Detach::Blocked);
-    assert_eq!(wait_until_lagging(&mut queue, now).1, 1);
-    let (mut taken, later) = (VecDeque::new(), now + Duration::from_secs(60));
+fn node_catches_up_despite_steady_one_way_traffic() {
+    let now = Instant::now();
+    let mut queue = full_queue(4, 5);
+    assert_eq!(detach(&mut queue, 5), Detach::Blocked);
+    let (_, woken) = wait_until_lagging(&mut queue, now);
+    assert_eq!(woken, 1);
+
+    let mut taken = VecDeque::new();
+    let later = now + Duration::from_secs(60);
     for id in 6..=9 {
-        assert!(!has_caught_up(&mut queue, later), "{} taken", taken.len());
+        assert!(!has_caught_up(&mut queue, later), "caught up after only {} requests", taken.len());
         let mut next = VecDeque::new();
         queue.take(call(1).len(), &mut next, now);
         taken.extend(next);
         assert!(push(&mut queue, request(id, 1)));
     }
 
-    assert!(taken.len() == 4 && has_caught_up(&mut queue, later));
+    assert_eq!(taken.len(), 4);
+    assert!(has_caught_up(&mut queue, later));
 }
 
 /// The ledger already counts missed call requests, so the queue must not count them again.
 #[test]
-fn an_expired_straggler_is_not_counted_as_missed_by_the_queue() {
-    let (mut queue, now) = (room_for(4), Instant::now());
+fn queue_does_not_count_expired_straggler_as_missed() {
+    let mut queue = room_for(4);
+    let now = Instant::now();
     assert!((1..=2).all(|id| push(&mut queue, call(id))));
     let sent = queue.pop().unwrap();
     queue.requeue([sent].into_iter());
-    assert!((1..=2).all(|id| leave(&mut queue, id) == Detach::Accepted));
+    assert!((1..=2).all(|id| detach(&mut queue, id) == Detach::Accepted));
 
     queue.expire(now + Duration::from_secs(60));
 
-    assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (2, 0));
+    assert_eq!(queue.counts().failed, 2);
+    assert_eq!(queue.missed_one_way_count(), 0);
 }
 
 /// If a message fails before its sender tries to detach it, the sender must still learn of the failure.
 #[test]
-fn a_message_that_fails_before_it_is_left_behind_is_missed() {
+fn detach_reports_earlier_failure_once() {
     let mut queue = room_for(4);
     assert!(push(&mut queue, Outgoing { overflow: Overflow::Wait, ..request(1, 1) }));
     queue.start_failing_fast(None);
 
-    let left = UnsentRequest { place: Some(Place::after(0)), ..unsent(1, true) };
-    assert_eq!(
-        [(); 2].map(|()| queue.detach(left, Waker::noop(), Instant::now())),
-        [Detach::Dropped, Detach::Accepted]
-    );
+    let failed = UnsentRequest { place: Some(Place::after(0)), ..unsent(1, true) };
+    assert_eq!(queue.detach(failed, Waker::noop(), Instant::now()), Detach::Dropped);
+    assert_eq!(queue.detach(failed, Waker::noop(), Instant::now()), Detach::Accepted);
 }
 
 /// Blocked calls must be cleaned up even if the node never takes a request.
 #[test]
-fn calls_that_no_longer_wait_for_room_are_forgotten() {
-    let (mut queue, now) = (room_for(1), Instant::now());
+fn withdrawing_request_removes_its_blocked_call() {
+    let mut queue = room_for(1);
+    let now = Instant::now();
     assert!(push(&mut queue, request(1, 1)));
 
     for id in 2..=10_000 {
@@ -283,44 +304,50 @@ fn calls_that_no_longer_wait_for_room_are_forgotten() {
         assert!(queue.withdraw(client(id), None));
     }
 
-    assert!(queue.backlog.is_at_rest(Instant::now() + Duration::from_secs(60)), "no call waits");
+    assert!(
+        queue.backlog.is_at_rest(Instant::now() + Duration::from_secs(60)),
+        "no call should still be blocked"
+    );
 }
 
 #[test]
-fn requests_that_come_too_late_make_room_for_calls_that_need_the_node() {
-    let (mut queue, now) = (room_for(1), Instant::now());
-    assert!(push(&mut queue, request(1, 1)) && push(&mut queue, Outgoing { deadline: None, ..call(2) }));
-    let left = unsent(2, true);
-    assert_eq!(queue.detach(left, Waker::noop(), now), Detach::Blocked);
+fn expired_requests_make_room_for_calls_that_need_the_node() {
+    let mut queue = room_for(1);
+    let now = Instant::now();
+    assert!(push(&mut queue, request(1, 1)));
+    assert!(push(&mut queue, Outgoing { deadline: None, ..call(2) }));
+    assert_eq!(queue.detach(unsent(2, true), Waker::noop(), now), Detach::Blocked);
 
     for (later, woken) in [(Duration::ZERO, 0), (Duration::from_secs(2), 1)] {
         queue.expire_if_due(now + later);
         assert_eq!(queue.unblock_calls().len(), woken);
     }
 
-    assert_eq!(ids(&mut queue), [2]);
+    assert_eq!(drain_ids(&mut queue), [2]);
 }
 
 /// Withdrawing a request must be cheap however long the queue is, and must free the request's memory.
 #[test]
-fn withdrawn_requests_leave_no_trace() {
+fn tombstones_do_not_accumulate() {
     let mut queue = Queue::new(1 << 30);
     for id in 1..=10_000 {
         assert!(push(&mut queue, request(id, 100)));
     }
 
     for id in 10_001..=200_000 {
-        assert!(push(&mut queue, call(id)) && push(&mut queue, call(id + 1_000_000)));
-        assert!(queue.withdraw(client(id), None) && queue.withdraw(client(id + 1_000_000), None));
+        assert!(push(&mut queue, call(id)));
+        assert!(push(&mut queue, call(id + 1_000_000)));
+        assert!(queue.withdraw(client(id), None));
+        assert!(queue.withdraw(client(id + 1_000_000), None));
     }
 
     let kept = queue.backlog.work.requests.len();
     assert!(kept < 10_200, "{kept}");
-    assert_eq!(ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
+    assert_eq!(drain_ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
 }
 
 #[test]
-fn expired_requests_behind_a_lasting_one_make_room() {
+fn full_queue_evicts_expired_requests_behind_live_one() {
     let mut queue = room_for(3);
     let now = Instant::now();
     queue.push(&mut Outgoing { deadline: None, ..request(1, 1) }, now);
@@ -332,7 +359,7 @@ fn expired_requests_behind_a_lasting_one_make_room() {
 }
 
 #[test]
-fn what_is_sent_again_comes_before_what_is_new() {
+fn requeued_requests_go_before_new_ones() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     for id in 1..=4 {
         offer(&mut queue, request(id, 1));
@@ -342,11 +369,11 @@ fn what_is_sent_again_comes_before_what_is_new() {
 
     queue.requeue(sent.into_iter().skip(1));
 
-    assert_eq!(ids(&mut queue), [2, 3, 4, 5]);
+    assert_eq!(drain_ids(&mut queue), [2, 3, 4, 5]);
 }
 
 #[test]
-fn a_node_that_is_down_keeps_only_what_wants_to_wait() {
+fn failing_fast_keeps_only_wait_for_ready_requests() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     offer(&mut queue, request(1, 1));
     offer(&mut queue, Outgoing { wait_for_ready: true, ..request(2, 1) });
@@ -357,11 +384,11 @@ fn a_node_that_is_down_keeps_only_what_wants_to_wait() {
 
     queue.resume_accepting();
     offer(&mut queue, request(4, 1));
-    assert_eq!(ids(&mut queue), [2, 4]);
+    assert_eq!(drain_ids(&mut queue), [2, 4]);
 }
 
 #[test]
-fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
+fn closed_queue_rejects_new_requests_but_keeps_queued_ones() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     offer(&mut queue, request(1, 1));
 
@@ -370,11 +397,11 @@ fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
 
     queue.resume_accepting();
     assert!(queue.is_closed());
-    assert_eq!(ids(&mut queue), [1]);
+    assert_eq!(drain_ids(&mut queue), [1]);
 }
 
 #[test]
-fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
+fn failing_fast_after_close_keeps_only_wait_for_ready_requests() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     offer(&mut queue, request(1, 1));
     offer(&mut queue, Outgoing { wait_for_ready: true, ..request(2, 1) });
@@ -384,12 +411,12 @@ fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
 
     assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
     assert!(queue.is_closed());
-    assert_eq!(ids(&mut queue), [2]);
+    assert_eq!(drain_ids(&mut queue), [2]);
 }
 
 /// New requests do not wake a driver that is waiting for the peer's window, but all other events do.
 #[test]
-fn requests_do_not_wake_a_driver_that_waits_for_room() {
+fn new_requests_do_not_wake_driver_waiting_for_window() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.park_until_window(Waker::noop());
     assert!(matches!(offer(&mut queue, request(1, 1)), Push::Queued(None)));
@@ -408,10 +435,10 @@ fn requests_do_not_wake_a_driver_that_waits_for_room() {
 #[derive(Clone, Debug)]
 enum Step {
     Push { len: usize, overflow: Overflow, wait_for_ready: bool, awaits: Awaits },
-    Pop { room: usize, unsent: bool, requeue: bool },
+    Pop { room: usize, withdraw: bool, requeue: bool },
     Withdraw(u64),
-    Leave { id: u64, needed: bool },
-    Judge,
+    Detach { id: u64, needed: bool },
+    CheckBudget,
     CatchUp,
     Down,
     Up,
@@ -426,10 +453,10 @@ fn step() -> impl Strategy<Value = Step> {
             |(len, overflow, wait_for_ready, awaits)| Step::Push { len, overflow, wait_for_ready, awaits }
         ),
         3 => (0..60_usize, any::<bool>(), any::<bool>())
-            .prop_map(|(room, unsent, requeue)| Step::Pop { room, unsent, requeue }),
+            .prop_map(|(room, withdraw, requeue)| Step::Pop { room, withdraw, requeue }),
         1 => (0..40_u64).prop_map(Step::Withdraw),
-        3 => (0..40_u64, any::<bool>()).prop_map(|(id, needed)| Step::Leave { id, needed }),
-        1 => Just(Step::Judge),
+        3 => (0..40_u64, any::<bool>()).prop_map(|(id, needed)| Step::Detach { id, needed }),
+        1 => Just(Step::CheckBudget),
         1 => Just(Step::CatchUp),
         1 => Just(Step::Down),
         1 => Just(Step::Up),
@@ -443,8 +470,10 @@ proptest! {
     #[test]
     fn counts_add_up_and_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
         let limit = 8 * request(1, 20).memory_size();
-        let (mut queue, mut now) = (Queue::new(limit), Instant::now());
-        let (mut next, mut requeued) = (0, false);
+        let mut queue = Queue::new(limit);
+        let mut now = Instant::now();
+        let mut next = 0;
+        let mut requeued = false;
 
         for step in steps {
             match step {
@@ -452,7 +481,7 @@ proptest! {
                     next += 1;
                     offer(&mut queue, Outgoing { awaits, overflow, wait_for_ready, ..request(next, len) });
                 }
-                Step::Pop { room, unsent, requeue } => {
+                Step::Pop { room, withdraw, requeue } => {
                     let mut taken = VecDeque::new();
                     let mut copied = queue.take(room, &mut taken, now);
                     let bytes: usize = taken.iter().map(Outgoing::len).sum();
@@ -473,10 +502,11 @@ proptest! {
                     taken.retain(|request| !request.is_past_deadline(now));
                     queue.unblock_calls();
 
-                    if unsent {
+                    if withdraw {
                         // The calls end after their requests are dequeued, but before they are written.
                         for request in &taken {
-                            prop_assert!(!queue.withdraw(request.id, request.place) && queue.fail_if_withdrawn(request.id));
+                            prop_assert!(!queue.withdraw(request.id, request.place));
+                            prop_assert!(queue.fail_if_withdrawn(request.id));
                         }
                     } else if requeue {
                         requeued |= taken.iter().any(|request| request.holder == Holder::Queue);
@@ -486,13 +516,13 @@ proptest! {
                 Step::Withdraw(id) => {
                     queue.withdraw(client(id), None);
                 }
-                Step::Leave { id, needed } => {
+                Step::Detach { id, needed } => {
                     let place = waiting(&queue).find(|request| request.id == client(id)).and_then(|request| request.place);
-                    let left = UnsentRequest { place, awaits: Awaits::NoLonger, ..unsent(id, needed) };
-                    let left = queue.detach(left, Waker::noop(), now);
-                    prop_assert!(left != Detach::Dropped || !needed);
+                    let request = UnsentRequest { place, awaits: Awaits::NoLonger, ..unsent(id, needed) };
+                    let outcome = queue.detach(request, Waker::noop(), now);
+                    prop_assert!(outcome != Detach::Dropped || !needed);
                 }
-                Step::Judge => {
+                Step::CheckBudget => {
                     now += 5 * MIN_CHECK_DELAY;
                     queue.backlog.check(now);
                 }
@@ -511,9 +541,9 @@ proptest! {
 
             let backlog = &queue.backlog.work;
             let held = || waiting(&queue).filter(|request| request.holder == Holder::Queue);
-            let weight: usize = held().map(Outgoing::memory_size).sum();
-            prop_assert_eq!(backlog.detached_bytes(), weight);
-            prop_assert!(held().count() <= 1 || weight <= limit || requeued);
+            let held_bytes: usize = held().map(Outgoing::memory_size).sum();
+            prop_assert_eq!(backlog.detached_bytes(), held_bytes);
+            prop_assert!(held().count() <= 1 || held_bytes <= limit || requeued);
 
             prop_assert!(waiting(&queue).map(|request| request.id).is_sorted());
             prop_assert_eq!(backlog.copied_messages.len(), backlog.requests.iter().map(Outgoing::copied_len).sum::<usize>());

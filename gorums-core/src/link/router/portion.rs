@@ -18,23 +18,26 @@ pub(crate) const WAITING_HANDLER_WEIGHT: usize = 8;
 
 /// Tracks the pause between two portions.
 #[derive(Default)]
-pub(crate) struct Portions(Option<Instant>);
+pub(crate) struct Portions {
+    /// When routing was paused, or `None` if it is not paused.
+    paused_at: Option<Instant>,
+}
 
 impl Portions {
     /// Returns whether the last portion was full, so that there may be messages left to route.
     pub(crate) fn is_paused(&self) -> bool {
-        self.0.is_some()
+        self.paused_at.is_some()
     }
 
     pub(crate) fn pause(&mut self, now: Instant) {
-        self.0 = Some(now);
+        self.paused_at = Some(now);
     }
 
     /// Returns the weight that may be routed before the next pause. Pauses are long on a busy runtime, so each
     /// millisecond of the last pause adds an extra portion, to keep messages from piling up.
     pub(crate) fn next(&mut self, now: impl FnOnce() -> Instant) -> usize {
-        let paused = self.0.take().map_or(0, |since| (now() - since).as_millis() as usize);
-        PORTION_WEIGHT.saturating_mul(paused.saturating_add(1))
+        let pause_millis = self.paused_at.take().map_or(0, |since| (now() - since).as_millis() as usize);
+        PORTION_WEIGHT.saturating_mul(pause_millis.saturating_add(1))
     }
 }
 
@@ -45,8 +48,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_catch_up_after_a_long_pause() {
-        let (mut portions, start) = (Portions::default(), Instant::now());
+    fn portion_grows_with_length_of_previous_pause() {
+        let mut portions = Portions::default();
+        let start = Instant::now();
 
         for (micros, replies) in [(999, PORTION_WEIGHT), (10_000, 11 * PORTION_WEIGHT), (0, PORTION_WEIGHT)] {
             let pause = Duration::from_micros(micros);

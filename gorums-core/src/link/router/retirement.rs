@@ -92,8 +92,9 @@ impl MessageRouter {
     /// Returns whether this end dialled the stream and must keep it open, to send upload chunks or credit for
     /// streamed replies.
     fn is_needed_by_streaming_calls(&self) -> bool {
-        let (channel, epoch) = (&self.channel, self.outbox.epoch());
-        let has_replies = || {
+        let channel = &self.channel;
+        let epoch = self.outbox.epoch();
+        let awaits_streamed_replies = || {
             channel.pool().pending().any_unexpired_call(&|entry| {
                 entry.is_streaming() && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
             })
@@ -101,11 +102,11 @@ impl MessageRouter {
 
         // A stream for an order key other than 0 can be in use before the node's features are known. Until
         // then, assume that the node needs credit.
-        let may_need_credit = self.outbox.supports_credit() || !channel.is_main() && !self.has_peer_headers;
+        let may_need_credit = self.outbox.supports_credit() || (!channel.is_main() && !self.has_peer_headers);
 
         self.local_end == Initiator::Client
             && !channel.is_local()
             && (channel.uploads().needs_stream(&self.outbox, !self.retirement.is_retired)
-                || may_need_credit && has_replies())
+                || (may_need_credit && awaits_streamed_replies()))
     }
 }

@@ -35,16 +35,10 @@ pub(crate) struct Request {
 
 impl Request {
     /// Creates an owned request from a received message, so that it can wait for its turn.
-    pub(crate) fn from_message(message: &Message<'_>, received: Instant) -> Self {
+    pub(crate) fn from_message(message: &Message<'_>, received_at: Instant) -> Self {
         let content = RequestContent::Received(message.to_bytes());
-        let deadline = message.deadline(received);
-        Self {
-            id: MessageId::from_wire(message.id()),
-            content,
-            size: message.size(),
-            received_at: received,
-            deadline,
-        }
+        let deadline = message.deadline(received_at);
+        Self { id: MessageId::from_wire(message.id()), content, size: message.size(), received_at, deadline }
     }
 }
 

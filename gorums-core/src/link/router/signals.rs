@@ -12,8 +12,9 @@ impl MessageRouter {
     #[cold]
     pub(crate) fn try_handle_signal(&mut self, message: &Message<'_>) -> bool {
         let Some(signal) = Signal::read(message) else { return false };
-        let call = MessageId::from_wire(message.id()).sequence();
-        let (id, channel) = (MessageId::new(self.local_end, call), &self.channel);
+        let sequence = MessageId::from_wire(message.id()).sequence();
+        let id = MessageId::new(self.local_end, sequence);
+        let channel = &self.channel;
         // Stop responding when the outbox is full, so that a peer that never reads cannot make it grow
         // without bound.
         let has_room = || self.outbox.len() < MAX_REPLY_BYTES;
@@ -38,7 +39,7 @@ impl MessageRouter {
             Signal::DataStop => channel.uploads().remove(id),
             Signal::BacklogCredit(credit) => self.credit.granted.add(credit),
             signal => {
-                if let Some(flow) = self.outbox.flows().get(call) {
+                if let Some(flow) = self.outbox.flows().get(sequence) {
                     flow.receive(signal);
                 }
             }

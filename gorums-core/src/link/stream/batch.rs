@@ -71,11 +71,9 @@ impl Batch {
     pub(crate) fn fill_from_queue(&mut self, channel: &Channel, max_bytes: usize) {
         let now = Instant::now();
         let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
-            (
-                queue.has_stale_timeouts(now),
-                queue.take(max_bytes, &mut self.dequeued_requests, now),
-                queue.unblock_calls(),
-            )
+            let is_stale = queue.has_stale_timeouts(now);
+            let copied = queue.take(max_bytes, &mut self.dequeued_requests, now);
+            (is_stale, copied, queue.unblock_calls())
         });
 
         if is_stale {
@@ -109,7 +107,7 @@ impl Batch {
         let mut run_len = 0;
         // Keeping any short request for a resend retains all of `copied`, so charge that memory to the first
         // one.
-        let mut unkept_bytes = copied.len();
+        let mut uncharged_bytes = copied.len();
 
         for request in &taken {
             let len = request.copied_len();
@@ -122,7 +120,7 @@ impl Batch {
             if resend::is_resendable(request, is_awaited) {
                 let (message, kept_bytes) = match &request.body {
                     Body::Shared(message) => (message.clone(), message.len()),
-                    _ => (copied.slice(run_len..run_len + len), mem::take(&mut unkept_bytes)),
+                    _ => (copied.slice(run_len..run_len + len), mem::take(&mut uncharged_bytes)),
                 };
                 let request = Outgoing { body: Body::Shared(message), ..*request };
                 self.unanswered.resendable.remember(request, kept_bytes);
@@ -150,18 +148,18 @@ impl Batch {
                 Body::Shared(message) => message.clone(),
                 _ => copied.split_to(request.copied_len()).freeze(),
             };
-            let Some(awaited) = self.mark_sent(&request, channel) else { continue };
+            let Some(is_awaited) = self.mark_sent(&request, channel) else { continue };
 
             // The new timeout may have more digits. Keep the old one if the message could otherwise exceed
             // `max_message_size`.
             let has_room = message.len() + MAX_EXTRA_TIMEOUT_DIGITS
                 <= wire::PREFIX.saturating_add(channel.pool().options().transport.max_message_size);
-            let head = request
+            let head_len = request
                 .deadline
                 .filter(|_| has_room)
                 .and_then(|deadline| wire::restamp(&message, deadline - now, &mut joined));
 
-            let rest = message.slice(head.unwrap_or(0)..);
+            let rest = message.slice(head_len.unwrap_or(0)..);
             if message.len() <= MAX_SCRATCH_PAYLOAD_LEN {
                 joined.extend_from_slice(&rest);
             } else {
@@ -169,7 +167,7 @@ impl Batch {
                 self.push(rest);
             }
 
-            if resend::is_resendable(&request, awaited) {
+            if resend::is_resendable(&request, is_awaited) {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
                 request.copy_out_of_batch();
                 let len = request.len();
@@ -198,9 +196,9 @@ mod tests {
     use crate::link::node::members::Targets;
     use crate::link::queue::{Awaits, MIN_ZERO_COPY_LEN};
 
-    fn request(channel: &Channel, body: Body, late: bool) -> Outgoing {
+    fn request(channel: &Channel, body: Body, is_expired: bool) -> Outgoing {
         let now = Instant::now();
-        let deadline = Some(if late { now } else { now + Duration::from_secs(60) });
+        let deadline = Some(if is_expired { now } else { now + Duration::from_secs(60) });
         Outgoing {
             deadline,
             ..Outgoing::new(channel.pool().pending().next_one_way_id(), body, Awaits::Nothing)
@@ -209,10 +207,11 @@ mod tests {
 
     /// However their bodies are stored, requests are written back to back, and expired ones are left out.
     #[test]
-    fn a_batch_is_its_requests_in_order() {
+    fn writes_requests_in_order_and_skips_expired_ones() {
         let nodes = Node::detached(1);
         let channel = nodes.nodes()[0].channel();
-        let (mut expected, mut now) = (Vec::new(), Instant::now());
+        let mut expected = Vec::new();
+        let mut now = Instant::now();
 
         for (number, len, shared) in [
             (1, 10, false),
@@ -227,9 +226,9 @@ mod tests {
             let message = vec![number; len];
             let bytes = BytesMut::from(&message[..]);
             let body = if shared { Body::Shared(bytes.freeze()) } else { Body::Short(bytes) };
-            for late in [false, true] {
-                // Whoever is late is so when the batch is made, not yet when the request is offered.
-                let mut request = request(channel, body.clone(), late);
+            for is_expired in [false, true] {
+                // Backdate the offer, so that the request expires while it is in the queue.
+                let mut request = request(channel, body.clone(), is_expired);
                 assert!(channel.offer(&mut request, now - Duration::from_secs(1)).is_ok());
             }
             expected.extend(message);
@@ -246,14 +245,18 @@ mod tests {
             assert!(frame.len() == 100_000 || batch.is_empty());
             written.extend(frame);
         }
-        assert!(written == expected && batch.is_empty());
+        assert_eq!(written, expected);
+        assert!(batch.is_empty());
 
         let counts = channel.stats().queue;
-        assert_eq!((counts.offered, counts.sent, counts.failed, counts.queued), (16, 8, 8, 0));
+        assert_eq!(counts.offered, 16);
+        assert_eq!(counts.sent, 8);
+        assert_eq!(counts.failed, 8);
+        assert_eq!(counts.queued, 0);
     }
 
     #[test]
-    fn a_long_request_is_written_from_where_it_was_encoded() {
+    fn long_request_is_written_without_copying() {
         let nodes = Node::detached(1);
         let channel = nodes.nodes()[0].channel();
         let message = Bytes::from(vec![7; 16 << 10]);
@@ -271,10 +274,12 @@ mod tests {
 
     /// A long-running call's request is kept for a resend, but must not keep the rest of its batch in memory.
     #[test]
-    fn what_may_be_sent_again_keeps_little_memory() {
+    fn resendable_request_does_not_retain_its_batch() {
         let nodes = Node::detached(1);
-        let (channel, pending) = (nodes.nodes()[0].channel(), nodes.pool().pending());
-        let (mut batch, now) = (Batch::new(Epoch(1)), Instant::now());
+        let channel = nodes.nodes()[0].channel();
+        let pending = nodes.pool().pending();
+        let mut batch = Batch::new(Epoch(1));
+        let now = Instant::now();
 
         let mut written = Vec::new();
         for _ in 0..100 {
@@ -290,34 +295,42 @@ mod tests {
         }
 
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
-        assert!(written.len() == 100 && kept < 10, "{kept} of {}", written.len());
+        assert_eq!(written.len(), 100);
+        assert!(kept < 10, "{kept} of {} batches are still in memory", written.len());
         assert!(batch.unanswered.resendable.requests.iter().all(|request| request.len() == 4));
     }
 
     /// A failed call must know which nodes did not get its request, even if it fails while a batch is being
     /// built.
     #[test]
-    fn the_request_of_a_failed_call_is_not_sent() {
+    fn request_withdrawn_after_dequeue_is_not_sent() {
+        #[derive(Clone, Copy, PartialEq)]
+        enum Outcome {
+            Running,
+            Failed,
+            Succeeded,
+        }
 
         let nodes = Node::detached(1);
-        let (channel, pending) = (nodes.nodes()[0].channel(), nodes.pool().pending());
+        let channel = nodes.nodes()[0].channel();
+        let pending = nodes.pool().pending();
         let now = Instant::now();
-        let calls = [None, Some(false), Some(true)].map(|ended| {
+        let calls = [Outcome::Running, Outcome::Failed, Outcome::Succeeded].map(|outcome| {
             let targets = Targets::Many(nodes.members().clone());
             let id = pending.register(|entry| entry.begin(targets.roster(), Mode::Each, now)).unwrap();
-            let body = Body::Short(BytesMut::from(&[u8::from(ended == Some(true)); 3][..]));
+            let body = Body::Short(BytesMut::from(&[u8::from(outcome == Outcome::Succeeded); 3][..]));
             assert!(channel.offer(&mut Outgoing::new(id, body, Awaits::Reply), now).is_ok());
-            (id, ended)
+            (id, outcome)
         });
 
         // End the calls after their requests are dequeued, but before they are added to the batch.
         let mut batch = Batch::new(Epoch(1));
         let copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.dequeued_requests, now));
-        for (id, ended) in calls {
-            if ended == Some(false) {
-                assert!(!channel.withdraw(id, None), "it is in the batch");
+        for (id, outcome) in calls {
+            if outcome == Outcome::Failed {
+                assert!(!channel.withdraw(id, None), "the request should already be dequeued");
             }
-            if ended.is_some() {
+            if outcome != Outcome::Running {
                 pending.end(id, |_| {}).unwrap();
             }
         }
@@ -327,6 +340,9 @@ mod tests {
         assert!(batch.is_empty());
 
         let counts = channel.stats().queue;
-        assert_eq!((counts.offered, counts.sent, counts.failed, counts.queued), (3, 2, 1, 0));
+        assert_eq!(counts.offered, 3);
+        assert_eq!(counts.sent, 2);
+        assert_eq!(counts.failed, 1);
+        assert_eq!(counts.queued, 0);
     }
 }

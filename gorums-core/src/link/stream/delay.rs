@@ -18,7 +18,7 @@ use crate::link::outbox::overdue::MAX_DELAY;
 /// Batches are written immediately if no more than this many calls are in flight.
 const FEW_CALLS: usize = 8;
 /// A batch of this many bytes is large enough to write without waiting for more.
-const ENOUGH: usize = 64 << 10;
+const FULL_BATCH_BYTES: usize = 64 << 10;
 const MAX_ROUNDS: u8 = 5;
 /// Replies are delayed only after this many consecutive reply writes, which a short burst of calls does not
 /// reach.
@@ -90,14 +90,17 @@ impl Delay {
         } else {
             (Round::Sockets, rounds < MAX_ROUNDS && 4 * load.requests < 3 * outlook.calls)
         };
-        let waits = may_grow && load.bytes < ENOUGH && !load.is_overdue && now() < since + MAX_DELAY;
-        self.wait = waits.then_some(Wait { since, rounds: rounds.saturating_add(1), bytes: load.bytes });
-        waits.then_some(round)
+        let should_wait =
+            may_grow && load.bytes < FULL_BATCH_BYTES && !load.is_overdue && now() < since + MAX_DELAY;
+
+        self.wait =
+            should_wait.then_some(Wait { since, rounds: rounds.saturating_add(1), bytes: load.bytes });
+        should_wait.then_some(round)
     }
 
     /// Decides on the first round for a batch on a busy stream.
     fn begin(&mut self, load: Load, outlook: Outlook, now: Instant) -> Option<Round> {
-        let waits = if outlook.replies > 0 {
+        let should_wait = if outlook.replies > 0 {
             let is_quick = self.last_replies_at.replace(now).is_some_and(|at| now < at + MAX_PAUSE_IN_STREAK);
             self.streak = if is_quick { self.streak.saturating_add(1) } else { 1 };
             self.streak > MIN_STREAK || outlook.calls > FEW_CALLS
@@ -105,7 +108,7 @@ impl Delay {
             true
         };
 
-        let round = (waits && !load.is_overdue).then_some(Round::Tasks);
+        let round = (should_wait && !load.is_overdue).then_some(Round::Tasks);
         self.wait = round.map(|_| Wait { since: now, rounds: 1, bytes: load.bytes });
         round
     }
@@ -116,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_waits_only_while_it_may_grow_and_never_for_long() {
+    fn batch_delay_is_bounded_and_ends_when_batch_cannot_grow() {
         let busy = Load { bytes: 100, requests: 2, ..Load::default() };
         let mut delay = Delay::default();
 
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_wait_only_while_each_round_adds_one() {
+    fn replies_are_delayed_only_while_batch_keeps_growing() {
         // Each case lists the pending replies, the bytes and microseconds added per round, and the expected
         // number of rounds.
         for (replies, bytes, micros, rounds) in
@@ -160,10 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn replies_wait_only_after_a_streak_of_writes() {
-        let (mut delay, mut now) = (Delay::default(), Instant::now());
-        let (load, outlook) =
-            (Load { bytes: 30, has_replies: true, ..Load::default() }, Outlook { calls: 0, replies: 64 });
+    fn replies_are_delayed_only_after_a_streak_of_writes() {
+        let mut delay = Delay::default();
+        let mut now = Instant::now();
+        let load = Load { bytes: 30, has_replies: true, ..Load::default() };
+        let outlook = Outlook { calls: 0, replies: 64 };
 
         for _ in 0..2 {
             for _ in 0..MIN_STREAK {

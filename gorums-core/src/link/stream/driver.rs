@@ -286,7 +286,8 @@ impl<T: Transport> Driver<T> {
         self.router.clear_load_report();
         let unanswered = self.transport.abandon(self.router.channel(), end);
 
-        let (channel, epoch) = (self.channel(), self.epoch());
+        let channel = self.channel();
+        let epoch = self.epoch();
         let pool = channel.pool();
         channel.end_stream(self.router.outbox());
 

@@ -78,10 +78,12 @@ impl Transport for Loopback {
         }
 
         while let Some(request) = self.dequeued_requests.pop_front() {
-            let (id, size) = (request.id, request.len());
+            let id = request.id;
+            let size = request.len();
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {
                 let Body::Local(request) = request.body else { unreachable!("it is the own node's queue") };
-                let (deadline, content) = (request.deadline, RequestContent::Local(request));
+                let deadline = request.deadline;
+                let content = RequestContent::Local(request);
                 router.route_request(Request { id, content, size, received_at: now, deadline }, cx);
             }
         }
@@ -96,8 +98,8 @@ impl Transport for Loopback {
     /// replies directly, and `receive` takes the queued requests.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
         Ok(router.channel().with_queue(|queue| {
-            if (queue.is_empty() || router.has_too_many_waiting_requests()) && !router.outbox().has_uploads()
-            {
+            let cannot_take_requests = queue.is_empty() || router.has_too_many_waiting_requests();
+            if cannot_take_requests && !router.outbox().has_uploads() {
                 queue.park(cx.waker());
                 NextPass::WHEN_WORK_ARRIVES
             } else {
@@ -129,9 +131,8 @@ fn route_chunks_and_control(
     control: Option<BytesMut>,
 ) -> Result<(), TransportError> {
     let mut messages = Messages::new(usize::MAX);
-    for piece in
-        router.channel().take_upload_chunks(router.outbox()).into_iter().chain(control.map(BytesMut::freeze))
-    {
+    let chunks = router.channel().take_upload_chunks(router.outbox());
+    for piece in chunks.into_iter().chain(control.map(BytesMut::freeze)) {
         messages.add(piece);
         while let Some(message) = messages.next_message()? {
             router.try_handle_control(&Message::parse(&message)?);

@@ -249,7 +249,9 @@ impl Transport for Network {
                 }
                 Poll::Ready(None) => return Err(self.duplex.ending(cx)),
                 Poll::Ready(Some(Received::Headers(headers))) => {
-                    self.late_header_check.take().map_or(Ok(()), |check| check(&headers))?;
+                    if let Some(check) = self.late_header_check.take() {
+                        check(&headers)?;
+                    }
                     self.apply_peer_headers(router, &headers);
                 }
                 Poll::Ready(Some(Received::Data(data))) => {
@@ -288,9 +290,10 @@ impl Transport for Network {
     }
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {
-        let goes_away = router.retirement.go_away.is_sent | router.retirement.go_away.is_received;
-        (goes_away | self.has_input_ended | self.closes_when_idle || self.channel.is_closed())
-            && self.advance_shutdown(router)
+        let has_go_away = router.retirement.go_away.is_sent | router.retirement.go_away.is_received;
+        let is_closing =
+            (has_go_away | self.has_input_ended | self.closes_when_idle) || self.channel.is_closed();
+        is_closing && self.advance_shutdown(router)
     }
 
     fn trim(&mut self) -> bool {

@@ -32,9 +32,9 @@ impl ReplyPrecedence {
     /// once the total reaches the threshold.
     #[cold]
     pub(super) fn record_overtaking_replies(&mut self, bytes: usize) {
-        let (since, passed) = self.overtaking_start_and_bytes.get_or_insert((Instant::now(), 0));
-        *passed += bytes;
-        if *passed >= BYTES_BEFORE_FIRST_PAUSE << self.pause_count {
+        let (since, total_bytes) = self.overtaking_start_and_bytes.get_or_insert((Instant::now(), 0));
+        *total_bytes += bytes;
+        if *total_bytes >= BYTES_BEFORE_FIRST_PAUSE << self.pause_count {
             // Replies have been consuming the window that requests need. Pause them for an equal amount of
             // time, up to `MAX_PAUSE`, so that the window can refill.
             self.reply_pause = Some(Box::pin(sleep(since.elapsed().min(MAX_PAUSE))));
@@ -45,8 +45,8 @@ impl ReplyPrecedence {
     /// the pause ends.
     pub(super) fn poll_paused(&mut self, cx: &mut Context<'_>) -> bool {
         if self.reply_pause.take_if(|pause| pause.as_mut().poll(cx).is_ready()).is_some() {
-            (self.overtaking_start_and_bytes, self.pause_count) =
-                (None, MAX_PAUSE_THRESHOLD_DOUBLINGS.min(self.pause_count + 1));
+            self.overtaking_start_and_bytes = None;
+            self.pause_count = MAX_PAUSE_THRESHOLD_DOUBLINGS.min(self.pause_count + 1);
         }
         self.reply_pause.is_some()
     }

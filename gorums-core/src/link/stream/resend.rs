@@ -22,7 +22,7 @@ pub(crate) struct Unanswered {
 
 /// Returns whether a request may be resent even though it may have reached the node.
 pub(super) fn is_resendable(request: &Outgoing, is_awaited: bool) -> bool {
-    request.may_resend && (is_awaited && request.awaits == Awaits::Reply || request.is_uncancellable)
+    request.may_resend && ((is_awaited && request.awaits == Awaits::Reply) || request.is_uncancellable)
 }
 
 /// The part of a queue's limit that remains for copies of uncancellable requests whose calls have ended.
@@ -64,7 +64,8 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
 
     // Check the newest requests first, because a call that has retried this node waits only for its latest request.
-    let (mut again, mut room) = (VecDeque::new(), RoomForCopies::default());
+    let mut to_resend = VecDeque::new();
+    let mut room = RoomForCopies::default();
     while let Some(mut request) = sent.resendable.requests.pop_back() {
         if is_suspect(&request) {
             continue;
@@ -72,12 +73,13 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
 
         let requeue = |entry: &mut Entry| entry.mark_requeued(ordinal, epoch, may_have_run);
         let is_requeued = pool.pending().with_entry(request.id, requeue).unwrap_or_else(|| {
-            (request.holder, request.awaits) = (Holder::Queue, Awaits::NoLonger);
+            request.holder = Holder::Queue;
+            request.awaits = Awaits::NoLonger;
             room.try_keep(channel, epoch, &request)
                 && channel.endpoint().ledger().mark_requeued(request.id, epoch)
         });
         if is_requeued {
-            again.push_front(request);
+            to_resend.push_front(request);
         }
     }
 
@@ -89,12 +91,12 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     };
     channel.fail_sent(&sent.calls, epoch, &fault);
 
-    let places: Vec<_> = again
+    let places: Vec<_> = to_resend
         .iter()
         .filter(|request| !request.is_uncancellable)
         .map(|request| (request.id, request.place))
         .collect();
-    channel.with_queue(|queue| queue.requeue(again.into_iter()));
+    channel.with_queue(|queue| queue.requeue(to_resend.into_iter()));
 
     // Withdraw the requests whose calls ended in the meantime. Those calls could not withdraw them, because
     // the requests were not in the queue yet.
@@ -152,7 +154,8 @@ impl ResendBuffer {
     #[inline(never)]
     fn remove_answered(&mut self, channel: &Channel, epoch: Epoch) {
         let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);
-        let (limit, mut straggler_bytes) = (channel.pool().options().queue_limit, 0);
+        let limit = channel.pool().options().queue_limit;
+        let mut straggler_bytes = 0;
         let mut room = RoomForCopies::default();
 
         self.requests.retain_mut(|request| {
@@ -167,21 +170,21 @@ impl ResendBuffer {
                 }
                 is_kept
             };
-            let is_open = channel
+            let should_keep = channel
                 .pool()
                 .pending()
                 .with_entry(request.id, is_needed)
                 .unwrap_or_else(|| room.try_keep(channel, epoch, request));
 
-            if is_open && is_old {
+            if should_keep && is_old {
                 request.copy_out_of_batch();
             }
-            is_open
+            should_keep
         });
 
         self.survivors_of_last_prune = self.requests.len();
         self.bytes_since_prune = 0;
-        let weight: usize = self.requests.iter().map(Outgoing::memory_size).sum();
-        self.prune_above_bytes = weight + PRUNE_SLACK_BYTES;
+        let kept_bytes: usize = self.requests.iter().map(Outgoing::memory_size).sum();
+        self.prune_above_bytes = kept_bytes + PRUNE_SLACK_BYTES;
     }
 }

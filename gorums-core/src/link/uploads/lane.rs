@@ -83,8 +83,8 @@ impl Lane {
         }
 
         // The read-ahead and the window each hold at least one chunk, and the handler works on another.
-        self.bytes_ahead_of_quorum =
-            ahead.min(READ_AHEAD.max(largest) + UPLOAD_WINDOW.max(largest) + largest);
+        let max_buffered = READ_AHEAD.max(largest) + UPLOAD_WINDOW.max(largest) + largest;
+        self.bytes_ahead_of_quorum = ahead.min(max_buffered);
         ahead - self.bytes_ahead_of_quorum
     }
 
@@ -113,8 +113,10 @@ impl Lane {
     }
 
     pub(super) fn take_sendable_chunks(&mut self, id: MessageId) -> Vec<Bytes> {
-        let (mut pieces, mut joined, before) = (Vec::new(), BytesMut::new(), self.backlog_bytes);
-        while before - self.backlog_bytes < BYTES_PER_TURN
+        let mut pieces = Vec::new();
+        let mut joined = BytesMut::new();
+        let initial_backlog = self.backlog_bytes;
+        while initial_backlog - self.backlog_bytes < BYTES_PER_TURN
             && self.credit.has_remaining()
             && let Some(Chunk { message, credit_cost: cost }) = self.chunks.pop_front()
         {

@@ -14,10 +14,11 @@ const CHUNK_LEN: usize = 256 << 10;
 async fn upload(uploads: &Uploads, number: u64, chunks: usize) -> MessageId {
     let id = MessageId::new(Initiator::Client, number);
     uploads.open(id, None, NodeId::new(1).unwrap(), Duration::ZERO);
-    for left in (0..chunks).rev() {
+    for remaining in (0..chunks).rev() {
         let started = Instant::now();
         advance(MS).await;
-        uploads.push(id, &[Chunk { message: Bytes::new(), credit_cost: CHUNK_LEN }], left == 0, started);
+        let chunk = Chunk { message: Bytes::new(), credit_cost: CHUNK_LEN };
+        uploads.push(id, &[chunk], remaining == 0, started);
     }
     id
 }
@@ -34,8 +35,9 @@ async fn pause_for_hung_node(uploads: &Uploads) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
-    let (uploads, stream) = (Uploads::new(true, DEFAULT_LIMIT), Arc::new(Outbox::new(Epoch(1))));
+async fn small_uploads_do_not_extend_later_wait_for_hung_node() {
+    let uploads = Uploads::new(true, DEFAULT_LIMIT);
+    let stream = Arc::new(Outbox::new(Epoch(1)));
 
     for number in 1..1_000 {
         let id = upload(&uploads, number, 2).await;
@@ -50,7 +52,7 @@ async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_has_its_whole_budget_long_after_a_lag() {
+async fn budget_fully_recovers_long_after_lagging() {
     let uploads = Uploads::new(true, DEFAULT_LIMIT);
     let first = pause_for_hung_node(&uploads).await;
 

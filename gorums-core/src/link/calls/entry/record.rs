@@ -66,7 +66,10 @@ impl Record {
     pub(crate) fn mark_ambiguous_if_in_doubt(self, fault: &mut Fault) {
         match self.ambiguity {
             AmbiguityCause::None => {}
-            AmbiguityCause::ChunksSent => (fault.sent, fault.handled) = (true, true),
+            AmbiguityCause::ChunksSent => {
+                fault.sent = true;
+                fault.handled = true;
+            }
             AmbiguityCause::EarlierAttempt => fault.earlier = true,
         }
     }

@@ -44,8 +44,9 @@ impl StartTimes {
 
     /// Returns when the request on the given channel started.
     pub(crate) fn of_request(&self, ordinal: Ordinal) -> RequestStart {
-        let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
-        RequestStart { at: later.map_or(self.call_started_at, |&(_, at)| at), is_sampled: self.is_sampled }
+        let later = self.later_request_times.iter().find(|(channel, _)| *channel == ordinal);
+        let at = later.map_or(self.call_started_at, |&(_, at)| at);
+        RequestStart { at, is_sampled: self.is_sampled }
     }
 }
 
@@ -72,7 +73,7 @@ impl Entry {
 
         let ordinal = self.target_channels()[target.index()].ordinal;
         let later = &mut self.start_times.later_request_times;
-        match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
+        match later.iter_mut().find(|(channel, _)| *channel == ordinal) {
             Some((_, at)) => *at = now,
             None => later.push((ordinal, now)),
         }
@@ -178,7 +179,7 @@ mod tests {
         entry
     }
 
-    fn owed(entry: &Entry) -> [bool; 3] {
+    fn in_flight(entry: &Entry) -> [bool; 3] {
         [0, 1, 2].map(|target| entry.progress(Target::at(target)).is_in_flight())
     }
 
@@ -187,10 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_owes_nothing_before_it_is_asked() {
+    fn held_request_is_not_in_flight_until_released() {
         let start = Instant::now();
         let mut entry = staged(start);
-        assert_eq!(owed(&entry), [true, false, false]);
+        assert_eq!(in_flight(&entry), [true, false, false]);
 
         let fault = Fault::unsent(NodeErrorKind::Closed, None);
         assert!(!entry.fail(Target::at(1), fault).was_applied);
@@ -198,14 +199,14 @@ mod tests {
 
         let released = [1, 1, 0].map(|target| entry.release_held_request(Target::at(target), start));
         assert_eq!(released, [true, false, false]);
-        assert_eq!(owed(&entry), [true, true, false]);
+        assert_eq!(in_flight(&entry), [true, true, false]);
 
         let _ = entry.clear();
         assert_eq!(entry.channels_in_flight().count(), 0);
     }
 
     #[test]
-    fn the_latency_of_a_node_starts_when_it_is_asked() {
+    fn latency_is_measured_from_request_release() {
         let start = Instant::now();
         let mut entry = staged(start);
 
@@ -219,16 +220,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_too_slow_is_measured_by_how_long_it_was_waited_for() {
+    fn unanswered_node_latency_is_at_least_the_time_waited() {
         let start = Instant::now();
         let mut entry = staged(start);
 
         entry.record_unanswered_latencies(start + 50 * MS);
-        assert_eq!(latencies(&entry), [None; 3], "nobody was asked in its stead");
+        assert_eq!(latencies(&entry), [None; 3], "no other node has been contacted yet");
 
         assert!(entry.release_held_request(Target::at(1), start + 40 * MS));
         entry.target_channels()[1].endpoint.counters.record_latency(20 * MS);
         entry.record_unanswered_latencies(start + 50 * MS);
-        assert_eq!(latencies(&entry), [Some(50 * MS), Some(20 * MS), None], "20 ms may still be right");
+        assert_eq!(
+            latencies(&entry),
+            [Some(50 * MS), Some(20 * MS), None],
+            "a 10 ms wait does not lower a 20 ms average"
+        );
     }
 }

@@ -77,7 +77,8 @@ impl Entry {
     pub(crate) fn grant_after_read(&mut self, target: Target) -> Option<u64> {
         let Mode::Streaming { mailbox: None } = self.mode else { return None };
         let windows = self.get_or_create_windows();
-        windows.by_target[target.index()].record_read(windows.unread_reply_costs.pop_front()?);
+        let reply_cost = windows.unread_reply_costs.pop_front()?;
+        windows.by_target[target.index()].record_read(reply_cost);
         self.take_due_credit(target)
     }
 
@@ -90,11 +91,12 @@ impl Entry {
 
     /// Returns the credit to send to a target now, if any. A call with a mailbox grants unlimited credit.
     pub(crate) fn take_due_credit(&mut self, target: Target) -> Option<u64> {
-        let (is_in_flight, open) = (self.progress(target).is_in_flight(), self.unfinished_requests as usize);
+        let is_in_flight = self.progress(target).is_in_flight();
+        let window_count = self.unfinished_requests as usize;
 
         let window = &mut self.reply_windows.as_mut()?.by_target[target.index()];
         let credit = if let Mode::Streaming { mailbox: None } = self.mode {
-            window.take_due_credit(open)
+            window.take_due_credit(window_count)
         } else {
             window.grant_unlimited()
         };
@@ -102,9 +104,9 @@ impl Entry {
     }
 
     fn get_or_create_windows(&mut self) -> &mut Windows {
-        let of_targets = || vec![Window::new(REPLY_CREDIT); self.records.len()];
+        let new_windows = || vec![Window::new(REPLY_CREDIT); self.records.len()];
         self.reply_windows.get_or_insert_with(|| {
-            Box::new(Windows { by_target: of_targets(), unread_reply_costs: VecDeque::new() })
+            Box::new(Windows { by_target: new_windows(), unread_reply_costs: VecDeque::new() })
         })
     }
 
@@ -132,7 +134,7 @@ impl Entry {
             }
             _ => {
                 let Windows { by_target, unread_reply_costs } = self.get_or_create_windows();
-                let (window, mut len) = (&mut by_target[target.index()], local_len);
+                let window = &mut by_target[target.index()];
 
                 // Only a node that ignores its credit can fill the largest window. Fail its request to keep
                 // memory bounded.
@@ -140,6 +142,7 @@ impl Entry {
                     return self.fail_with_overrun([target]);
                 }
 
+                let mut len = local_len;
                 if let Payload::Encoded(bytes) = &mut payload {
                     window.copy_if_short_and_queued(bytes);
                     len = bytes.len();

@@ -51,9 +51,9 @@ fn send(entry: &mut Entry) {
 }
 
 /// Wakes the caller, as the call table would. Returns whether the update was applied.
-fn wake(effect: EntryUpdate) -> bool {
-    effect.caller_to_wake.into_iter().for_each(Waker::wake);
-    effect.was_applied
+fn wake(update: EntryUpdate) -> bool {
+    update.caller_to_wake.into_iter().for_each(Waker::wake);
+    update.was_applied
 }
 
 fn reply(entry: &mut Entry, target: usize, payload: &'static str) -> bool {
@@ -75,12 +75,14 @@ fn replies(entry: &mut Entry) -> Vec<(usize, bool)> {
 }
 
 #[test]
-fn a_counted_call_wakes_once_at_the_decision() {
+fn counted_call_wakes_caller_once_at_quorum() {
     let mut entry = entry(5, majority);
     send(&mut entry);
     let caller = Caller::waiting_on(&mut entry);
 
-    assert!(reply(&mut entry, 3, "a") && fail(&mut entry, 1) && reply(&mut entry, 0, "b"));
+    assert!(reply(&mut entry, 3, "a"));
+    assert!(fail(&mut entry, 1));
+    assert!(reply(&mut entry, 0, "b"));
     assert_eq!(caller.times_woken(), 0);
 
     assert!(reply(&mut entry, 4, "c"));
@@ -89,7 +91,7 @@ fn a_counted_call_wakes_once_at_the_decision() {
 }
 
 #[test]
-fn an_impossible_quorum_wakes_at_once() {
+fn wakes_caller_as_soon_as_quorum_is_impossible() {
     let mut entry = entry(3, majority);
     send(&mut entry);
     let caller = Caller::waiting_on(&mut entry);
@@ -102,7 +104,7 @@ fn an_impossible_quorum_wakes_at_once() {
 }
 
 #[test]
-fn a_reply_is_taken_once_and_only_after_the_request_was_sent() {
+fn ignores_early_and_duplicate_replies() {
     let mut entry = entry(2, |_| Mode::Each);
     assert!(!reply(&mut entry, 0, "too early"));
 
@@ -110,14 +112,15 @@ fn a_reply_is_taken_once_and_only_after_the_request_was_sent() {
     assert!(reply(&mut entry, 0, "first"));
     assert!(!reply(&mut entry, 0, "again"));
     assert!(!fail(&mut entry, 0));
-    assert!(!entry.progress(Target::at(0)).is_in_flight() && entry.progress(Target::at(1)).is_in_flight());
+    assert!(!entry.progress(Target::at(0)).is_in_flight());
+    assert!(entry.progress(Target::at(1)).is_in_flight());
 
     let _ = entry.clear();
     assert_eq!(entry.channels_in_flight().count(), 0);
 }
 
 #[test]
-fn an_undecodable_reply_is_counted_out_again() {
+fn undecodable_reply_does_not_count_toward_quorum() {
     let mut entry = entry(3, majority);
     send(&mut entry);
     reply(&mut entry, 0, "good");
@@ -131,7 +134,7 @@ fn an_undecodable_reply_is_counted_out_again() {
 }
 
 #[test]
-fn a_one_way_call_ends_with_the_hand_over() {
+fn one_way_call_completes_on_handover() {
     let mut entry = entry(2, |size| Mode::Handover(Tally::new(Quorum::All, size)));
     let caller = Caller::waiting_on(&mut entry);
 
@@ -142,7 +145,7 @@ fn a_one_way_call_ends_with_the_hand_over() {
 }
 
 #[test]
-fn a_full_mailbox_fails_the_call_everywhere() {
+fn mailbox_overflow_fails_all_targets() {
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((2, MailboxOverflow::Fail)) });
     send(&mut entry);
 
@@ -151,13 +154,14 @@ fn a_full_mailbox_fails_the_call_everywhere() {
     }
 
     assert!(!reply(&mut entry, 1, "too late"));
-    assert!(!entry.progress(Target::at(0)).is_in_flight() && !entry.progress(Target::at(1)).is_in_flight());
+    assert!(!entry.progress(Target::at(0)).is_in_flight());
+    assert!(!entry.progress(Target::at(1)).is_in_flight());
     let outcomes = replies(&mut entry);
     assert_eq!(outcomes, [(0, true), (0, true), (0, false), (1, false)]);
 }
 
 #[test]
-fn keep_newest_replaces_what_was_not_taken() {
+fn keep_newest_replaces_unread_replies() {
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((1, MailboxOverflow::KeepNewest)) });
     send(&mut entry);
 
@@ -176,7 +180,7 @@ fn keep_newest_replaces_what_was_not_taken() {
 }
 
 #[test]
-fn a_streaming_call_is_done_when_every_node_has_ended() {
+fn streaming_call_completes_when_all_streams_end() {
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((8, MailboxOverflow::Fail)) });
     send(&mut entry);
     let caller = Caller::waiting_on(&mut entry);

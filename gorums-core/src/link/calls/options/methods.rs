@@ -39,8 +39,8 @@ macro_rules! common_options {
         /// Sets multiple options. Anything not set in `options` is left unchanged.
         pub fn options(self, options: crate::link::calls::options::CallOptions) -> Self {
             self.configure_call(|description| {
-                let said = ::std::mem::take(&mut description.setup.options);
-                description.setup.options = options.with_defaults(&said);
+                let previous = ::std::mem::take(&mut description.setup.options);
+                description.setup.options = options.with_defaults(&previous);
             })
         }
     };

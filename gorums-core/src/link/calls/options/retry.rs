@@ -166,7 +166,7 @@ impl Retry {
 
     /// Like [`wants_retry`](Self::wants_retry), but does not require the error to be transient.
     pub(crate) fn allows_retry(&self, error: &NodeError, attempts: u32) -> bool {
-        attempts < self.attempts && self.filter.is_none_or(|picks| picks(error))
+        attempts < self.attempts && self.filter.is_none_or(|filter| filter(error))
     }
 
     /// Returns the delay before retrying a node that has failed `failures` times.

@@ -92,38 +92,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_taken_in_ascending_order_however_calls_end() {
-        let (mut free, mut random) = (FreeSlots::default(), fastrand::Rng::with_seed(1));
+    fn slots_are_allocated_in_ascending_order_when_freed_randomly() {
+        let mut free = FreeSlots::default();
+        let mut random = fastrand::Rng::with_seed(1);
         let mut calls: Vec<_> = (0..1_000).map(|_| free.take().unwrap()).collect();
         let mut in_use: HashSet<_> = calls.iter().copied().collect();
 
-        let (mut last, mut rounds) = (0, 0);
+        let mut last = 0;
+        let mut wraparounds = 0;
         for _ in 0..10_000 {
             let ended = calls.swap_remove(random.usize(0..calls.len()));
             free.give_back(ended);
             in_use.remove(&ended);
 
             let slot = free.take().unwrap();
-            assert!(in_use.insert(slot) && slot < 1_500, "{slot}");
-            rounds += usize::from(slot < last);
+            assert!(in_use.insert(slot), "{slot}");
+            assert!(slot < 1_500, "{slot}");
+            wraparounds += usize::from(slot < last);
             last = slot;
             calls.push(slot);
         }
 
         // Each pass over the table allocates at least the 500 slots that were free when it began.
-        assert!(rounds <= 20, "{rounds}");
+        assert!(wraparounds <= 20, "{wraparounds}");
         assert_eq!(free.in_use, 1_000);
         assert_eq!(free.used_slots().into_iter().collect::<HashSet<_>>(), in_use);
     }
 
     #[test]
-    fn every_slot_can_be_used_and_few_calls_use_few_afterwards() {
+    fn all_slots_are_usable_and_low_slots_are_reused_afterwards() {
         let mut free = FreeSlots::default();
         assert!((0..MAX_SLOTS).all(|slot| free.take() == Some(slot)));
         assert_eq!(free.take(), None);
 
         free.give_back(7);
-        assert_eq!((free.take(), free.take()), (Some(7), None));
+        assert_eq!(free.take(), Some(7));
+        assert_eq!(free.take(), None);
 
         (0..MAX_SLOTS).for_each(|slot| _ = free.give_back(slot));
         for _ in 0..3 {

@@ -12,21 +12,22 @@ use crate::link::calls::entry::{MailboxOverflow, Mode};
 ///
 /// Based on `TestChannelStaleReceiverDoesNotRequeueCurrentPending` in Go Gorums.
 #[test]
-fn a_stream_that_broke_does_not_touch_what_has_left_it() {
+fn broken_stream_does_not_fail_requeued_or_resent_requests() {
     let table = PendingTable::new(Initiator::Client);
-    let [waits, resent, new] = [(); 3].map(|()| register_with(&table, Mode::Each));
-    for id in [waits, resent] {
+    let [requeued, resent, new] = [(); 3].map(|()| register_with(&table, Mode::Each));
+    for id in [requeued, resent] {
         assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
         assert!(table.with_entry(id, |entry| entry.mark_requeued(Ordinal(0), Epoch(1), true)).unwrap());
     }
-    assert!(!reply(&table, waits, 0), "a reply of a stream that has ended");
-    assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)) && table.mark_sent(new, Ordinal(0), Epoch(2)));
+    assert!(!reply(&table, requeued, 0), "a reply from the old stream must be ignored");
+    assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)));
+    assert!(table.mark_sent(new, Ordinal(0), Epoch(2)));
 
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
 
-    assert!([waits, resent, new].iter().all(|&id| table.awaits_answer(id, Ordinal(0))));
-    assert!(table.mark_sent(waits, Ordinal(0), Epoch(2)));
-    assert!([waits, resent, new].iter().all(|&id| reply(&table, id, 0)));
+    assert!([requeued, resent, new].iter().all(|&id| table.awaits_answer(id, Ordinal(0))));
+    assert!(table.mark_sent(requeued, Ordinal(0), Epoch(2)));
+    assert!([requeued, resent, new].iter().all(|&id| reply(&table, id, 0)));
 }
 
 /// When a stream ends, every call waiting on it fails, even if an earlier call on that stream was just
@@ -34,7 +35,7 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
 ///
 /// Based on `TestChannelLateCancelWatcherRequeuesPending` in Go Gorums.
 #[test]
-fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
+fn stream_end_fails_remaining_calls_after_cancellation() {
     let table = PendingTable::new(Initiator::Client);
     let [cancelled, other] = [(); 2].map(|()| register_sent(&table));
 
@@ -42,7 +43,9 @@ fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
     table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
 
     assert!(table.end(cancelled, |_| ()).is_none());
-    let Poll::Ready(Some(reply)) = table.poll_reply(other, Waker::noop()) else { panic!("stranded") };
+    let Poll::Ready(Some(reply)) = table.poll_reply(other, Waker::noop()) else {
+        panic!("the other call was left waiting")
+    };
     assert!(matches!(&reply.result, Err(fault) if matches!(fault.kind, NodeErrorKind::ConnectionLost)));
 }
 
@@ -50,29 +53,30 @@ fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
 ///
 /// Based on `TestRouterDeliverPendingDoesNotBlockOnCanceledRequest` in Go Gorums.
 #[test]
-fn a_caller_that_goes_does_not_block_the_reader() {
+fn ending_call_with_full_mailbox_does_not_block_delivery() {
     for overflow in [MailboxOverflow::Fail, MailboxOverflow::KeepNewest] {
         let table = PendingTable::new(Initiator::Client);
         for _ in 0..200 {
             let id = register_with(&table, Mode::Streaming { mailbox: Some((1, overflow)) });
             assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
-            let (reads, gone) = (AtomicUsize::new(0), AtomicBool::new(false));
+            let deliveries = AtomicUsize::new(0);
+            let has_ended = AtomicBool::new(false);
 
             std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    while !gone.load(SeqCst) {
+                    while !has_ended.load(SeqCst) {
                         reply(&table, id, 0);
-                        reads.fetch_add(1, SeqCst);
+                        deliveries.fetch_add(1, SeqCst);
                     }
-                    assert!(!reply(&table, id, 0), "delivered to nobody");
+                    assert!(!reply(&table, id, 0), "a reply was accepted after the call ended");
                 });
 
                 // Wait until there have been more replies than the mailbox can hold.
-                while reads.load(SeqCst) < 3 {
+                while deliveries.load(SeqCst) < 3 {
                     std::thread::yield_now();
                 }
                 assert!(table.end(id, |_| ()).is_some());
-                gone.store(true, SeqCst);
+                has_ended.store(true, SeqCst);
             });
         }
 

@@ -34,7 +34,7 @@ pub(super) fn reply(table: &PendingTable, id: MessageId, ordinal: u32) -> bool {
 }
 
 #[test]
-fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
+fn late_reply_is_ignored_after_slot_reuse() {
     let table = PendingTable::new(Initiator::Client);
     let old = register_sent(&table);
     assert!(reply(&table, old, 0));
@@ -52,21 +52,28 @@ fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
 }
 
 #[test]
-fn ids_stay_unique_and_calls_stay_in_flight_while_pages_are_freed() {
-    let (table, mut given) = (PendingTable::new(Initiator::Client), std::collections::HashSet::new());
+fn freeing_pages_preserves_unique_ids_and_live_calls() {
+    let table = PendingTable::new(Initiator::Client);
+    let mut issued = std::collections::HashSet::new();
 
     for round in 1..=3 {
         let begin = |entry: &mut Entry| entry.begin(None, Mode::Each, Instant::now());
         let burst: Vec<_> = (0..2 * PERMANENT_SLOTS).map(|_| table.register(begin).unwrap()).collect();
-        let lasting = register(&table);
-        assert!(burst.iter().all(|id| given.insert(*id) && end(&table, *id).is_some()));
-        assert!(table.lock_slot(PERMANENT_SLOTS).is_none() && table.awaits_answer(lasting, Ordinal(0)));
+        let long_lived = register(&table);
+
+        for id in burst {
+            assert!(issued.insert(id));
+            assert!(end(&table, id).is_some());
+        }
+
+        assert!(table.lock_slot(PERMANENT_SLOTS).is_none());
+        assert!(table.awaits_answer(long_lived, Ordinal(0)));
         assert_eq!(table.unanswered_calls_by_channel()[&Ordinal(0)], round);
     }
 }
 
 #[test]
-fn ids_that_were_never_given_find_nothing() {
+fn ignores_replies_with_unknown_ids() {
     let table = PendingTable::new(Initiator::Client);
     let id = register_sent(&table);
 
@@ -81,12 +88,12 @@ fn ids_that_were_never_given_find_nothing() {
         assert!(!reply(&table, wrong, 0), "{wrong}");
     }
 
-    assert!(!reply(&table, id, 7), "from a node that was not called");
+    assert!(!reply(&table, id, 7), "accepted a reply from a node that was not called");
     assert!(reply(&table, id, 0));
 }
 
 #[test]
-fn only_what_was_sent_on_the_stream_that_broke_fails() {
+fn broken_stream_fails_only_its_own_requests() {
     let table = PendingTable::new(Initiator::Client);
     let queued = register(&table);
     let [sent, resent] = [(); 2].map(|()| register_sent(&table));
@@ -99,50 +106,57 @@ fn only_what_was_sent_on_the_stream_that_broke_fails() {
 }
 
 #[test]
-fn each_node_owes_the_calls_that_it_was_asked() {
+fn counts_unanswered_calls_per_channel() {
     let table = PendingTable::new(Initiator::Client);
-    let owed = || table.unanswered_calls_by_channel().iter().copied().collect::<Vec<_>>();
-    assert_eq!(owed(), []);
-    let [_both, one, ended] = [register_sent(&table), register(&table), register(&table)];
-    assert!(table.mark_sent(one, Ordinal(1), Epoch(1)) && reply(&table, one, 1));
+    let unanswered = || table.unanswered_calls_by_channel().iter().copied().collect::<Vec<_>>();
+    assert_eq!(unanswered(), []);
+
+    let _unanswered_by_both = register_sent(&table);
+    let answered_by_one = register(&table);
+    let ended = register(&table);
+    assert!(table.mark_sent(answered_by_one, Ordinal(1), Epoch(1)));
+    assert!(reply(&table, answered_by_one, 1));
     end(&table, ended).unwrap();
 
-    assert_eq!(owed(), [(Ordinal(0), 2), (Ordinal(1), 1)]);
+    assert_eq!(unanswered(), [(Ordinal(0), 2), (Ordinal(1), 1)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_for_calls_ends_with_the_last_reply_end_or_deadline() {
+async fn wait_for_calls_returns_when_last_call_finishes() {
     use std::time::Duration;
     const STEP: Duration = Duration::from_millis(777);
 
     let table = PendingTable::new(Initiator::Client);
-    for way in ["reply", "failure", "end", "deadline"] {
-        let (start, [first, last]) = (Instant::now(), [(); 2].map(|()| register_sent(&table)));
-        table.with_entry(last, |entry| entry.set_deadline((way == "deadline").then(|| start + 2 * STEP)));
+    for outcome in ["reply", "failure", "end", "deadline"] {
+        let start = Instant::now();
+        let [first, last] = [(); 2].map(|()| register_sent(&table));
+        table.with_entry(last, |entry| entry.set_deadline((outcome == "deadline").then(|| start + 2 * STEP)));
 
         let answers = async {
             tokio::time::sleep(STEP).await;
             assert!(reply(&table, first, 0));
             tokio::time::sleep(STEP).await;
-            match way {
+            match outcome {
                 "reply" => assert!(reply(&table, last, 0)),
                 "failure" => assert!(table.time_out_attempt(last, Ordinal(0))),
                 "end" => assert!(end(&table, last).is_some()),
                 _ => {}
             }
         };
-        let waits = async {
+        let waiter = async {
             let waiting = table.wait_for_calls(|entry| entry.awaits_reply_on_stream(Ordinal(0), Epoch(1)));
             let _ = timeout_at(start + 3 * STEP, waiting).await;
             start.elapsed()
         };
-        assert_eq!(tokio::join!(answers, waits).1, 2 * STEP, "{way}");
+        let ((), elapsed) = tokio::join!(answers, waiter);
+
+        assert_eq!(elapsed, 2 * STEP, "{outcome}");
     }
 }
 
 /// A request ends exactly once, even if several threads race to end it (I1).
 #[test]
-fn exactly_one_of_many_ends_a_call() {
+fn racing_reply_and_failure_end_request_once() {
     let table = PendingTable::new(Initiator::Client);
     for _ in 0..2_000 {
         let id = register_sent(&table);
@@ -161,7 +175,7 @@ fn exactly_one_of_many_ends_a_call() {
 }
 
 #[test]
-fn every_index_has_a_place_of_its_own() {
+fn slot_indices_map_to_consecutive_segment_offsets() {
     let mut expected = (0, 0);
     for index in 0..MAX_SLOTS {
         assert_eq!(segment_and_offset(index), expected);
@@ -174,17 +188,22 @@ fn every_index_has_a_place_of_its_own() {
 }
 
 #[test]
-fn pruning_keeps_exactly_the_calls_that_wait_on_the_stream() {
+fn pruning_keeps_only_unanswered_calls_on_the_stream() {
     for calls_of_other_streams in [0, 5_000] {
-        let (table, mut sent, mut waiting) =
-            (PendingTable::new(Initiator::Client), SentCalls::default(), Vec::new());
+        let table = PendingTable::new(Initiator::Client);
+        let mut sent = SentCalls::default();
+        let mut waiting = Vec::new();
         for _ in 0..calls_of_other_streams {
             table.register(|entry| entry.begin(None, Mode::Each, Instant::now())).unwrap();
         }
         for number in 0..100 {
             let id = register_sent(&table);
             sent.add(id);
-            if number % 10 == 9 { waiting.push(id) } else { end(&table, id).map(drop).unwrap() }
+            if number % 10 == 9 {
+                waiting.push(id);
+            } else {
+                end(&table, id).unwrap();
+            }
         }
 
         sent.prune(&table, Ordinal(0), Epoch(1));

@@ -68,7 +68,8 @@ impl ServerIndex {
 
 /// Returns a server's index keys: a hash of its instance, and its node id if it has one.
 fn keys(server: ServerIdentity) -> Vec<u64> {
-    let mut keys = vec![(server.instance() >> u64::BITS ^ server.instance()) as u64];
+    let instance_hash = ((server.instance() >> u64::BITS) ^ server.instance()) as u64;
+    let mut keys = vec![instance_hash];
     if let Some(id) = server.node_id() {
         keys.push(id.get().into());
     }

@@ -14,13 +14,13 @@ impl Network {
     #[cold]
     pub(super) fn advance_shutdown(&mut self, router: &mut MessageRouter) -> bool {
         if !self.has_output_ended {
-            let ends = if self.is_server_end() {
+            let should_close = if self.is_server_end() {
                 self.advance_server_shutdown(router)
             } else {
                 self.advance_client_shutdown(router)
             };
 
-            if ends && self.outgoing_batch.is_empty() && router.is_idle() {
+            if should_close && self.outgoing_batch.is_empty() && router.is_idle() {
                 self.has_output_ended = true;
                 if self.is_server_end() {
                     self.duplex.finish_with_status(&tonic::Status::ok(""));
@@ -34,7 +34,8 @@ impl Network {
 
     /// Advances the server's part of a graceful shutdown. Returns whether the stream should close once it is idle.
     fn advance_server_shutdown(&self, router: &mut MessageRouter) -> bool {
-        let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_kept_open());
+        let is_closed = self.channel.is_closed();
+        let is_kept_open = self.channel.is_kept_open();
 
         if is_closed {
             // Discard new requests but keep reading, because running handlers may be waiting for replies from
@@ -44,13 +45,13 @@ impl Network {
 
         // Retire a departing client's stream only once it is idle, because running handlers may still call
         // that client back.
-        if router.retirement.go_away.is_received && !is_held && router.is_idle() {
+        if router.retirement.go_away.is_received && !is_kept_open && router.is_idle() {
             router.retire();
         }
 
         let has_last_request =
             router.retirement.go_away.is_sent && router.retirement.peer_retired_token.is_cancelled();
-        self.has_input_ended || (is_closed || has_last_request) && !is_held
+        self.has_input_ended || ((is_closed || has_last_request) && !is_kept_open)
     }
 
     /// Sends `GO_AWAY` if it is due. Returns whether the client should close its side of the stream once it
@@ -68,6 +69,6 @@ impl Network {
         // A Go server drops its replies as soon as the client closes its side.
         let would_lose_replies =
             || !router.retirement.peer_can_retire && self.channel.awaits_replies_on(router.outbox().epoch());
-        self.closes_when_idle || is_closed && !may_be_called && !would_lose_replies()
+        self.closes_when_idle || (is_closed && !may_be_called && !would_lose_replies())
     }
 }

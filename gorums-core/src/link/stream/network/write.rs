@@ -100,14 +100,14 @@ impl Network {
 
         // When credit is in use, withhold window only for bytes beyond the credit. This still stops a peer
         // that ignores its credit.
-        let kept = if self.backpressure == Backpressure::HoldsWindow {
+        let withheld = if self.backpressure == Backpressure::HoldsWindow {
             waiting
         } else {
             router.bytes_beyond_credit(waiting)
         };
-        if self.unreleased_window_bytes > kept {
-            self.duplex.release(self.unreleased_window_bytes - kept);
-            self.unreleased_window_bytes = kept;
+        if self.unreleased_window_bytes > withheld {
+            self.duplex.release(self.unreleased_window_bytes - withheld);
+            self.unreleased_window_bytes = withheld;
         }
 
         if self.backpressure == Backpressure::HoldsCredit
