@@ -1,11 +1,12 @@
-//! Calls: described, then sent, then decided.
+//! Describes calls, sends them, and waits for their results.
 //!
 //! A generated method only describes a call. A terminal such as `majority()`, or `send()`, starts it: the
 //! request is encoded once, registered once, and offered to the queue of each node, without waiting. From
 //! then on a [`Flight`](flight::Flight) represents it. Dropping the `Flight` removes the call everywhere.
 //!
-//! The public types are thin shells. Only `Description` and `Decoder` know a method's messages; `Setup` starts a call, and `Reader`
-//! takes its results, without type parameters. So a program compiles little for each of its methods.
+//! The public types are thin wrappers. Only `Description` and `Decoder` know a method's message types.
+//! `Setup`, which starts a call, and `Reader`, which takes its results, have no type parameters, so an
+//! application compiles little code for each method.
 
 #[cfg(feature = "testing")]
 pub(crate) mod blame;

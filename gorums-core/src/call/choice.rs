@@ -1,4 +1,4 @@
-//! Whether the quorum of a call was chosen on its configuration.
+//! Marker types that record whether a call's quorum was chosen on its configuration.
 
 use crate::quorum::tally::Quorum;
 
@@ -10,7 +10,7 @@ pub struct Undecided;
 #[derive(Clone, Copy, Debug)]
 pub struct Decided(pub(crate) Quorum);
 
-/// What a target has chosen, as a call of the kind `Q` keeps it.
+/// Converts a target's quorum choice into the marker `Q` that a call stores.
 pub trait Choice<Q> {
     fn for_call(self) -> Q;
 }

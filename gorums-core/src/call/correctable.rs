@@ -86,6 +86,7 @@ impl<Resp> Correctable<Resp> {
         let level = level.max(1);
         poll_fn(|cx| self.poll_until_level(cx, Some(level))).await;
         cooperate().await;
+
         match (&self.latest_reply, &self.levels.error) {
             (Some(latest), _) if self.levels.reached >= level => Ok(latest),
             (_, Some(error)) => Err(error.clone()),
@@ -112,12 +113,13 @@ impl<Resp> Correctable<Resp> {
         unconstrained(poll_fn(|cx| self.poll_until_level(cx, None))).now_or_never();
     }
 
-    /// Takes replies until the level, if one is given, is reached or out of reach, or until the call has ended.
+    /// Takes replies until the call ends, or until `level`, if given, is reached or becomes unreachable.
     fn poll_until_level(&mut self, cx: &mut Context<'_>, level: Option<usize>) -> Poll<()> {
         while let Some(replies) = &mut self.replies {
             let current = Cell::new(None);
             let decoder = &mut Decoding(&mut replies.decoder, &current);
             let has_risen = ready!(self.levels.poll_rise(&mut replies.reader, decoder, level, cx));
+
             if self.levels.error.is_some() {
                 self.replies = None;
             }
@@ -132,7 +134,7 @@ impl<Resp> Correctable<Resp> {
 
 impl_debug! { Correctable<Resp: Debug>, |value| level = value.levels.reached, target = value.levels.target, latest = value.latest_reply }
 
-/// The progress of a [`Correctable`]. It does not know the type of the replies, so it is compiled once.
+/// The progress of a [`Correctable`]. It does not depend on the reply type, so it is compiled only once.
 struct Levels {
     target: usize,
     reached: usize,
@@ -141,13 +143,13 @@ struct Levels {
 }
 
 impl Levels {
-    /// Whether so many nodes have failed that the call can no longer get `level` successful replies.
+    /// Returns whether so many nodes have failed that the call can no longer get `level` successful replies.
     fn is_unreachable(&self, flight: &Flight, level: usize) -> bool {
         !flight.is_streaming() && flight.node_count() < self.failures.len() + level.min(self.target)
     }
 
-    /// Takes results until the level rises, the call fails, or `level` (by default, the target) is reached. Returns whether
-    /// the level has risen. If so, the latest reply is the current one of `decoder`.
+    /// Takes results until the level rises, the call fails, or `level` (by default, the target) is reached.
+    /// Returns whether the level rose. If it did, the latest reply is `decoder`'s current reply.
     fn poll_rise(
         &mut self,
         reader: &mut Reader,
@@ -164,6 +166,7 @@ impl Levels {
             if self.reached >= level.unwrap_or(self.target) {
                 return Poll::Ready(false);
             }
+
             if is_out_of_reach {
                 ready!(reader.cooperation.poll_spend(cx));
                 ready!(reader.flight.poll_ready_to_fail(cx));
@@ -171,6 +174,7 @@ impl Levels {
             if is_last || is_out_of_reach {
                 break;
             }
+
             match ready!(reader.poll_result(decoder, NO_RULE, cx)) {
                 Some((_, Ok(()))) => {
                     self.reached += 1 + if reader.is_intercepted { 0 } else { reader.take_replaced_count() };
@@ -180,10 +184,12 @@ impl Levels {
                 None => break,
             }
         }
+
         Poll::Ready(self.fail(reader, decoder, self.target.max(level.unwrap_or(0))))
     }
 
-    /// Ends the call with an error, because it cannot reach `needed_level`. Returns whether unread replies have raised the level.
+    /// Ends the call with an error, because it cannot reach `needed_level`. Returns whether unread replies
+    /// raised the level.
     fn fail(&mut self, reader: &mut Reader, decoder: &mut dyn AnyDecoder, needed_level: usize) -> bool {
         let old_level = self.reached;
         reader.close(decoder);
@@ -193,6 +199,7 @@ impl Levels {
                 Err(error) => error.replace_in(&mut self.failures),
             }
         }
+
         // Count the successes that were read before the `Correctable` existed. The error includes them, but the level
         // does not.
         let before = reader.flight.success_and_failure_counts().0.saturating_sub(self.reached);

@@ -1,4 +1,4 @@
-//! The loop that feeds a quorum rule with the results of the nodes. Calls and [`each`](crate::Each) share it.
+//! The loop that feeds the nodes' results to a quorum rule. Calls and [`each`](crate::Each) share it.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -13,18 +13,20 @@ use crate::quorum::{QuorumRule, Verdict};
 use crate::util::alarm::poll_timer;
 use crate::util::outlined::Outlined;
 
-/// The reply or error of one node.
+/// One node's reply or error.
 pub(super) type NodeResult<T> = (NodeId, Result<T, NodeError>);
 
-/// Where a [`Decision`] gets the results of the nodes from.
+/// The source of the node results that a [`Decision`] consumes.
 pub(super) trait Results<T> {
-    /// Returns the next result, or `None` after the last. An upload uses `rule` to find out which nodes its quorum can do without.
+    /// Returns the next result, or `None` after the last. An upload uses `rule` to determine which nodes its
+    /// quorum does not need.
     fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<T>>>;
 
     /// Lets a staged call ask other nodes instead of the `failed` ones.
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>);
 
-    /// Lets other tasks run before a call ends without having waited. Otherwise, a caller that repeats it at once could starve them.
+    /// Lets other tasks run before ending a call that never had to wait. Otherwise, a caller that repeats the
+    /// call in a loop could starve them.
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Called when the rule has decided and its grace period is running. Returns whether more results can still arrive.
@@ -34,7 +36,7 @@ pub(super) trait Results<T> {
 /// The state of the loop that feeds a rule. The future keeps the rule itself, because `write_back` changes the rule's type.
 #[derive(Default)]
 pub(super) struct Decision {
-    /// The rule's latest verdict on the results so far; `None` until the rule has been started.
+    /// The rule's latest verdict on the results so far, or `None` before the rule has started.
     pub(super) verdict: Option<Verdict>,
     /// The latest error of each node that has failed.
     pub(super) errors: Vec<NodeError>,
@@ -49,7 +51,8 @@ impl Decision {
         Self { verdict: None, errors, grace_period: Duration::ZERO, grace_timer: Outlined::NONE }
     }
 
-    /// Ready when the verdict is final and the grace period is over, or when there are no more results.
+    /// Feeds results to the rule until its verdict is final and the grace period is over, or until there are
+    /// no more results.
     #[inline]
     pub(super) fn poll<T>(
         &mut self,
@@ -58,6 +61,7 @@ impl Decision {
         cx: &mut Context<'_>,
     ) -> Poll<()> {
         debug_assert!(self.verdict.is_some(), "the rule has not been given its nodes");
+
         loop {
             match self.verdict {
                 Some(Verdict::Impossible(_)) => return results.poll_yield(cx),
@@ -71,14 +75,17 @@ impl Decision {
                 }
                 Some(Verdict::Undecided) | None => {}
             }
+
             let would_decide: WouldDecide<'_> = &|nodes, has| rule.would_decide(nodes, has);
             let Some((node, result)) = ready!(results.poll_result(would_decide, cx)) else {
                 return Poll::Ready(());
             };
+
             if let Err(error) = &result {
                 error.clone().replace_in(&mut self.errors);
                 results.replace_failed(&self.errors, would_decide);
             }
+
             match rule.reply(node, result) {
                 Verdict::Undecided => {}
                 _ if self.is_decided() => {}
@@ -96,7 +103,7 @@ impl Decision {
         matches!(self.verdict, Some(Verdict::Decided))
     }
 
-    /// Returns the output of the rule, or the details for the error of the call. `node_count` is the number of nodes.
+    /// Returns the rule's output, or the details needed to build the call's error.
     #[inline]
     pub(super) fn finish<T, R: QuorumRule<T>>(
         &mut self,
@@ -111,7 +118,7 @@ impl Decision {
     }
 }
 
-/// Why a rule has no output, for the error of its call.
+/// Why a rule produced no output. Used to build the call's error.
 #[derive(Default)]
 pub(super) struct RuleFailure {
     /// How many successful replies the rule needs; 0 if the rule is not a simple threshold.

@@ -1,4 +1,5 @@
-//! The only part of a call in flight that knows the type of its replies: it decodes them, and holds them for the caller.
+//! Decodes a call's replies and holds them for the caller. This is the only part of an in-flight call that
+//! knows the reply type.
 
 use std::cell::Cell;
 
@@ -11,11 +12,12 @@ use crate::error::NodeError;
 pub(super) struct Decoder<Resp> {
     pub(super) decode: fn(Payload) -> Result<Resp, MessageError>,
     pub(super) interceptors: Option<Box<dyn ReplyChain<Resp>>>,
-    /// Replies that were decoded before the caller asked for them, because the call has ended.
+    /// Replies that were decoded before the caller asked for them, for example because the call ended.
     pub(super) set_aside: Vec<Option<Resp>>,
 }
 
-/// A decoder together with the place of its current reply. A rule takes the reply from there, while the decoder is in use.
+/// A decoder and the cell that holds its current reply. The cell is separate so that a rule can take the
+/// reply while the decoder is borrowed.
 pub(super) struct Decoding<'a, Resp>(pub(super) &'a mut Decoder<Resp>, pub(super) &'a Cell<Option<Resp>>);
 
 impl<Resp> AnyDecoder for Decoding<'_, Resp> {

@@ -1,4 +1,4 @@
-//! A call that was described, but not sent yet: a typed shell around the [`Setup`] that starts it.
+//! A call that has been described but not yet sent: a typed wrapper around the [`Setup`] that starts it.
 
 use std::fmt::Debug;
 
@@ -15,7 +15,7 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
     pub(crate) setup: Setup,
     method: &'static Method<Req, Resp>,
     request: Typed<Req>,
-    /// A trait object, so that their code is compiled only for methods that use them.
+    /// A trait object, so that interceptor code is compiled only for methods that use interceptors.
     interceptors: Option<Box<dyn Interceptors<Req, Resp>>>,
 }
 
@@ -47,10 +47,10 @@ impl<Req, Resp> Description<Req, Resp> {
         Replies { decoder, reader: setup.start_call(how, requests) }
     }
 
-    /// Applies the order key, begins to observe the call, and runs the interceptors of its request. The decoder takes the
-    /// interceptors of replies along.
+    /// Applies the order key, starts the call's telemetry, and runs the request interceptors. The reply
+    /// interceptors move into the returned decoder.
     ///
-    /// Must be called before the call is registered, because interceptors are code of the user.
+    /// Must be called before the call is registered, because interceptors run user code.
     pub(super) fn prepare(&mut self) -> (&mut Setup, CallRequests<'_>, Decoder<Resp>) {
         self.setup.prepare();
         let (requests, interceptors) = match self.interceptors.take() {

@@ -1,6 +1,7 @@
-//! Detaches the unsent work of a successful or uncancellable call, so that slower nodes still get it after the call has returned.
+//! Detaches the unsent work of a successful or uncancellable call, so that slower nodes still receive it
+//! after the call has returned.
 //!
-//! If the [backlog](crate::backlog) of a node has no room for it, the call waits.
+//! If a node's [backlog](crate::backlog) has no room for the work, the call waits.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -17,7 +18,8 @@ use crate::link::node::Node;
 use crate::link::queue::UnsentRequest;
 use crate::util::alarm::{Alarm, earlier};
 
-/// The wait of one call for room in backlogs. They wake the call, so it only has to watch its own time.
+/// A call's wait for room in its nodes' backlogs. The backlogs wake the call when they have room, so this
+/// type only tracks the time limit.
 pub(super) struct RoomWait {
     since: Instant,
     gives_up_at: Option<Instant>,
@@ -25,36 +27,38 @@ pub(super) struct RoomWait {
 }
 
 impl RoomWait {
-    /// Begins a wait that ends at `deadline`. Unless it `ignores_handler`, it also leaves time to the handler that made the call.
+    /// Begins a wait that ends at `deadline`. Unless `ignores_handler` is set, the wait may end earlier, so
+    /// that the handler that made the call has time left to reply.
     pub(super) fn new(deadline: Option<Instant>, ignores_handler: bool) -> Self {
         let for_handler = handling::limit_for_optional_wait().filter(|_| !ignores_handler);
         Self { since: Instant::now(), gives_up_at: earlier(deadline, for_handler), alarm: Alarm::default() }
     }
 
-    /// Ready when the call has to stop waiting.
+    /// Returns `Ready` when the call must stop waiting.
     pub(super) fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.alarm.poll_at(self.gives_up_at, cx)
     }
 }
 
-/// The fault of a node that a call has left behind, before its request was sent.
+/// Returns the fault for a lagging node that a call left behind before sending it the request.
 pub(super) fn left_behind(waited: Duration) -> Fault {
     Fault::unsent(NodeErrorKind::Lagging, Some(Arc::new(LeftBehind { waited })))
 }
 
-/// What a call has yet to send to one node.
+/// Work that a call has not yet sent to a node.
 #[derive(Clone, Copy)]
 pub(super) enum UnsentWork {
-    /// A request in the queue of the node.
+    /// A request in the node's queue.
     Request(UnsentRequest),
-    /// The same for an uncancellable call.
+    /// A queued request that belongs to an uncancellable call.
     Uncancellable(UnsentRequest),
     /// The remaining chunks of the upload with this id.
     Upload(MessageId),
 }
 
 impl UnsentWork {
-    /// Tries to let the work continue after its call returns. If it is dropped, the call has to [fail](Self::fail) it.
+    /// Tries to let the work continue after its call returns. If the work is dropped instead, the call must
+    /// [fail](Self::fail) it.
     fn detach(self, node: &Node, caller: &Waker) -> Detach {
         match self {
             Self::Request(unsent) | Self::Uncancellable(unsent) => node.channel().detach(unsent, caller),
@@ -87,10 +91,10 @@ impl UnsentWork {
         }
     }
 
-    /// Ends blocked work for which nobody waits any more.
+    /// Cleans up blocked work after its call has stopped waiting.
     fn abandon(self, node: &Node) {
         match self {
-            // The request may have been let in or sent since the call was last polled.
+            // The request may have been accepted or sent since the call was last polled.
             Self::Uncancellable(_) => match self.detach(node, Waker::noop()) {
                 Detach::Accepted => {}
                 Detach::Blocked => _ = self.give_up(node),
@@ -112,7 +116,8 @@ pub(super) struct PendingDetach {
 }
 
 impl PendingDetach {
-    /// Detaches `work` at once if the node has room. Otherwise adds it to `pending_detach`, which the call then has to poll.
+    /// Detaches `work` immediately if the node has room. Otherwise, adds it to `pending_detach`, which the
+    /// call must then poll.
     pub(super) fn detach_or_block(
         pending_detach: &mut Option<Box<Self>>,
         node: &Node,
@@ -125,11 +130,13 @@ impl PendingDetach {
             Detach::Dropped => work.fail(node, Duration::ZERO),
             Detach::Blocked => {
                 tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
+
                 let ignores_handler = match work {
                     UnsentWork::Request(unsent) => unsent.call_needs_node,
                     UnsentWork::Uncancellable(_) => true,
                     UnsentWork::Upload(_) => false,
                 };
+
                 let begin = || {
                     let wait = RoomWait::new(deadline, ignores_handler);
                     Box::new(Self {
@@ -141,10 +148,12 @@ impl PendingDetach {
                 pending_detach.get_or_insert_with(begin).blocked_work.push((node.clone(), work));
             }
         }
+
         outcome
     }
 
-    /// Ready when each blocked request or upload was accepted into its node's backlog, or dropped.
+    /// Returns `Ready` once every blocked request or upload has been accepted into its node's backlog or
+    /// dropped.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.retain_blocked(&|node, work| work.detach(node, cx.waker()));
         if !self.blocked_work.is_empty() {

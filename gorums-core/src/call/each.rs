@@ -1,4 +1,5 @@
-//! A quorum over any async function: it runs once for each node, and a rule decides on its results.
+//! Quorum calls over arbitrary async functions. The function runs once per node, and a rule decides based on
+//! its results.
 
 mod admission;
 mod attempt;
@@ -30,7 +31,7 @@ use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 
-/// The nodes of a call. Usual numbers of them need no allocation.
+/// A call's nodes. Typical configurations fit without an allocation.
 type Peers = SmallVec<[Peer; 5]>;
 
 /// The user's function, which takes the index of a node and returns the future to run for that node.
@@ -162,6 +163,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
             };
             Box::pin(async move { running.await.map_err(failed) })
         });
+
         Run::new(function, RunState::new(peers, options, admission))
     }
 
@@ -203,13 +205,14 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
     }
 }
 
-/// Converts the error that the user's function has returned into a node's fault.
+/// Converts an error from the user's function into a node fault.
 fn fault_from_function_error(class: Option<ErrorClass>, error: Source) -> Fault {
     let class_of = |error: &(dyn Error + 'static)| {
         let node = error.downcast_ref().map(NodeError::class);
         node.or(error.downcast_ref().map(QuorumError::class))
             .or(error.downcast_ref::<Status>().map(ErrorClass::of_own_call))
     };
+
     let mut chain = successors(Some(&*error as &(dyn Error + 'static)), |&error| error.source());
     let class = class.or_else(|| chain.find_map(class_of)).unwrap_or(ErrorClass::Permanent);
     Fault::sent(NodeErrorKind::Function(class), Some(error))

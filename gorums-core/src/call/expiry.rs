@@ -1,4 +1,5 @@
-//! When a call has to end without its replies: at its deadline, or when the caller of the handler that made it has gone.
+//! Determines when a call must end without its replies: at its deadline, or when the handler that made it is
+//! cancelled.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,21 +19,22 @@ pub(super) struct Expiry {
     pub(super) deadline: Option<Instant>,
     /// The timer for the deadline. It is set only when the pool's shared clock cannot wake the call in time.
     pub(super) alarm: Alarm,
-    /// The handler that made the call; `None` if there is none, or it no longer waits for the call.
+    /// The handler that made the call. `None` if there is no such handler, or if it has stopped waiting for
+    /// the call.
     calling_handler: Outlined<Box<CallingHandler>>,
 }
 
 /// The handler that made a call. Cancelling that handler cancels the call. While it waits for the call, it does not
 /// count towards `max_concurrent_requests`.
 struct CallingHandler {
-    /// Resolves when the request that the handler serves is cancelled; `None` if the call ignores that.
+    /// Resolves when the handler's request is cancelled. `None` if the call ignores that cancellation.
     caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     nested_call_guard: NestedCallGuard,
 }
 
 impl Expiry {
-    /// Creates the expiry of a call that starts now. With `ends_with_handler`, it inherits the deadline and the cancellation of the
-    /// handler that makes it.
+    /// Creates the expiry for a call that starts now. If `ends_with_handler` is set, the call inherits the
+    /// calling handler's deadline and cancellation.
     #[inline]
     pub(super) fn new(deadline: Option<Instant>, ends_with_handler: bool) -> Self {
         let mut expiry = Self { deadline, ..Self::default() };
@@ -50,29 +52,31 @@ impl Expiry {
         self.calling_handler = Outlined::new(Some(Box::new(handler)));
     }
 
-    /// Whether a handler made the call and still waits for it. False after `unlink_from_handler`.
+    /// Returns whether a handler made the call and is still waiting for it. Always `false` after
+    /// `unlink_from_handler`.
     pub(super) fn is_linked_to_handler(&self) -> bool {
         self.calling_handler.is_some()
     }
 
-    /// Whether the handler that runs on this thread has made the call.
+    /// Returns whether the handler running on this thread made the call.
     pub(super) fn is_call_of_current_handler(&self) -> bool {
         self.calling_handler.as_ref().is_some_and(|handler| handler.nested_call_guard.is_of_current_handler())
     }
 
-    /// Lets a successful call go on even if the caller of its handler goes away.
+    /// Lets a successful call continue even if the calling handler's request is cancelled.
     pub(super) fn ignore_upstream_cancellation(&mut self) {
         if let Some(handler) = &mut *self.calling_handler {
             handler.caller_gone = None;
         }
     }
 
-    /// Notes that the handler no longer waits for the call.
+    /// Records that the handler is no longer waiting for the call.
     pub(super) fn unlink_from_handler(&mut self) {
         self.calling_handler.clear();
     }
 
-    /// Ready, with the reason, when the call has to end. With a `pool`, its shared clock wakes the call, so a distant deadline needs no timer.
+    /// Returns `Ready` with the reason when the call must end. If `pool` is given, its shared clock wakes the
+    /// call, so a distant deadline needs no timer.
     #[inline]
     pub(super) fn poll(&mut self, pool: Option<&Arc<Pool>>, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         if let Some(deadline) = self.deadline
@@ -81,6 +85,7 @@ impl Expiry {
         {
             return Poll::Ready(QuorumErrorKind::DeadlineExceeded);
         }
+
         match self.calling_handler.as_mut().and_then(|handler| handler.caller_gone.as_mut()) {
             Some(gone) => gone.as_mut().poll(cx).map(|()| QuorumErrorKind::Cancelled),
             None => Poll::Pending,

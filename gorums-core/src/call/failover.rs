@@ -1,4 +1,5 @@
-//! An rpc that asks one node after the other: which nodes it has, what it does after an error, and the error that it ends with.
+//! Failover: an RPC that asks one node at a time. This module orders the nodes, handles each error, and
+//! builds the final error.
 
 use std::mem;
 use std::sync::Arc;
@@ -13,13 +14,14 @@ use crate::error::{NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::link::node::members::{Members, Targets};
 
-/// Names the node that a failover asks after an error.
+/// A callback that chooses the node that a failover asks after an error.
 pub(super) type Hint<'a> = dyn FnMut(&NodeError) -> Option<NodeId> + 'a;
 
-/// Makes a call ask its own node first, and then the other `nodes`.
+/// Makes a call ask its original node first, and then the other `nodes`.
 pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
     let first = setup.targets.get(0).clone();
     setup.options.order_key = setup.options.order_key.or(first.order_key());
+
     let mut all = Vec::with_capacity(nodes.nodes().len() + 1);
     all.push(first.clone());
     failover_order(nodes.nodes(), &first).iter().for_each(|index| all.push(nodes.nodes()[*index].clone()));
@@ -28,12 +30,14 @@ pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
     setup.stage = Some(Box::new(Stage::failover(setup.method.idempotent)));
 }
 
-/// Lets a failover with `wait_for_ready` ask the nodes that are up before its first node, if that has been down for longer than the call
-/// may take. Through a shorter outage, such as a restart, the request keeps its place in that node's queue, and thus its order.
+/// Lets a failover with `wait_for_ready` try the reachable nodes before its first node, if that node has been
+/// down for longer than the call's timeout. During a shorter outage, such as a restart, the request keeps its
+/// place in that node's queue, which preserves its order.
 ///
-/// An idempotent call does not need this, because it goes on to the next node after its share of the time.
+/// An idempotent call does not need this, because it moves on to the next node after its share of the time.
 ///
-/// Returns whether the first node has given up its place to another. It keeps it if no other is up, and has none if it was skipped.
+/// Returns whether another node now comes first. This is `false` if no other node is up, or if the first node
+/// was skipped.
 pub(super) fn postpone_first_node_if_long_down(flight: &Flight, stages: &mut Stages) -> bool {
     let first = flight.targets.get(0).channel();
     let (Some(down_since), Some(deadline)) = (first.endpoint().down_since(), flight.deadline()) else {
@@ -42,7 +46,9 @@ pub(super) fn postpone_first_node_if_long_down(flight: &Flight, stages: &mut Sta
     if flight.started - down_since <= deadline - flight.started {
         return false;
     }
+
     first.record_demand();
+
     let is_asked_first = |stages: &Stages| stages.selection.first_and_later_stages().0 == [0];
     let was_asked_first = is_asked_first(stages);
     for index in (1..flight.node_count()).rev().filter(|index| is_usable(flight.targets.get(*index))) {
@@ -52,7 +58,8 @@ pub(super) fn postpone_first_node_if_long_down(flight: &Flight, stages: &mut Sta
 }
 
 impl Reader {
-    /// Handles the error of a node of an rpc. Returns the error of the call, unless it is a failover that goes on.
+    /// Handles a node's error in an RPC. Returns the call's error, or `None` if the call is a failover that
+    /// continues.
     #[cold]
     pub(super) fn fail_over(
         &mut self,
@@ -62,6 +69,7 @@ impl Reader {
     ) -> Option<NodeError> {
         let hint = hint.filter(|_| !self.has_call_ended && !error.is_left_out());
         let hinted = hint.and_then(|hint| hint(&error));
+
         let attempts = match self.schedule.as_deref_mut() {
             Some(Schedule::Attempts(attempts)) if attempts.scheduler.is_failover() => attempts,
             _ => return Some(error),
@@ -70,24 +78,28 @@ impl Reader {
         if step == FailoverStep::ContinueAndRevisit {
             self.flight.retract_failure();
         }
-        // That the call has ended says less about a node than its error in the round before, so keep both.
+
+        // An error caused by the call ending is less informative than the node's error from the previous
+        // round, so keep both.
         if self.has_call_ended || self.flight.is_near_or_past_deadline() {
             self.failures.push(error);
         } else {
             error.replace_in(&mut self.failures);
         }
+
         if step == FailoverStep::Stop { self.end_failover(decoder) } else { None }
     }
 
-    /// Ends a failover with the error of the node that has failed last, and adds those of the other nodes. `None` if there is no
-    /// error, because the call has returned already.
+    /// Ends a failover with the error from the last node that failed, and attaches the other nodes' errors.
+    /// Returns `None` if there is no error because the call has already returned.
     #[cold]
     pub(super) fn end_failover(&mut self, decoder: &mut dyn AnyDecoder) -> Option<NodeError> {
         let has_failed = |error: &NodeError| !matches!(error.kind(), NodeErrorKind::Cancelled);
         let mut others = mem::take(&mut self.failures);
         let last = others.iter().rposition(has_failed).or(others.len().checked_sub(1))?;
         let mut error = others.remove(last);
-        // A node that the call has passed may be silent still, or may have answered just now.
+
+        // A node that the call moved past may still be unresponsive, or may have just answered.
         for reply in self.flight.close_and_take_unread().replies {
             match reply.result {
                 Ok(_) => error = error.after_earlier(),
@@ -103,6 +115,7 @@ impl Reader {
                 Err(other) => others.push(other),
             }
         }
+
         ignored_options::note_timeout_of_failover(&self.flight, &mut error);
         Some(error.with_earlier_errors(others))
     }

@@ -1,8 +1,9 @@
-//! Feeds the chunks of an upload to its nodes, as fast as they take them. It runs while the call is polled.
+//! Feeds an upload's chunks to its nodes as fast as they accept them. This runs only while the call is
+//! polled.
 //!
-//! Reading stops while one node is [too far](backlog_limit) behind. If the other nodes could decide the call, that node is dropped
-//! when its [budget](crate::backlog::budget) is used up, when it takes nothing of this upload for too long, or when the upload
-//! has no [time to spare](slack).
+//! The upload stops reading its source while any node is [too far](backlog_limit) behind. If the other nodes
+//! could decide the call, the slow node is dropped when its [budget](crate::backlog::budget) is used up, when
+//! it accepts none of this upload's chunks for too long, or when the upload has no [time to spare](slack).
 
 mod slack;
 pub(super) mod source;
@@ -39,9 +40,10 @@ pub(super) struct Feed {
     last_read_at: Instant,
     largest_chunk_cost: usize,
     slack: Slack,
-    /// Since when a quorum has been waiting for slower nodes.
+    /// When the quorum started waiting for slower nodes, if it is waiting now.
     stalled_since: Option<Instant>,
-    /// Ends a stall at the limits of this upload. The backlog of a node wakes the call if that node lags before.
+    /// Ends a stall when it reaches this upload's limits. If a node starts lagging before then, its backlog
+    /// wakes the call.
     alarm: Alarm,
 }
 
@@ -59,7 +61,7 @@ impl Feed {
         }
     }
 
-    /// Stops sending chunks to a node that has replied or failed, and remembers a success.
+    /// Stops sending chunks to a node that has replied or failed, and records the node if it succeeded.
     pub(super) fn record_answer(&mut self, flight: &Flight, reply: &RawReply) {
         if let Some(id) = flight.id() {
             flight.node(reply.target).channel().uploads().remove(id);
@@ -73,6 +75,7 @@ impl Feed {
     pub(super) fn poll(&mut self, flight: &Flight, rule: WouldDecide<'_>, cx: &mut Context<'_>) {
         let Some(id) = flight.id().filter(|_| self.chunk_source.is_some()) else { return };
         let limit = backlog_limit(self.largest_chunk_cost);
+
         let (mut backlogs, mut least, mut most) = (SmallVec::<[(&Node, usize); 8]>::new(), usize::MAX, 0);
         for node in flight.targets.nodes() {
             if let Some(backlog) = node.channel().uploads().watch_backlog_bytes(id, cx.waker()) {
@@ -83,6 +86,7 @@ impl Feed {
         if backlogs.is_empty() {
             return;
         }
+
         if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
             let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
             self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);
@@ -92,13 +96,18 @@ impl Feed {
             }
             return;
         }
+
+        // The quorum is stalled behind slower nodes.
         let now = Instant::now();
         let waited = now - *self.stalled_since.get_or_insert(now);
-        // The user's own patience yields to a forecast, but not to a guess.
+
+        // An explicit `patience` is cut short only by a real forecast, which requires the upload's length to
+        // be known.
         let deadline = flight.deadline().filter(|_| self.patience.is_none() || self.slack.knows_length());
         let time_left = deadline.map_or(Duration::MAX, |deadline| {
             self.slack.time_left(now - flight.started, waited, deadline - flight.started)
         });
+
         let mut pause = time_left;
         for &(node, backlog) in &backlogs {
             let (channel, uploads) = (node.channel(), node.channel().uploads());
@@ -106,14 +115,17 @@ impl Feed {
                 uploads.end_stall(id);
                 continue;
             }
+
             // A short budget depends on the round trip, which is unknown until the node is connected.
             let is_connecting = !channel.is_up() && channel.pool().options().short_pauses;
             let is_lagging = self.patience.is_none()
                 && !is_connecting
                 && uploads.record_stall(id, node.counters().round_trip());
-            // The budget alone would not drop a node that keeps taking other uploads.
+
+            // The budget alone would not drop a node that keeps accepting chunks from other uploads.
             let patience =
                 self.patience.unwrap_or_else(|| UPLOAD_PATIENCE + uploads.time_for_one_turn_each());
+
             if is_lagging || time_left.is_zero() || waited >= patience {
                 tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
                 uploads.forfeit_patience();
@@ -123,12 +135,13 @@ impl Feed {
                 pause = pause.min(patience.saturating_sub(waited));
             }
         }
+
         if self.alarm.poll_at(now.checked_add(pause), cx).is_ready() {
             cx.waker().wake_by_ref();
         }
     }
 
-    /// Whether the nodes that have replied or wait for chunks could decide the call.
+    /// Returns whether the nodes that have replied or are waiting for chunks could decide the call.
     fn is_quorum_waiting_for_slow_nodes(
         &self,
         flight: &Flight,
@@ -139,6 +152,7 @@ impl Feed {
             self.replied_nodes.iter().any(|index| flight.targets.get(*index).id() == id)
                 || backlogs.iter().any(|(node, backlog)| node.id() == id && *backlog == 0)
         };
+
         // Fallback for a rule that cannot say which nodes form a quorum: if the user has set `patience`, one ready node
         // counts as a waiting quorum.
         let by_patience = |ids: &[NodeId]| self.patience.is_some() && ids.iter().any(|id| is_ready(*id));
@@ -154,7 +168,8 @@ impl Feed {
         cx: &mut Context<'_>,
     ) {
         let limit = nodes[0].channel().pool().options().transport.max_message_size;
-        // A source fills only one of the two.
+
+        // A source fills only one of these two vectors.
         let (mut shared, mut per_node) = (Vec::new(), Vec::<Vec<Chunk>>::new());
         while room_bytes > 0
             && let Some(chunks) = &mut self.chunk_source
@@ -168,9 +183,11 @@ impl Feed {
                         Ok(cost) => cost,
                         Err(error) => return self.abort(id, nodes, error),
                     };
+
                     room_bytes = room_bytes.saturating_sub(cost);
                     self.largest_chunk_cost = self.largest_chunk_cost.max(cost);
                     self.slack.record_chunk(cost);
+
                     match step {
                         Step::Shared(chunk) => shared.push(chunk),
                         Step::PerNode(chunks) => {
@@ -181,6 +198,7 @@ impl Feed {
                 }
             }
         }
+
         if !shared.is_empty() || !per_node.is_empty() || self.chunk_source.is_none() {
             let started = std::mem::replace(&mut self.last_read_at, Instant::now());
             for (index, node) in nodes.iter().enumerate() {

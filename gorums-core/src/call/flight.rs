@@ -1,6 +1,6 @@
-//! The caller's side of a call in flight, whatever its message types are.
+//! The caller's side of an in-flight call, independent of its message types.
 //!
-//! A [`Flight`] goes through the [phases](Phase) of a call. How it ends is in [`ending`].
+//! A [`Flight`] moves through the [phases](Phase) of a call. See [`ending`] for how it ends.
 
 mod admission;
 mod disposition;
@@ -34,8 +34,8 @@ use crate::overload::admission::Ticket;
 use crate::util::alarm::poll_timer;
 use crate::util::outlined::Outlined;
 
-/// How much earlier than this process a node may report that the deadline has passed. The node measures the time from
-/// the arrival of the request, in whole milliseconds.
+/// How much earlier than the caller a node may report that the deadline has passed. The node measures the
+/// timeout in whole milliseconds from when the request arrives.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// For each target, the position of its request in the node's queue; `None` if it was not queued.
@@ -43,10 +43,10 @@ pub(super) type Places = SmallVec<[Option<Place>; INLINE_PLACES]>;
 /// How many queue positions are stored inline, so that calls to three or four nodes need no allocation.
 pub(super) const INLINE_PLACES: usize = 4;
 
-/// A call in flight. Dropping it ends the call, and frees its entry in the table of calls (guarantee G4).
+/// An in-flight call. Dropping it ends the call and frees its entry in the call table (guarantee G4).
 pub(crate) struct Flight {
     pub(super) phase: Phase,
-    /// The id of the call, which `phase` forgets when the call ends.
+    /// The call's id. Unlike the id in `phase`, it remains available after the call ends.
     #[cfg(feature = "testing")]
     pub(super) registered_id: Option<MessageId>,
     pub(super) kind: Kind,
@@ -58,42 +58,43 @@ pub(crate) struct Flight {
     pub(super) expiry: Expiry,
     pub(super) result_counts: Counts,
     pub(super) queue_places: Places,
-    /// Nodes that were not asked, because they lag or the call was refused. Each is removed when its error is reported.
+    /// Nodes that were not asked, because they are lagging or the call was rejected. Each is removed when its
+    /// error is reported.
     pub(super) unasked_targets: SmallVec<[Target; 2]>,
     /// The unsent requests and uploads of a successful call that do not fit in their nodes' backlogs yet.
     pub(super) pending_detach: Outlined<Box<PendingDetach>>,
-    /// The ticket from admission control. It is taken when the end of the call is reported there.
+    /// The ticket from admission control. Taken when the end of the call is reported to admission control.
     pub(super) admission_ticket: Option<Ticket>,
-    /// The span and metrics of the call, if it is observed.
+    /// The call's span and metrics, if tracing or metrics are enabled.
     pub(super) telemetry: Outlined<Box<CallTelemetry>>,
 }
 
-/// The phases of a call. It has an entry in the table of calls while it is `Running` or `Succeeded`.
+/// The phases of a call. A call has an entry in the call table while it is `Running` or `Succeeded`.
 pub(super) enum Phase {
-    /// The call was sent to no node.
+    /// The call was rejected without being sent to any node.
     Refused(Box<Refusal>),
-    /// The call waits for replies.
+    /// The call is waiting for replies.
     Running(MessageId),
-    /// The call has its quorum, and the caller still reads the replies of the other nodes.
+    /// The call has reached its quorum, and the caller is still reading the other nodes' replies.
     Succeeded(MessageId),
-    /// The call has ended without a successful reply from every node. The summary is kept to build the errors of those
-    /// nodes.
+    /// The call has ended without a successful reply from every node. Its records are kept to build the
+    /// errors for those nodes.
     Closed(Box<FinalRecords>),
     /// The call has ended, and nothing is left to report.
     Finished,
 }
 
 pub(super) struct Refusal {
-    /// The kind of error that the refused call reports for each of its nodes.
+    /// The error kind that the rejected call reports for each of its nodes.
     pub(super) error_kind: NodeErrorKind,
-    /// Delays the error, so that callers which retry at once do not spin.
+    /// Delays the error, so that callers that retry immediately do not spin.
     pub(super) error_delay: Outlined<Pin<Box<Sleep>>>,
-    /// The indices of the nodes that have missed the call if it is ended as a success all the same, as by `detach`. Refusals are
-    /// frequent under overload, and this type needs no allocation for up to eight nodes.
+    /// The indices of the nodes that count as having missed the call if it is later treated as a success, for
+    /// example by `detach`. Rejections are frequent under overload, so up to eight indices are stored inline.
     pub(super) missed_on_success: Order,
 }
 
-/// The final state of each request of a call that has ended.
+/// The final state of each request in a call that has ended.
 pub(super) struct FinalRecords {
     records: Records,
     /// Whether nodes without a successful reply must be counted as having missed the call, if it is later declared a
@@ -123,7 +124,8 @@ impl Kind {
         }
     }
 
-    /// Whether a successful call still has to reach its other nodes. Otherwise, it is cancelled there.
+    /// Returns whether a successful call must still reach its remaining nodes. If not, it is cancelled on
+    /// those nodes.
     fn reaches_stragglers_after_success(self) -> bool {
         match self {
             Self::Unary | Self::Upload | Self::OneWay => true,
@@ -132,7 +134,7 @@ impl Kind {
     }
 }
 
-/// How many nodes have succeeded and how many have failed. The first reply or error of each node counts.
+/// How many nodes have succeeded and how many have failed. Only each node's first reply or error counts.
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) successes: usize,
@@ -142,7 +144,8 @@ pub(super) struct Counts {
 }
 
 impl Flight {
-    /// A call that has no entry yet. If it never gets one, there is nothing to end.
+    /// Creates a call that has no entry yet. It starts as `Finished`, so there is nothing to clean up if it
+    /// is never registered.
     pub(super) fn new(
         kind: Kind,
         targets: Targets,
@@ -170,7 +173,7 @@ impl Flight {
         }
     }
 
-    /// The message id of the call; `None` if it is not in the table of calls.
+    /// Returns the call's message id, or `None` if the call is not in the call table.
     pub(super) fn id(&self) -> Option<MessageId> {
         match self.phase {
             Phase::Running(id) | Phase::Succeeded(id) => Some(id),
@@ -194,32 +197,32 @@ impl Flight {
         self.expiry.deadline
     }
 
-    /// Whether the deadline has passed.
+    /// Returns whether the deadline has passed.
     pub(crate) fn is_past_deadline(&self) -> bool {
         self.deadline().is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    /// Whether a node may reply more than once.
+    /// Returns whether a node may reply more than once.
     pub(crate) fn is_streaming(&self) -> bool {
         self.kind == Kind::Streaming
     }
 
-    /// Whether admission control has refused the call.
+    /// Returns whether admission control rejected the call.
     pub(super) fn was_refused_as_overloaded(&self) -> bool {
         matches!(&self.phase, Phase::Refused(refusal) if matches!(refusal.error_kind, NodeErrorKind::Overloaded))
     }
 
-    /// Whether the call was sent to no node, because of overload or its options.
+    /// Returns whether the call was rejected before being sent, because of overload or invalid options.
     pub(super) fn was_rejected(&self) -> bool {
         matches!(&self.phase, Phase::Refused(refusal) if matches!(refusal.error_kind, NodeErrorKind::Overloaded | NodeErrorKind::Status(_)))
     }
 
-    /// How many nodes have succeeded, and how many have failed.
+    /// Returns how many nodes have succeeded and how many have failed.
     pub(crate) fn success_and_failure_counts(&self) -> (usize, usize) {
         (self.result_counts.successes, self.result_counts.failures)
     }
 
-    /// Counts a reply or error that the caller gets.
+    /// Counts a reply or error that is being returned to the caller.
     pub(super) fn count_result(&mut self, target: Target, is_success: bool) {
         if self.is_streaming() {
             if self.result_counts.counted_targets.contains(&target) {
@@ -227,6 +230,7 @@ impl Flight {
             }
             self.result_counts.counted_targets.push(target);
         }
+
         *(if is_success { &mut self.result_counts.successes } else { &mut self.result_counts.failures }) += 1;
         debug_assert!(
             self.result_counts.successes + self.result_counts.failures <= self.node_count(),
@@ -234,22 +238,22 @@ impl Flight {
         );
     }
 
-    /// Retracts a counted failure, because its node will be asked again and so has no final result yet.
+    /// Retracts a counted failure that is not final, because its node will be asked again.
     pub(super) fn retract_failure(&mut self) {
         self.result_counts.failures -= 1;
     }
 
-    /// Runs `change` on the entry of the call; `None` if it has none.
+    /// Runs `change` on the call's entry. Returns `None` if the call has no entry.
     pub(crate) fn with_entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         self.targets.pool()?.pending().with_entry(self.id()?, change)
     }
 
-    /// Whether any request of this call is still held back, queued, or waiting for its reply.
+    /// Returns whether any of this call's requests is still held back, queued, or waiting for its reply.
     pub(crate) fn has_unfinished_requests(&self) -> bool {
         self.with_entry(|entry| entry.has_unfinished_requests()).unwrap_or(false)
     }
 
-    /// Takes the next reply, or registers `waker` for it.
+    /// Takes the next reply, or registers `waker` to be woken when one arrives.
     #[inline(always)]
     pub(super) fn poll_reply(&mut self, waker: &Waker) -> Poll<Option<RawReply>> {
         let (Some(id), Some(pool)) = (self.id(), self.targets.pool()) else {
@@ -261,7 +265,8 @@ impl Flight {
         pool.pending().poll_reply(id, waker)
     }
 
-    /// The same for a call that a handler makes, which may wait for that handler itself.
+    /// Polls for a reply to a call made by a handler. The call may be blocked by that same handler, so this
+    /// also checks for a deadlock.
     #[inline(never)]
     fn poll_reply_in_handler(
         &self,
@@ -283,25 +288,27 @@ impl Flight {
         if is_pausing { Poll::Pending } else { Poll::Ready(None) }
     }
 
-    /// Ready, with the reason, when the call has to end without its replies. Check for replies first, so that a reply which has
-    /// already arrived wins over the deadline.
+    /// Returns `Ready` with the reason when the call must end without its replies. Poll for replies first, so
+    /// that a reply that has already arrived takes precedence over the deadline.
     #[inline]
     pub(super) fn poll_expiry(&mut self, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
-        // A refused call needs no deadline timer: it fails after its error delay, which is shorter than its timeout.
+        // A rejected call needs no deadline timer: it fails after its error delay, which is shorter than its
+        // timeout.
         let Some(pool) = self.targets.pool().filter(|_| !matches!(self.phase, Phase::Refused(_))) else {
             return Poll::Pending;
         };
         self.expiry.poll(Some(pool), cx)
     }
 
-    /// Breaks a deadlock: the call only waits for this process's own node, which cannot start the request before the calling
-    /// handler returns or releases its turn. Returns whether the request was failed.
+    /// Breaks a deadlock in which the call is waiting only for the local node, which cannot start the request
+    /// until the calling handler returns or releases its turn. Returns whether the request was failed.
     #[cold]
     fn fail_if_self_deadlocked(&self) -> bool {
         // A one-way call cannot deadlock, because it does not wait for the node's handler to start.
         if self.kind == Kind::OneWay {
             return false;
         }
+
         let Some((own, status)) = handling::possible_self_deadlock() else { return false };
         let progress_at_own_node = |entry: &mut Entry| {
             let target = entry.sole_unfinished_target()?;
@@ -310,11 +317,13 @@ impl Flight {
         let (Some(id), Some(Some(progress))) = (self.id(), self.with_entry(progress_at_own_node)) else {
             return false;
         };
+
         match progress {
             _ if self.is_uncancellable => {}
             Progress::Sent(_) => own.cancel(id),
             _ => own.withdraw_or_cancel(id, None),
         }
+
         // The request cannot have started if this handler has held the turn from before the call until after the cancellation.
         let may_have_run = self.is_uncancellable
             || !self.expiry.is_call_of_current_handler()
@@ -323,15 +332,15 @@ impl Flight {
         true
     }
 
-    /// Whether the deadline has passed, or is so near that a node may have seen it pass.
+    /// Returns whether the deadline has passed, or is so close that a node may already consider it passed.
     pub(super) fn is_near_or_past_deadline(&self) -> bool {
         self.deadline().is_some_and(|deadline| Instant::now() + CLOCK_TOLERANCE >= deadline)
     }
 
-    /// Converts a fault into the error that the caller gets for this node.
+    /// Converts a fault into the error that the caller receives for this node.
     ///
-    /// A status that reports the deadline of this call becomes `DeadlineExceeded`. Whether the node or the timer here
-    /// notices the deadline first is a matter of chance, and the error must not depend on it.
+    /// A status that reports this call's deadline becomes `DeadlineExceeded`. The node and the local timer
+    /// race to notice the deadline, and the error must not depend on which one wins.
     pub(super) fn node_error(&self, target: Target, mut fault: Fault) -> NodeError {
         if let NodeErrorKind::Status(status) = &fault.kind
             && status.code() == Code::DeadlineExceeded
@@ -341,6 +350,7 @@ impl Flight {
             fault.source = Some(Arc::new(status.clone()));
             fault.kind = NodeErrorKind::DeadlineExceeded;
         }
+
         let mut error = fault.into_node_error(self.node(target));
         if matches!(error.kind(), NodeErrorKind::DeadlineExceeded) {
             ignored_options::note_timeout_of_each(self, &mut error);
@@ -348,7 +358,7 @@ impl Flight {
         error
     }
 
-    /// Takes an error for each node that was not asked because it lags, or because the call was refused.
+    /// Takes an error for each node that was not asked, because it is lagging or the call was rejected.
     pub(crate) fn take_errors_of_unasked_nodes(&mut self) -> Vec<(Target, NodeError)> {
         let mut errors = Vec::with_capacity(self.unasked_targets.len());
         for &target in &self.unasked_targets {
@@ -358,11 +368,12 @@ impl Flight {
             };
             errors.push((target, fault.into_node_error(self.node(target))));
         }
+
         self.unasked_targets.clear();
         errors
     }
 
-    /// The kind of the error if the call fails before its deadline.
+    /// Returns the error kind to report if the call fails before its deadline.
     pub(crate) fn failure_kind_before_deadline(&self) -> QuorumErrorKind {
         match self.kind {
             Kind::OneWay => QuorumErrorKind::SendFailure,
@@ -370,7 +381,7 @@ impl Flight {
         }
     }
 
-    /// Records how the call has ended, for its span and metrics. Only the first outcome counts.
+    /// Records the call's outcome in its span and metrics. Only the first outcome counts.
     pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
         if let Some(telemetry) = &mut *self.telemetry {
             telemetry.outcome = outcome;

@@ -1,4 +1,4 @@
-//! The future of every call that a quorum decides.
+//! The future for calls that are decided by a quorum rule.
 
 use std::cell::Cell;
 use std::future::{Future, IntoFuture, poll_fn};
@@ -57,7 +57,8 @@ pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
 }
 
 impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
-    /// `errors` are those that the caller has already read, if the call was sent before.
+    /// Creates the future. If the call has already been sent, `errors` are the errors that the caller has
+    /// read so far.
     pub(super) fn new(
         call: Lazy<Description<Req, Resp>, Replies<Resp>>,
         rule: R,
@@ -119,13 +120,17 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         succeed: Succeed,
     ) -> Poll<Result<R::Output, QuorumError>> {
         let (Some(rule), decision) = (&mut self.rule, &mut self.decision) else { return Poll::Pending };
+
         let current = Cell::new(None);
         let rule = &mut UntypedRule { rule, current: &current };
+
         // Without a grace period, wake the caller only when the quorum is decided. With one, wake it for every reply.
         let how = Start::Decided { rule, wakes_once: decision.grace_period.is_zero() };
         let Replies { reader, decoder } = self.call.get_or_start(|description| description.start(how));
         let decoder = &mut Decoding(decoder, &current);
+
         let output_counts = ready!(reader.poll_decision(decoder, rule, decision, succeed, cx));
+
         let Some(rule) = self.rule.take() else { return Poll::Pending };
         let failure = match decision.finish(rule, reader.flight.node_count()) {
             Ok(output) if output_counts => return Poll::Ready(Ok(output)),
@@ -136,14 +141,15 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     }
 }
 
-/// Shows a rule to a [`Reader`](crate::call::reader::Reader), which does not know its type. The rule takes each reply from `current`.
+/// Adapts a typed rule for a [`Reader`](crate::call::reader::Reader), which does not know the reply type. The
+/// rule takes each reply from `current`.
 struct UntypedRule<'a, Resp, R> {
     rule: &'a mut R,
     current: &'a Cell<Option<Resp>>,
 }
 
 impl<Resp, R: QuorumRule<Resp>> QuorumRule<()> for UntypedRule<'_, Resp, R> {
-    /// The future takes the output from the rule itself.
+    /// Unused, because the future takes the output directly from the wrapped rule.
     type Output = ();
 
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
@@ -220,14 +226,14 @@ impl<Req, Resp, R: QuorumRule<Resp>> Future for QuorumFuture<Req, Resp, R> {
 
 impl_debug! { QuorumFuture<Req, Resp, R>, |call| verdict = call.decision.verdict, grace = call.decision.grace_period }
 
-/// A call that is first only described, and then started.
+/// A call that is stored as a description until it is started.
 pub(super) enum Lazy<D, F> {
     Described(D),
     Started(F),
 }
 
 impl<D, F> Lazy<D, F> {
-    /// The started call. If it has not been started yet, `start` starts it.
+    /// Returns the started call, first starting it with `start` if necessary.
     pub(super) fn get_or_start(&mut self, start: impl FnOnce(&mut D) -> F) -> &mut F {
         if let Self::Described(description) = self {
             *self = Self::Started(start(description));

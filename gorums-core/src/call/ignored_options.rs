@@ -1,4 +1,5 @@
-//! Tells users about options that seem to apply to a call, but do not. Released programs may rely on that, so they stay ignored.
+//! Warns about options that appear to apply to a call but are ignored. They stay ignored, because existing
+//! applications may rely on that behavior.
 
 use std::sync::{Arc, Once};
 
@@ -12,21 +13,24 @@ use crate::link::calls::options::{CallOptions, Retry, Timeout};
 use crate::link::node::members::Targets;
 use crate::link::pool::Pool;
 
-/// The start of the metadata keys that `Members` adds to its configurations.
+/// The prefix of the metadata keys that `Members` adds to its configurations.
 const OWN_KEY_PREFIX: &str = "gorums-";
 
 tokio::task_local! {
-    /// The timeout of the `each` whose function is being polled, if it is longer than the default of the function's calls.
+    /// The timeout of the `each` call whose function is being polled. Set only if it exceeds the default
+    /// timeout of the calls inside that function.
     static TIMEOUT_OF_EACH: Timeout;
 }
 
-/// Warns of the options that a staged call or a failover ignores. `options` are those of the call.
+/// Warns about options that a staged call or a failover ignores. `options` are the call's options.
 pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, method: &str, is_failover: bool) {
     let of_configuration = targets.call_options();
     let of_builder = targets.nodes().first().and_then(|node| node.default_options());
+
     if let Some(retry) = own_retry(targets, options) {
         warn_if_retry_lacks_rounds(retry, method);
     }
+
     if is_failover && let Some(key) = dropped_key(options, of_configuration, of_builder) {
         static WARNED: Once = Once::new();
         warn_once(
@@ -40,12 +44,14 @@ pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, meth
     }
 }
 
-/// The `retry` that was set on the call itself. A default causes no warning, because it is meant for the calls that can use it.
+/// Returns the `retry` option if it was set on the call itself. An inherited default causes no warning,
+/// because it is meant for the calls that can use it.
 fn own_retry<'a>(targets: &Targets, options: &'a CallOptions) -> Option<&'a Retry> {
     let retry = options.retry.as_ref()?;
     let has_it = |defaults: Option<&CallOptions>| {
         defaults.and_then(|defaults| defaults.retry.as_ref()).is_some_and(|other| Arc::ptr_eq(other, retry))
     };
+
     let of_builder = targets.nodes().first().and_then(|node| node.default_options());
     (!has_it(targets.call_options()) && !has_it(of_builder)).then_some(retry)
 }
@@ -74,10 +80,12 @@ pub(super) fn warn_if_retry_lacks_rounds(retry: &Retry, method: &str) {
     }
 }
 
-/// The error of an uncancellable call with stages. It is also logged, because such calls are often not awaited.
+/// Returns the error for a call that is both uncancellable and staged. Also logs the error, because
+/// uncancellable calls are often not awaited.
 #[cold]
 pub(super) fn reject_uncancellable_stages(method: &str, is_failover: bool) -> Status {
     static WARNED: Once = Once::new();
+
     let other = if is_failover { "failover" } else { "staged" };
     let text = format!(
         "`uncancellable` cannot be combined with `{other}`, which asks only some nodes, so nothing was sent: remove one of the two"
@@ -90,7 +98,8 @@ fn warn_once(warned: &Once, method: &str, text: std::fmt::Arguments<'_>) {
     warned.call_once(|| tracing::warn!(method, "{text}"));
 }
 
-/// A key of the user for which the configuration has other values than the call, although the call has set none of its own.
+/// Finds a user metadata key whose values the configuration sets but the call does not send. Ignores keys
+/// that the call overrides.
 fn dropped_key<'a>(
     of_call: &CallOptions,
     of_configuration: Option<&'a CallOptions>,
@@ -99,6 +108,7 @@ fn dropped_key<'a>(
     fn headers(options: Option<&CallOptions>) -> Option<&http::HeaderMap> {
         options?.metadata.as_deref().map(MetadataMap::as_ref)
     }
+
     let configured = headers(of_configuration)?;
     configured.keys().map(http::HeaderName::as_str).find(|key| {
         let values =
@@ -108,7 +118,7 @@ fn dropped_key<'a>(
     })
 }
 
-/// The timeout of a call on one node of this pool, unless the call sets its own.
+/// Returns the default timeout for a call to a single node in this pool.
 pub(super) fn default_timeout(pool: &Pool) -> Timeout {
     let options = pool.options();
     options
@@ -118,7 +128,8 @@ pub(super) fn default_timeout(pool: &Pool) -> Timeout {
         .unwrap_or(Timeout::After(options.timeout))
 }
 
-/// Lets the calls that a function of `each` makes name its `timeout` in their errors.
+/// Makes an `each` call's `timeout` available to the calls inside `function`, so that their errors can
+/// mention it.
 pub(super) fn with_timeout_of_each<T: 'static>(
     timeout: Timeout,
     function: BoxFuture<'static, T>,
@@ -126,14 +137,16 @@ pub(super) fn with_timeout_of_each<T: 'static>(
     Box::pin(TIMEOUT_OF_EACH.scope(timeout, function))
 }
 
-/// If a step of `each` has run out of its default time, adds the longer timeout of `each` to its error.
+/// If a call inside an `each` function hit its default timeout, notes in its error that the longer `each`
+/// timeout did not apply.
 #[cold]
 pub(super) fn note_timeout_of_each(flight: &Flight, error: &mut NodeError) {
     let timeout = TIMEOUT_OF_EACH.try_with(|timeout| *timeout).ok();
     note_longer_timeout(flight, error, timeout, "`each` does not apply to its steps");
 }
 
-/// If a failover has run out of its default time, adds the longer timeout of its configuration to its error.
+/// If a failover hit its default timeout, notes in its error that the configuration's longer timeout did not
+/// apply.
 pub(super) fn note_timeout_of_failover(flight: &Flight, error: &mut NodeError) {
     let timeout = flight.targets.call_options().and_then(|options| options.timeout);
     note_longer_timeout(flight, error, timeout, "the configuration does not apply to a failover");
@@ -144,6 +157,7 @@ fn note_longer_timeout(flight: &Flight, error: &mut NodeError, ignored: Option<T
     else {
         return;
     };
+
     let applied = deadline - flight.started;
     let default = default_timeout(pool);
     if Timeout::After(applied) == default && ignored > default && flight.is_near_or_past_deadline() {

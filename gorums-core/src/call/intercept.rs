@@ -1,4 +1,4 @@
-//! Interceptors of one call, which see the request for each node, and each reply.
+//! Call interceptors, which see each node's request and each reply.
 
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -107,7 +107,7 @@ impl_debug! {
     skipped = request.node_override.skipped
 }
 
-/// The interceptors of one call, in order.
+/// A call's interceptors, in the order they were added.
 pub(crate) struct Chain<Req: 'static, Resp: 'static> {
     /// The interceptors. Only the owner of the call uses them, so `SyncWrapper` can make the chain `Sync` without a
     /// lock.
@@ -126,7 +126,8 @@ impl<Req, Resp> Default for Chain<Req, Resp> {
 pub(crate) trait Interceptors<Req, Resp>: Send + Sync {
     fn add(&mut self, intercepts_replies: bool, interceptor: Box<dyn CallInterceptor<Req, Resp>>);
 
-    /// Runs the interceptors on the request for each node. Also returns the chain for the replies, if an interceptor looks at them.
+    /// Runs the interceptors on each node's request. Also returns the chain if any interceptor needs to see
+    /// the replies.
     fn intercept_requests<'a>(
         self: Box<Self>,
         setup: &Setup,
@@ -146,6 +147,7 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
         shared: &'a Typed<Req>,
     ) -> (CallRequests<'a>, Option<Box<dyn ReplyChain<Resp>>>) {
         let Setup { targets, options, .. } = setup;
+
         let mut overrides = Vec::with_capacity(targets.len());
         for node in targets.iter() {
             let node_override = Override { message: None, metadata: None, skipped: false };
@@ -155,20 +157,24 @@ impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
                     interceptor.request(&mut request);
                 }
             }
+
             let Override { message, metadata, skipped } = request.node_override;
             let message = message.map(|message| Box::new(Typed { message, codec: shared.codec }) as _);
             overrides.push(Override { message, metadata, skipped });
         }
+
         let requests = CallRequests { shared, overrides, are_replies_intercepted: self.intercepts_replies };
         (requests, if self.intercepts_replies { Some(self) } else { None })
     }
 }
 
-/// The interceptors of a call that has started, without the type of its request.
+/// The interceptors of a started call, with the request type erased.
 pub(crate) trait ReplyChain<Resp>: Send + Sync {
-    /// Runs the interceptors on a node's reply or error. A success that they filter out yields `None`, unless it is the
-    /// node's last. Any other filtered result yields an error that is marked as [left out](NodeError::was_left_out).
-    /// The reply of a success is in `current`, before and after.
+    /// Runs the interceptors on a node's reply or error. A successful reply is passed in and out through
+    /// `current`.
+    ///
+    /// Returns `None` if an interceptor filters out a success that is not the node's last result. Any other
+    /// filtered result becomes an error that is marked as [left out](NodeError::was_left_out).
     fn receive(&mut self, answer: Answer<'_>, current: &Cell<Option<Resp>>) -> Option<Result<(), NodeError>>;
 }
 
@@ -177,6 +183,7 @@ impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
         let Answer { node, result, is_last } = answer;
         let mut reply = with_reply(result, current);
         let failed = reply.as_ref().err().cloned();
+
         for interceptor in self.interceptors.get_mut() {
             let error = reply.as_ref().err().cloned();
             reply = match interceptor.reply(node, reply) {
@@ -188,6 +195,7 @@ impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
                 }
             };
         }
+
         Some(reply.map(|reply| current.set(Some(reply))))
     }
 }
@@ -216,7 +224,8 @@ where
     }
 }
 
-/// Generates the methods that add request interceptors. The call type needs a method `configure_call`, and its module `Node`.
+/// Generates the methods that add request interceptors. The call type needs a `configure_call` method, and
+/// `Node` must be in scope.
 macro_rules! request_interceptors {
     () => {
         /// Gives each node its own request. `None` skips the node: nothing is sent to it, and its error is
@@ -260,7 +269,8 @@ macro_rules! request_interceptors {
 }
 pub(crate) use request_interceptors;
 
-/// Like [`request_interceptors`], and adds reply interceptors. The module also needs `NodeError` and `ReplyInterceptorFn`.
+/// Like [`request_interceptors`], but also generates the methods that add reply interceptors. `NodeError` and
+/// `ReplyInterceptorFn` must be in scope too.
 macro_rules! call_interceptors {
     () => {
         crate::call::intercept::request_interceptors!();

@@ -1,4 +1,5 @@
-//! Tracing and metrics of one call: a span with an event for each node, its context in the metadata, and metrics at the end.
+//! Tracing and metrics for a call: a span with one event per node, the trace context in the metadata, and
+//! metrics recorded when the call ends.
 
 use std::time::Duration;
 
@@ -13,25 +14,25 @@ use crate::link::{handling, trace_context};
 use crate::method::{CallType, MethodFacts};
 use crate::observe::{CallOutcome, type_label};
 
-/// The `tracing` target under which the spans and events of calls are logged.
+/// The `tracing` target for call spans and events.
 const TRACING_TARGET: &str = "gorums::call";
 
-/// The span and the metrics of one call. Dropping it records the end of the call.
+/// A call's span and metrics. Dropping this value records the end of the call.
 pub(crate) struct CallTelemetry {
     span: Span,
     /// Set if the call is traced.
     started: Option<Instant>,
     replies: u64,
     failures: u64,
-    /// `Dropped`, until the call has another outcome.
+    /// Defaults to `Dropped` until another outcome is recorded.
     pub(super) outcome: CallOutcome,
     #[cfg(feature = "_metrics")]
-    /// With the start of the call, if its duration is recorded.
+    /// The method's metrics, and the call's start time if its duration is sampled.
     metrics: Option<(std::sync::Arc<crate::link::pool::metrics::MethodMetrics>, Option<Instant>)>,
 }
 
 impl CallTelemetry {
-    /// Starts the span and metrics of a call; `None` if both tracing and metrics are disabled.
+    /// Starts a call's span and metrics. Returns `None` if both tracing and metrics are disabled.
     pub(crate) fn start_if_enabled(targets: &Targets, method: &MethodFacts) -> Option<Box<Self>> {
         let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         let is_observed = is_traced;
@@ -73,7 +74,7 @@ impl CallTelemetry {
             failures = field::Empty,
             outcome = field::Empty,
             otel.status_code = field::Empty,
-            // Recorded at the end, so that the log line of each event does not name the system twice.
+            // Recorded at the end, so that each event's log line does not name the system twice.
             rpc.system.name = field::Empty,
             "error.type" = field::Empty,
         )
@@ -83,6 +84,7 @@ impl CallTelemetry {
     pub(crate) fn record_result(&mut self, node: &Node, error: Option<&NodeError>) {
         let Some(started) = self.started else { return };
         let (id, after) = (node.id().get(), || started.elapsed());
+
         if let Some(error) = error {
             self.failures += 1;
             tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = id, after = ?after(), %error, "failed");
@@ -92,18 +94,19 @@ impl CallTelemetry {
         }
     }
 
-    /// Counts and logs that a failed request will be retried after the delay `retry_delay`.
+    /// Counts and logs a failed request that will be retried after `retry_delay`.
     pub(crate) fn record_retry(&self, error: &NodeError, retry_delay: Duration) {
         #[cfg(feature = "_metrics")]
         if let Some((metrics, _)) = &self.metrics {
             metrics.record_retry();
         }
+
         let node = error.node().get();
         tracing::debug!(target: TRACING_TARGET, parent: &self.span, node, after = ?retry_delay, %error, "failed, asked again");
     }
 
-    /// Ends a one-way call for which nobody waits. `errors` are from the nodes that did not queue it, and
-    /// `has_quorum` says whether enough others did.
+    /// Records the outcome of a one-way call that does not wait for the handover. `errors` are from the nodes
+    /// that did not queue the message, and `has_quorum` is set if enough other nodes did.
     pub(crate) fn record_one_way_outcome(&mut self, errors: &[NodeError], has_quorum: bool) {
         for error in errors {
             tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = error.node().get(), %error, "not queued");
@@ -113,7 +116,7 @@ impl CallTelemetry {
 }
 
 impl Drop for CallTelemetry {
-    /// Records the outcome of the call in its span and metrics.
+    /// Records the call's outcome in its span and metrics.
     fn drop(&mut self) {
         let outcome = self.outcome;
         if !self.span.is_disabled() {
@@ -127,6 +130,7 @@ impl Drop for CallTelemetry {
                 self.span.record("error.type", outcome.label());
             }
         }
+
         #[cfg(feature = "_metrics")]
         if let Some((metrics, started)) = &self.metrics {
             metrics.record_call_end(outcome, *started);
@@ -134,7 +138,7 @@ impl Drop for CallTelemetry {
     }
 }
 
-/// Adds the trace context to the metadata of a call.
+/// Adds the trace context to a call's metadata.
 #[inline]
 pub(crate) fn inject_trace_context(
     targets: &Targets,
@@ -143,6 +147,7 @@ pub(crate) fn inject_trace_context(
 ) {
     handling::with_metadata(|request| trace_context::copy(request, metadata));
     trace_context::copy_from_scope(metadata);
+
     if let Some(propagator) = targets.pool().and_then(|pool| pool.options().propagator.as_ref()) {
         let metadata = metadata.get_or_insert_default();
         match telemetry.map(|telemetry| &telemetry.span).filter(|span| !span.is_disabled()) {

@@ -1,4 +1,4 @@
-//! Calls without replies: the public types. [`send`] queues their messages.
+//! The public types for one-way calls, which have no replies. [`send`] queues their messages.
 
 mod send;
 
@@ -17,14 +17,14 @@ use crate::link::queue::Overflow;
 use crate::method::Method;
 use crate::quorum::tally::Quorum;
 
-/// The error of the only node that was called.
+/// Extracts the node's error from a failed call to a single node.
 fn single_node_error(error: QuorumError, node: &Node) -> NodeError {
     error
         .into_first()
         .unwrap_or_else(|| Fault::unsent(NodeErrorKind::Unavailable, None).into_node_error(node))
 }
 
-/// The options that one-way calls have in addition to those of all calls.
+/// Generates the options for one-way calls: the common options, plus `overflow`.
 macro_rules! oneway_options {
     () => {
         common_options!();

@@ -16,7 +16,7 @@ pub(super) struct PreparedRequests {
     template: Template,
     metadata: Option<Box<MetadataMap>>,
     shared_request: Result<Prepared, Fault>,
-    /// For each target, the request that interceptors have made for it, if any. Empty if the call has no interceptors.
+    /// Each target's request, if interceptors changed it. Empty if the call has no interceptors.
     overrides: Vec<Option<Result<Prepared, Fault>>>,
 }
 
@@ -28,17 +28,17 @@ pub(super) enum IfDown {
     Fail,
 }
 
-/// An encoded request. The envelope is added at each send, because it contains the remaining timeout.
+/// An encoded request. The envelope is added on every send, because it contains the remaining timeout.
 struct Prepared {
     encoded: Bytes,
-    /// The unencoded request, kept only if one of the nodes is in this process.
+    /// The unencoded request, kept only if the call includes the local node.
     local_payload: Option<Payload>,
-    /// Replaces the metadata of the call.
+    /// Overrides the call's metadata.
     metadata: Option<Box<MetadataMap>>,
 }
 
 impl PreparedRequests {
-    /// Encodes the requests for all nodes. `has_local` says whether one of the nodes is in this process.
+    /// Encodes the requests for all nodes. `has_local` is set if the call includes the local node.
     pub(super) fn new(
         template: Template,
         requests: &CallRequests<'_>,
@@ -51,6 +51,7 @@ impl PreparedRequests {
             let local_payload = has_local.then(|| message.copy());
             Ok(Prepared { encoded, local_payload, metadata: metadata.cloned().map(Box::new) })
         };
+
         let shared_request = prepare(None);
         let mut overrides = Vec::with_capacity(requests.overrides.len());
         for node_override in &requests.overrides {
@@ -63,12 +64,12 @@ impl PreparedRequests {
         &self.template
     }
 
-    /// The request for a node, or why there is none.
+    /// Returns a node's request, or the fault that explains why it has none.
     fn request_for(&self, target: Target) -> &Result<Prepared, Fault> {
         self.overrides.get(target.index()).and_then(Option::as_ref).unwrap_or(&self.shared_request)
     }
 
-    /// Whether there is a request that can be sent to a node.
+    /// Returns whether there is a request to send to this node.
     pub(super) fn has_request_for(&self, target: Target) -> bool {
         self.request_for(target).is_ok()
     }
@@ -87,9 +88,11 @@ impl PreparedRequests {
         }
     }
 
-    /// Offers a node its request, with the remaining timeout. If the node has no request, the call fails at that node.
+    /// Offers a node its request, with the remaining timeout. If the node has no request, the call fails on
+    /// that node.
     pub(super) fn offer(&self, flight: &mut Flight, target: Target, if_down: IfDown, now: Instant) {
         let (Some(id), node) = (flight.id(), flight.node(target)) else { return };
+
         let built = self.request_for(target).as_ref().map_err(Fault::clone).and_then(|request| {
             let metadata = request.metadata.as_deref().or(self.metadata.as_deref());
             let timing = Timing::new(flight.deadline(), now);
@@ -99,10 +102,12 @@ impl PreparedRequests {
             Ok(request) => request,
             Err(fault) => return node.channel().fail(id, fault),
         };
+
         request.wait_for_ready &= if_down == IfDown::AsConfigured;
         if let Err(fault) = offer(node, &mut request, now) {
             node.channel().fail(id, fault);
         }
+
         if flight.queue_places.is_empty() {
             flight.queue_places = Places::from_elem(None, flight.node_count());
         }

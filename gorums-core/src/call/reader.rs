@@ -1,7 +1,8 @@
-//! Takes the results of a call in flight one by one, and passes them through decoding, interceptors and retries.
+//! Takes an in-flight call's results one at a time, and passes them through decoding, interceptors and
+//! retries.
 //!
-//! It does not know the type of the replies, so it is compiled once. A success is `Ok(())` here, and its reply is the *current*
-//! one of a [decoder](AnyDecoder).
+//! The reader does not know the reply type, so it is compiled only once. It represents a success as `Ok(())`,
+//! and the [decoder](AnyDecoder) holds the reply itself as its *current* reply.
 
 mod credit;
 mod ending;
@@ -29,30 +30,30 @@ use crate::observe::CallOutcome;
 use crate::util::cooperation::Cooperation;
 use crate::util::outlined::Outlined;
 
-/// Does for a [`Reader`] whatever needs the type of the replies.
+/// The operations that a [`Reader`] delegates because they depend on the reply type.
 pub(super) trait AnyDecoder {
-    /// Decodes a reply, which becomes the current one.
+    /// Decodes `payload` and makes it the current reply.
     fn decode(&mut self, payload: Payload) -> Result<(), MessageError>;
 
     /// Passes the current reply or an error through the call's [interceptors](crate::call::intercept::ReplyChain::receive).
     fn intercept(&mut self, answer: Answer<'_>) -> Option<Result<(), NodeError>>;
 
-    /// Keeps the current reply for later, under the number that this returns.
+    /// Stores the current reply for later, and returns a number that identifies it.
     fn set_aside(&mut self) -> usize;
 
-    /// Makes a reply that was set aside the current one again.
+    /// Restores a stored reply as the current reply.
     fn take_back(&mut self, number: usize);
 }
 
-/// The reply or error of a node, on its way to the interceptors.
+/// A node's reply or error, as passed to the interceptors.
 pub(crate) struct Answer<'a> {
     pub(super) node: &'a Node,
     pub(super) result: Result<(), NodeError>,
-    /// Whether the node will send no more.
+    /// Whether this is the node's last result.
     pub(super) is_last: bool,
 }
 
-/// Gives a result of a [`Reader`] its reply.
+/// Turns a [`Reader`]'s untyped result into a typed one by taking the reply from `current`.
 pub(super) fn with_reply<Resp>(
     result: Result<(), NodeError>,
     current: &Cell<Option<Resp>>,
@@ -66,16 +67,16 @@ pub(super) fn with_reply<Resp>(
 
 pub(super) struct Reader {
     pub(super) flight: Flight,
-    /// Set if the call sends more after its start: later stages, retries, or the chunks of an upload.
+    /// Set if the call has more to send after it starts: later stages, retries, or upload chunks.
     pub(super) schedule: Outlined<Box<Schedule>>,
     pub(super) is_intercepted: bool,
-    /// Results to yield first: those that were unread when the call ended, or failures that a terminal such as
-    /// `majority()` has put back. A success has the number under which its reply is set aside.
+    /// Results to yield first: those that were unread when the call ended, or failures that a terminal such
+    /// as `majority()` has put back. A success holds the number that `set_aside` returned for its reply.
     buffered_results: VecDeque<NodeResult<usize>>,
     /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
     /// the caller later uses a terminal, such as `majority()`.
     succeeded_nodes: Vec<NodeId>,
-    /// The latest error of each node, among the results that were already read.
+    /// Each node's latest error among the results that have been read.
     pub(super) failures: Vec<NodeError>,
     /// How many streamed replies had been replaced by newer ones when the call was closed.
     replaced_reply_count: usize,
@@ -83,7 +84,7 @@ pub(super) struct Reader {
     expiry_reason: Option<QuorumErrorKind>,
     /// Whether the call has ended, so that only the results in `buffered_results` are left to yield.
     pub(super) has_call_ended: bool,
-    /// Keeps a loop over calls or replies that are ready at once from starving other tasks.
+    /// Prevents a loop over immediately ready calls or replies from starving other tasks.
     pub(super) cooperation: Cooperation,
 }
 
@@ -107,12 +108,12 @@ impl Reader {
         self.schedule = Outlined::new(Some(Box::new(schedule)));
     }
 
-    /// Whether all results were read.
+    /// Returns whether all results have been read.
     pub(super) fn is_terminated(&self) -> bool {
         self.has_call_ended && self.buffered_results.is_empty()
     }
 
-    /// The nodes whose results the caller has read, and whether each has succeeded.
+    /// Returns the nodes whose results the caller has read, and whether each one succeeded.
     pub(super) fn nodes_read(&self) -> Vec<(NodeId, bool)> {
         let mut read = Vec::with_capacity(self.succeeded_nodes.len() + self.failures.len());
         self.succeeded_nodes.iter().for_each(|node| read.push((*node, true)));
@@ -120,8 +121,8 @@ impl Reader {
         read
     }
 
-    /// Puts back the failures that a terminal such as `majority()` has consumed, and adds the nodes that were not asked. These
-    /// are then yielded first.
+    /// Puts back the failures that a terminal such as `majority()` has consumed, and adds an error for each
+    /// node that was not asked. These errors are yielded before any other result.
     pub(super) fn put_back_failures(&mut self, mut failures: Vec<NodeError>) {
         for (_, error) in self.flight.take_errors_of_unasked_nodes() {
             failures.push(error);
@@ -131,13 +132,14 @@ impl Reader {
         }
     }
 
-    /// Returns how many streamed replies were replaced by newer ones since the last call of this method.
+    /// Returns how many streamed replies were replaced by newer ones since this method was last called.
     pub(super) fn take_replaced_count(&mut self) -> usize {
         mem::take(&mut self.replaced_reply_count)
             + self.flight.with_entry(Entry::take_replaced_count).unwrap_or_default()
     }
 
-    /// Polls for the next reply or error for the user, and skips those that an interceptor has filtered out.
+    /// Polls for the next reply or error to return to the user, skipping any that an interceptor filtered
+    /// out.
     pub(super) fn poll_next(
         &mut self,
         decoder: &mut dyn AnyDecoder,
@@ -146,14 +148,14 @@ impl Reader {
     ) -> Poll<Option<NodeResult<()>>> {
         let next = ready!(self.poll_next_without_outcome(decoder, rule, cx));
         if self.has_call_ended {
-            // Record the outcome now and not on drop, because the caller may keep its `Replies` for a long time.
-            // Terminals record their own outcome.
+            // Record the outcome now rather than on drop, because the caller may keep its `Replies` for a
+            // long time. Terminals record their own outcome.
             self.flight.record_outcome(CallOutcome::Ended);
         }
         Poll::Ready(next)
     }
 
-    /// Like [`poll_next`](Self::poll_next), for a caller that records the call's outcome itself.
+    /// Like [`poll_next`](Self::poll_next), but leaves it to the caller to record the call's outcome.
     pub(super) fn poll_next_without_outcome(
         &mut self,
         decoder: &mut dyn AnyDecoder,
@@ -162,12 +164,14 @@ impl Reader {
     ) -> Poll<Option<NodeResult<()>>> {
         let next = loop {
             let Some((node, result)) = ready!(self.poll_result(decoder, rule, cx)) else { break None };
+
             match &result {
                 Err(error) => error.clone().replace_in(&mut self.failures),
                 Ok(()) if self.succeeded_nodes.contains(&node) => {}
                 Ok(()) if self.failures.iter().any(|error| error.node() == node) => {}
                 Ok(()) => self.succeeded_nodes.push(node),
             }
+
             if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {
                 break Some((node, result));
             }
@@ -175,7 +179,8 @@ impl Reader {
         Poll::Ready(next)
     }
 
-    /// The next reply or error of a node, including those that interceptors have [left out](NodeError::was_left_out).
+    /// Polls for the next reply or error, including those that interceptors have [left
+    /// out](NodeError::was_left_out).
     #[inline(always)]
     pub(super) fn poll_result(
         &mut self,
@@ -187,7 +192,8 @@ impl Reader {
             self.cooperation.record_wait();
             return Poll::Pending;
         };
-        // A stream has paid before it took the result.
+
+        // If the results are unbounded, this one was charged to the task's budget before it was taken.
         if !self.has_unbounded_results() && self.cooperation.poll_spend(cx).is_pending() {
             if let Some((node, result)) = next {
                 self.buffered_results.push_front((node, result.map(|()| decoder.set_aside())));
@@ -213,19 +219,22 @@ impl Reader {
             if self.has_unbounded_results() {
                 ready!(self.cooperation.poll_spend_for_item(cx));
             }
+
             if let Some(next) = self.take_buffered(decoder) {
                 return Poll::Ready(Some(next));
             }
             if self.has_call_ended {
                 return Poll::Ready(None);
             }
+
             let is_streaming = self.flight.is_streaming();
             if is_streaming && self.flight.is_past_deadline() && self.flight.has_unfinished_requests() {
-                // Check the deadline before taking a reply. Otherwise, a node that streams faster than the caller reads
-                // would keep the call alive for ever.
+                // Check the deadline before taking a reply. Otherwise, a node that streams faster than the
+                // caller reads would keep the call alive forever.
                 self.expire(decoder, QuorumErrorKind::DeadlineExceeded);
                 continue;
             }
+
             let polled = match &mut *self.schedule {
                 Some(schedule) => schedule.poll_reply_or_send_due(&mut self.flight, rule, cx),
                 None => self.flight.poll_reply(cx.waker()),
@@ -244,6 +253,7 @@ impl Reader {
                     let omitted = self.flight.take_errors_of_unasked_nodes();
                     self.buffer_errors(decoder, omitted);
                     self.has_call_ended = true;
+
                     // A call can fail while some requests are unfinished. Keep its entry in that case, so that its
                     // error can list those nodes.
                     if !self.flight.has_unfinished_requests() {
@@ -258,8 +268,9 @@ impl Reader {
         }
     }
 
-    /// Whether each result costs a unit of the task's budget, because a reader may take any number of them: the replies of a
-    /// streaming call, or the end of any call. Otherwise, the whole call costs one.
+    /// Returns whether each result costs a unit of the task's budget. This applies when the caller can take
+    /// any number of results: during a streaming call, or after any call has ended. Otherwise, the whole call
+    /// costs one unit.
     fn has_unbounded_results(&self) -> bool {
         self.has_call_ended || self.flight.is_streaming()
     }
@@ -276,6 +287,7 @@ impl Reader {
             Ok(payload) => decoder.decode(payload).map_err(|error| self.record_decode_failure(target, error)),
             Err(fault) => Err(self.flight.node_error(target, fault)),
         };
+
         if let Some(telemetry) = &mut *self.flight.telemetry {
             telemetry.record_result(self.flight.targets.get(target.index()), result.as_ref().err());
         }
@@ -286,6 +298,7 @@ impl Reader {
     fn record_decode_failure(&self, target: Target, error: MessageError) -> NodeError {
         // The entry counted the reply as a success when it arrived, so correct its tally.
         self.flight.with_entry(Entry::recount_success_as_failure);
+
         let node = self.flight.node(target);
         node.counters().record_failure(NodeErrorKind::Decode);
         Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error.of(self.flight.method)))).into_node_error(node)
@@ -310,10 +323,12 @@ impl Reader {
                 return None;
             }
         }
+
         #[cfg(feature = "testing")]
         if let Err(error) = &mut result {
             self.flight.attach_request(target, error);
         }
+
         self.flight.count_result(target, result.is_ok());
         Some(result)
     }

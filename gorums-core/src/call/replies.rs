@@ -1,4 +1,4 @@
-//! The replies of a call that was sent, one by one.
+//! The stream of replies to a call that has been sent.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -94,7 +94,8 @@ impl<Resp> Replies<Resp> {
     /// Dropping the future may cancel the call on nodes that have not answered.
     pub async fn detach(mut self) {
         poll_fn(|cx| self.reader.flight.poll_succeed(cx)).await;
-        // A call that reaches no node fills no queue. Without this, a caller that repeats it would starve the other tasks.
+        // A call that reaches no node never waits for a queue. Yield here, so that a caller that repeats such
+        // a call does not starve other tasks.
         poll_fn(|cx| self.reader.cooperation.poll_spend(cx)).await;
     }
 
@@ -112,7 +113,8 @@ impl<Resp> Replies<Resp> {
         replies.map(|reply| reply.result)
     }
 
-    /// The same stream, for an adapter that drops errors: a test cluster does not count them as seen by the test.
+    /// Returns the replies as a stream for adapters that discard errors. A test cluster does not count those
+    /// errors as seen by the test.
     fn unreported(mut self) -> impl Stream<Item = NodeReply<Resp>> + Unpin {
         futures_util::stream::poll_fn(move |cx| self.poll_next_with_rule(NO_RULE, cx))
     }
@@ -132,6 +134,7 @@ impl<Resp> Replies<Resp> {
             };
             successes.extend(reply.result.ok().map(|value| (reply.node, value)));
         }
+
         self.detach().await;
         successes
     }
@@ -149,7 +152,7 @@ impl<Resp> Replies<Resp> {
         replies
     }
 
-    /// See [`Reader::fail`].
+    /// Ends a call that did not get the `needed` replies. See [`Reader::fail`].
     pub(super) fn fail(&mut self, needed: usize, errors: Vec<NodeError>) -> QuorumError {
         self.reader.fail(&mut Decoding(&mut self.decoder, &Cell::new(None)), needed, errors)
     }
@@ -192,7 +195,8 @@ impl<Resp> Replies<Resp> {
         self.decide(FirstReply::new(quorum, read))
     }
 
-    /// Like `poll_next`, for a caller that applies a rule itself. An upload uses the rule to decide whether it may drop a slow node.
+    /// Like `poll_next`, but for a caller that applies a rule itself. An upload uses the rule to decide
+    /// whether it may drop a slow node.
     pub(crate) fn poll_next_with_rule(
         &mut self,
         rule: WouldDecide<'_>,
@@ -201,7 +205,7 @@ impl<Resp> Replies<Resp> {
         self.poll_with(Reader::poll_next, rule, cx)
     }
 
-    /// Polls for the next result, for a caller that records the call's outcome itself.
+    /// Polls for the next result, and leaves it to the caller to record the call's outcome.
     pub(crate) fn poll_next_without_outcome(
         &mut self,
         rule: WouldDecide<'_>,
@@ -210,7 +214,7 @@ impl<Resp> Replies<Resp> {
         self.poll_with(Reader::poll_next_without_outcome, rule, cx)
     }
 
-    /// Polls the reader, and gives its result the reply.
+    /// Polls the reader with `poll`, and attaches the decoded reply to a successful result.
     pub(super) fn poll_with(
         &mut self,
         poll: PollResult,

@@ -1,4 +1,4 @@
-//! The requests of one call: what they have in common, how each is made, and how it is offered to its node.
+//! Builds a call's requests, and offers each one to its node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::link::node::Node;
 use crate::link::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
 use crate::wire;
 
-/// The requests of a call to its nodes, whatever their type.
+/// A call's requests to its nodes, with the message type erased.
 pub(crate) struct CallRequests<'a> {
     pub(super) shared: &'a dyn AnyMessage,
-    /// One for each node; none if the call has no interceptors.
+    /// One entry per node, or empty if the call has no interceptors.
     pub(super) overrides: Vec<Override>,
     pub(super) are_replies_intercepted: bool,
 }
@@ -42,12 +42,13 @@ impl<'a> CallRequests<'a> {
         Self { shared, overrides: Vec::new(), are_replies_intercepted: false }
     }
 
-    /// Whether an interceptor has decided that the node at `index` gets no request.
+    /// Returns whether an interceptor skipped the node at `index`.
     pub(super) fn is_skipped(&self, index: usize) -> bool {
         self.overrides.get(index).is_some_and(|node_override| node_override.skipped)
     }
 
-    /// The message and metadata for a node: those of the call, unless interceptors have changed them.
+    /// Returns the message and metadata for a node. These are the call's own, unless interceptors changed
+    /// them.
     pub(super) fn for_node<'b>(
         &'b self,
         node_override: Option<&'b Override>,
@@ -57,6 +58,7 @@ impl<'a> CallRequests<'a> {
         if node_override.skipped {
             return Err(Fault::unsent(NodeErrorKind::Skipped, None));
         }
+
         let message = node_override.message.as_deref().unwrap_or(self.shared);
         Ok((message, node_override.metadata.as_deref().or(metadata)))
     }
@@ -73,7 +75,8 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// Builds the request to a node. It is encoded, unless the node is in this process. A message that cannot be encoded fails either way.
+    /// Builds the request for a node, encoding it unless the node is local. A message that cannot be encoded
+    /// fails in both cases.
     #[inline(always)]
     pub(super) fn build_request(
         &self,
@@ -94,6 +97,7 @@ impl Template {
                 wire::encode(buf, &outline, message.len(), |buf| message.write(buf));
             })
         };
+
         Ok(Outgoing {
             deadline: timing.deadline,
             overflow: self.overflow,
@@ -110,7 +114,7 @@ impl Template {
     }
 }
 
-/// The deadline of a request, and the time from which its timeout is computed.
+/// A request's deadline, and the time from which its timeout is computed.
 #[derive(Clone, Copy)]
 pub(crate) struct Timing {
     pub(super) deadline: Option<Instant>,
@@ -135,7 +139,7 @@ pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result
     }
 }
 
-/// The fault of a request of `len` bytes, which exceeds `max_message_size`.
+/// Returns the fault for a request of `len` bytes that exceeds `max_message_size`.
 #[cold]
 fn too_long(len: usize, max_message_size: usize) -> Fault {
     let reason = format!(

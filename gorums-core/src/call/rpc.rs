@@ -1,4 +1,4 @@
-//! The call to one node.
+//! Calls to a single node.
 
 use std::cell::Cell;
 use std::fmt;
@@ -89,7 +89,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
         }
     }
 
-    /// Makes the call try these nodes if its first node does not answer. All nodes have to belong to the same pool.
+    /// Makes the call try these nodes if its first node does not answer. All nodes must belong to the same
+    /// pool.
     pub(crate) fn fail_over_to(self, nodes: &Members) -> Self {
         if let Lazy::Described(description) = &self.call
             && !Arc::ptr_eq(description.setup.targets.get(0).channel().pool(), nodes.pool())
@@ -101,10 +102,12 @@ impl<Req, Resp> Rpc<Req, Resp> {
             };
             return self.map_request(|_, _| None).map_reply(refuse);
         }
+
         self.configure_call(|description| set_up_failover(&mut description.setup, nodes))
     }
 
-    /// Runs a failover that asks `hint` for the next node. The future also returns the node that has replied.
+    /// Runs a failover that calls `hint` to choose the next node. The future also returns the id of the node
+    /// that replied.
     pub(crate) fn follow_hints<F>(
         mut self,
         mut hint: F,
@@ -174,7 +177,8 @@ impl<Resp> Future for RpcFuture<Resp> {
 }
 
 impl Reader {
-    /// Drives an rpc to the answer of its node or, with a failover, of the first node that has one. Returns the node that has replied.
+    /// Drives an RPC until its node answers or, in a failover, until any node gives a final answer. Returns
+    /// the id of the node that replied.
     fn poll_answer(
         &mut self,
         decoder: &mut dyn AnyDecoder,
@@ -197,6 +201,7 @@ impl Reader {
         };
         #[cfg(feature = "testing")]
         let result = result.inspect_err(crate::call::blame::report_node_error);
+
         let flight = &mut self.flight;
         flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
         flight.end();

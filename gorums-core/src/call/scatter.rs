@@ -48,8 +48,8 @@ pub fn scatter<Req: 'static>(stripes: impl RequestStream<Vec<Req>>) -> impl Requ
     stripes.map(|stripe| Stripe(UploadItem::<Vec<Req>>::into_request(stripe)))
 }
 
-/// An item of [`scatter`]. It includes the error, because a second `UploadItem` impl for `Result` would break type inference for
-/// sources such as `Ok(chunk.into())`.
+/// An item of the stream that [`scatter`] returns. It wraps the `Result`, because a second `UploadItem` impl
+/// for `Result` would break type inference for sources such as `Ok(chunk.into())`.
 struct Stripe<Req>(Result<Vec<Req>, BoxError>);
 
 impl<Req> UploadItem<Req> for Stripe<Req> {

@@ -1,5 +1,5 @@
-//! What a call sends after its start: the [attempts] of later stages and retries, or the chunks of an
-//! [upload](crate::call::feed). It runs while the caller waits for replies.
+//! Sends the work that follows a call's start: the [attempts] for later stages and retries, or the chunks of
+//! an [upload](crate::call::feed). This runs while the caller waits for replies.
 
 mod attempts;
 
@@ -38,8 +38,8 @@ impl Schedule {
                 (Poll::Ready(Some(reply)), Self::Upload(feed)) => feed.record_answer(flight, reply),
                 (Poll::Ready(None), _) => {}
                 (Poll::Pending, _) if flight.id().is_none() || flight.is_past_deadline() => {}
-                // There is no need to check for replies again after sending: a request that fails at once wakes the
-                // call.
+                // There is no need to check for replies again after sending: a request that fails immediately
+                // wakes the call.
                 (Poll::Pending, Self::Attempts(attempts)) => attempts.poll(flight, cx),
                 (Poll::Pending, Self::Upload(feed)) => feed.poll(flight, rule, cx),
             }

@@ -2,12 +2,12 @@
 //!
 //! | the call | begins with | after a failure |
 //! |---|---|---|
-//! | has [retries](Retry) | all nodes | asks the same node again, after a back-off of that node |
-//! | is [staged](crate::Stage), or a failover | a quorum, or one node | asks another node at once |
-//! | also has [rounds](Retry::rounds) | the same | *defers* the node, and asks it again when no other is left, after a back-off of the call |
+//! | has [retries](Retry) | all nodes | asks the same node again, after a per-node back-off |
+//! | is [staged](crate::Stage), or a failover | a quorum, or one node | asks another node immediately |
+//! | also has [rounds](Retry::rounds) | the same | *defers* the node, and asks it again when no other is left, after a per-call back-off |
 //!
-//! It sends nothing itself: it names the [steps](Step) that are due, and has one timer for the next ones. Nodes are identified by their
-//! index.
+//! The scheduler sends nothing itself. It returns the [steps](Step) that are due, and keeps one timer for the
+//! next ones. Nodes are identified by their index.
 
 use std::task::Context;
 use std::time::Duration;
@@ -23,23 +23,23 @@ use crate::link::endpoint::stats::Counters;
 use crate::util::alarm::{Alarm, earlier};
 use crate::util::ordered::{OrderedMap, sort_by_key};
 
-/// What is due at a node.
+/// An action that is due for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Begin the first attempt, or the next one.
     Start,
-    /// Give up the attempt that is [watched](Scheduler::watch_attempt).
+    /// Time out the attempt that is being [watched](Scheduler::watch_attempt).
     TimeOut,
 }
 
 pub(super) type Steps = SmallVec<[(usize, Step); 4]>;
 
-/// The attempts of one call.
+/// Schedules one call's attempts.
 pub(super) struct Scheduler {
-    /// `None` if the call has asked all its nodes at its start.
+    /// `None` if the call asked all of its nodes when it started.
     pub(super) stages: Option<Stages>,
     pub(super) policy: Retry,
-    /// The nodes that have failed, or whose attempts are watched.
+    /// The nodes that have failed, or whose attempts have a timeout.
     nodes: OrderedMap<usize, NodeAttempts>,
     /// A seeded source of jitter, for tests that must be reproducible.
     jitter: Option<fastrand::Rng>,
@@ -50,13 +50,13 @@ pub(super) struct Scheduler {
 struct NodeAttempts {
     /// How many attempts have failed and were followed by another.
     retried_failures: u32,
-    /// The last fault that was not final, and the back-off that has followed it.
+    /// The last fault that led to a retry, and the back-off that followed it.
     last_failure: Option<(Fault, Duration)>,
     next_step: Option<(Instant, Step)>,
 }
 
 impl Scheduler {
-    /// Schedules a call that starts now. The nodes of its first stage are due at once.
+    /// Creates the scheduler for a call that starts now. The nodes in its first stage are due immediately.
     pub(super) fn new(stages: Option<Stages>, retry: Option<&Retry>, jitter_seed: Option<u64>) -> Self {
         let policy = retry.filter(|retry| stages.is_none() || retry.has_rounds());
         Self {
@@ -68,7 +68,8 @@ impl Scheduler {
         }
     }
 
-    /// Takes the steps that are due. Call it until there are none: only then is the timer set for the next.
+    /// Takes the steps that are due. Call this until it returns no steps, because only then is the timer set
+    /// for the next one.
     pub(super) fn poll_steps(
         &mut self,
         successes_and_failures: (usize, usize),
@@ -82,11 +83,13 @@ impl Scheduler {
             if self.alarm.poll_at(due, cx).is_pending() {
                 break;
             }
+
             if due == of_nodes {
                 return self.take_steps_of_nodes(due.max(Some(Instant::now())));
             }
+
             if let Some(stages) = &mut self.stages {
-                // A node that has been silent would hold up the others again.
+                // Move nodes that timed out to the end, because they would probably delay the others again.
                 let was_silent = |node: &usize| {
                     let failure = self.nodes.get(node).and_then(|node| node.last_failure.as_ref());
                     failure.is_some_and(|(fault, _)| matches!(fault.kind, NodeErrorKind::DeadlineExceeded))
@@ -100,7 +103,7 @@ impl Scheduler {
         steps
     }
 
-    /// Takes the nodes that a staged call has to ask by now, without a look at the timer.
+    /// Takes the nodes that a staged call should have asked by now, without checking the timer.
     pub(super) fn take_stage(&mut self, successes_and_failures: (usize, usize)) -> Steps {
         let mut steps = Steps::new();
         if let Some(stages) = &mut self.stages {
@@ -111,7 +114,7 @@ impl Scheduler {
         steps
     }
 
-    /// Takes the retries and timeouts that are due `by` this time, or all of them.
+    /// Takes the retries and timeouts that are due `by` the given time, or all of them if it is `None`.
     fn take_steps_of_nodes(&mut self, by: Option<Instant>) -> Steps {
         let mut steps = Steps::new();
         self.nodes.for_each_mut(|index, node| {
@@ -129,7 +132,7 @@ impl Scheduler {
         }
     }
 
-    /// Whether the call asks one node after the other.
+    /// Returns whether the call asks one node at a time.
     pub(super) fn is_failover(&self) -> bool {
         self.stages.as_ref().is_some_and(|stages| matches!(stages.hedge, Hedge::OneByOne | Hedge::Never))
     }
@@ -138,7 +141,7 @@ impl Scheduler {
         self.policy.has_rounds()
     }
 
-    /// Schedules the timeout of an attempt that starts `now`, if attempts have one.
+    /// Schedules the timeout for an attempt that starts `now`, if the policy has an attempt timeout.
     pub(super) fn watch_attempt(&mut self, node: usize, now: Instant) {
         if let Some(deadline) = self.policy.attempt_deadline(now) {
             self.nodes.get_or_insert_with(node, NodeAttempts::default).next_step =
@@ -153,12 +156,14 @@ impl Scheduler {
         {
             balanced.end_request(node, has_succeeded);
         }
+
         if let Some(node) = self.nodes.get_mut(&node) {
             node.next_step.take_if(|(_, step)| *step == Step::TimeOut);
         }
     }
 
-    /// Makes later calls prefer other nodes to one whose attempt has timed out, if they choose their nodes as this call does.
+    /// Lowers the rank of a node whose attempt timed out, so that later calls prefer other nodes. Applies
+    /// only to staged calls and failovers.
     pub(super) fn record_timed_out_attempt(&self, counters: &Counters) {
         if let Some(timeout) = self.policy.timeout_of_attempts().filter(|_| self.stages.is_some()) {
             counters.record_latency_lower_bound(timeout);
@@ -168,8 +173,9 @@ impl Scheduler {
         }
     }
 
-    /// Schedules another attempt after this error, if the policy wants one, and `take_token` then finds one in the retry budget.
-    /// `has_hint` says that the error has named another node to ask. Returns whether there will be another attempt.
+    /// Schedules another attempt after this error, if the policy allows it and `take_token` gets a token from
+    /// the retry budget. `has_hint` is set if the error named another node to ask. Returns whether an attempt
+    /// was scheduled.
     pub(super) fn try_retry(
         &mut self,
         index: usize,
@@ -187,13 +193,16 @@ impl Scheduler {
         if !(may_help || error.is_transient()) || !self.policy.allows_retry(error, attempts) {
             return false;
         }
+
         if !take_token() {
-            // The overloaded node may be the only one that can answer, so rounds among the others would only use up the time.
+            // The overloaded node may be the only one that can answer, so more rounds among the others would
+            // only waste time.
             if self.is_failover() {
                 self.policy = self.policy.without_retries();
             }
             return false;
         }
+
         let jitter = self.jitter.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
         let mut delay = self.policy.retry_delay(attempts, jitter);
         let mut next_step = None;
@@ -201,23 +210,26 @@ impl Scheduler {
             Some(stages) => delay = stages.defer_to_next_round(index, delay),
             None => next_step = Some((Instant::now() + delay, Step::Start)),
         }
+
         let last_failure = Some((error.fault().clone(), delay));
         self.nodes.insert(index, NodeAttempts { retried_failures: attempts, last_failure, next_step });
         true
     }
 
-    /// The fault after which a node was last scheduled for another attempt, and the back-off before that attempt.
+    /// Returns the fault that caused a node's most recent retry, and the back-off before that retry.
     pub(super) fn last_failure(&self, node: usize) -> Option<&(Fault, Duration)> {
         self.nodes.get(&node)?.last_failure.as_ref()
     }
 
-    /// Takes all further attempts and timeouts that are scheduled, if there are any, and then `is_cancelled` returns true.
+    /// Takes all scheduled attempts and timeouts if `is_cancelled` returns `true`. `is_cancelled` is called
+    /// only if something is scheduled.
     pub(super) fn cancel_retries_if(&mut self, is_cancelled: impl FnOnce() -> bool) -> Steps {
         let has_steps = self.nodes.values().any(|node| node.next_step.is_some())
             || self.stages.as_ref().is_some_and(|stages| !stages.selection.deferred().is_empty());
         if !has_steps || !is_cancelled() {
             return Steps::new();
         }
+
         let mut steps = self.take_steps_of_nodes(None);
         if let Some(stages) = &mut self.stages {
             stages.selection.take_deferred().iter().for_each(|node| steps.push((*node, Step::Start)));

@@ -1,8 +1,8 @@
-//! Which nodes a staged call asks first, and when it asks the others.
+//! Decides which nodes a staged call asks first, and when it asks the others.
 //!
-//! Based on the hedged requests of "The Tail at Scale" (Dean and Barroso, Communications of the ACM 56(2), 2013), and
-//! on the speculative retry of Apache Cassandra. Sending reads to the nearest quorum first is from Garage's
-//! `rpc_helper`.
+//! Based on the hedged requests in "The Tail at Scale" (Dean and Barroso, Communications of the ACM 56(2),
+//! 2013), and on Apache Cassandra's speculative retry. The idea of sending reads to the nearest quorum first
+//! comes from Garage's `rpc_helper`.
 
 mod balanced;
 mod rank;
@@ -76,7 +76,7 @@ enum Delay {
     After(Duration),
     /// A multiple of the first stage's highest latency, with a lower and an upper bound.
     Latency(u32, Duration, Duration),
-    /// After the delay, only the next node is asked, not all others.
+    /// Asks one node at a time: after the delay, only the next node is asked.
     Failover {
         is_idempotent: bool,
     },
@@ -88,7 +88,7 @@ enum Delay {
 pub(super) struct StageContext<'a> {
     pub(super) ids: &'a [NodeId],
     pub(super) ranks: &'a [Rank<'a>],
-    /// False for a node that was skipped, or whose request could not be encoded.
+    /// Returns `false` for a node that was skipped, or whose request could not be encoded.
     pub(super) has_request: &'a dyn Fn(usize) -> bool,
     /// `None` if the rule is not a simple threshold.
     pub(super) quorum: Option<Quorum>,
@@ -174,8 +174,8 @@ impl Stage {
         Self { delay: Delay::Latency(multiple, least, most), size: None, in_order: false }
     }
 
-    /// Asks one node after the other, in their order, until one answers. If the request is not idempotent, no other node gets
-    /// it while one may still handle it.
+    /// Creates a stage that asks the nodes one at a time, in order, until one answers. A non-idempotent
+    /// request is never sent to another node while an earlier node may still handle it.
     pub(super) fn failover(is_idempotent: bool) -> Self {
         Self { delay: Delay::Failover { is_idempotent }, size: Some(1), in_order: true }
     }
@@ -205,6 +205,7 @@ impl Stage {
         let StageContext { ids, ranks, now, deadline, .. } = *call;
         let mut order: Order = (0..ids.len()).collect();
         order.retain(|target| (call.has_request)(*target));
+
         if self.delay == Delay::Balanced
             && let Some(balancer) = (call.balancer)()
         {
@@ -228,7 +229,7 @@ impl Stage {
         Stages::new(selection, hedge, now, deadline)
     }
 
-    /// Chooses the nodes whose turn it is, among those in `order`.
+    /// Chooses the first stage from the nodes in `order`, according to whose turn it is.
     fn select_balanced_stage(
         self,
         call: &StageContext<'_>,
@@ -238,7 +239,7 @@ impl Stage {
         let StageContext { ids, ranks, now, deadline, .. } = *call;
         let balanced = Box::new(BalancedCall::new(shared, ids, ranks, now, deadline));
 
-        // Unusable nodes come last, and have no turns.
+        // Unusable nodes come last and do not take turns.
         sort_by_key(&mut order, |target| ranks[*target].is_unusable);
         let usable = order.partition_point(|target| !ranks[*target].is_unusable);
         let width = self.first_stage_size(call.quorum, ids.len());
@@ -284,15 +285,18 @@ impl Stage {
     }
 }
 
-/// Returns whether a call has to ask all nodes at once, because one that it would leave out is due for a trial.
+/// Begins a latency probe if a node outside the first stage is due for one. If this returns `true`, the call
+/// must ask all nodes immediately.
 fn begin_trial_if_due(selection: &Selection, ranks: &[Rank<'_>], now: Instant) -> bool {
     let (first, later) = selection.first_and_later_stages();
     let mut is_due = false;
     for target in later {
         is_due |= ranks[*target].record_passed_over(now);
     }
+
     if is_due {
-        // The first stage takes part too. If its averages were outdated, it would lose its place to slower nodes.
+        // Probe the first stage too. Otherwise, outdated averages could make its nodes lose their place to
+        // slower ones.
         first.iter().chain(later).for_each(|target| ranks[*target].begin_trial(now));
     }
     is_due
@@ -304,7 +308,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// The delay after which `stage` asks all other nodes; `None` if it hedges differently.
+    /// Returns the delay after which `stage` asks all other nodes, or `None` if it hedges differently.
     fn delay_before_all(stage: Stage, latencies: [Option<Duration>; 3]) -> Option<Duration> {
         if let Hedge::AllAfter(delay) = stage.hedge(latencies.into_iter()) { Some(delay) } else { None }
     }
@@ -321,6 +325,8 @@ mod tests {
         ] {
             assert_eq!(stage.first_stage_size(Some(Quorum::Threshold(needed)), 5), width, "{stage:?}");
         }
+
+        // Without a threshold, the default is a majority and the minimum is one node.
         assert_eq!([0, 1, 4, 5].map(|size| stage.first_stage_size(None, size)), [0, 1, 3, 3]);
         assert_eq!([0, 2, 9].map(|first| stage.size(first).first_stage_size(None, 5)), [1, 2, 5]);
     }
@@ -339,6 +345,7 @@ mod tests {
         ] {
             assert_eq!(delay_before_all(stage, first), Some(delay), "{stage:?}");
         }
+
         assert_eq!(delay_before_all(Stage::adaptive(), [None; 3]), Some(Duration::ZERO));
     }
 }

@@ -1,4 +1,5 @@
-//! How a call starts: it is registered, and its request is encoded and offered to the queue of each node. None of this waits.
+//! Starts a call: registers it, encodes its request, and offers the request to each node's queue. None of
+//! these steps waits.
 
 use std::mem;
 use std::time::Duration;
@@ -32,27 +33,29 @@ use crate::quorum::QuorumRule;
 use crate::quorum::tally::{Quorum, Tally};
 use crate::util::outlined::Outlined;
 
-/// All of a call that has not started, except its request and interceptors. It has no type parameters, so the code that starts
-/// calls is compiled once.
+/// Everything needed to start a call, except for its request and interceptors. It has no type parameters, so
+/// the code that starts calls is compiled only once.
 pub(crate) struct Setup {
     pub(crate) targets: Targets,
     pub(crate) method: &'static MethodFacts,
     pub(crate) options: CallOptions,
-    /// The span and metrics of the call, once it was prepared; `None` if neither is enabled.
+    /// The call's span and metrics, set by `prepare`. `None` if neither is enabled.
     pub(super) telemetry: Outlined<Box<CallTelemetry>>,
-    /// The user's settings for a staged call, which asks only some nodes at first; `None` to ask all at once.
+    /// The user's settings for a staged call, which initially asks only some nodes. `None` asks all nodes
+    /// immediately.
     pub(super) stage: Option<Box<Stage>>,
     pub(super) is_sent_eagerly: bool,
     /// Whether the requests continue if the call fails or is dropped.
     pub(super) is_uncancellable: bool,
 }
 
-/// How the replies of a call will be read.
+/// How a call's replies will be read.
 #[derive(Clone, Copy)]
 pub(super) enum Start<'a> {
-    /// One reply from each node, each as it arrives.
+    /// One reply from each node, yielded as it arrives.
     Unary,
-    /// One reply from each node, for a rule. If it only counts successes and `wakes_once`, no reply is reported before the call is decided.
+    /// One reply from each node, fed to a rule. If the rule only counts successes and `wakes_once` is set, no
+    /// reply is reported until the call is decided.
     Decided { rule: &'a dyn QuorumRule<(), Output = ()>, wakes_once: bool },
     /// Any number of replies from each node.
     Streaming,
@@ -64,6 +67,7 @@ impl Setup {
         if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
             options.order_key = None;
         }
+
         Self {
             targets,
             method,
@@ -79,7 +83,7 @@ impl Setup {
         self.options.order_key.unwrap_or(0)
     }
 
-    /// Applies the order key, and begins to observe the call.
+    /// Applies the order key, and starts the call's tracing and metrics.
     pub(super) fn prepare(&mut self) {
         if let Some(key) = self.options.order_key {
             self.targets = self.targets.with_order_key(key);
@@ -88,7 +92,7 @@ impl Setup {
         inject_trace_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
     }
 
-    /// Starts a [prepared](Self::prepare) call that has replies.
+    /// Starts a [prepared](Self::prepare) call that expects replies.
     #[expect(clippy::needless_pass_by_value, reason = "the typed caller then needs no code to drop them")]
     pub(super) fn start_call(&mut self, how: Start<'_>, requests: CallRequests<'_>) -> Reader {
         let would_decide;
@@ -103,11 +107,13 @@ impl Setup {
                 (rule.counts(), wakes_once, &would_decide)
             }
         };
+
         if (self.stage.is_some() || self.options.retry.is_some())
             && let Some(call) = self.start_with_stages_or_retries(&requests, quorum, rule)
         {
             return call;
         }
+
         let mode = match quorum.filter(|_| wakes_once && !requests.are_replies_intercepted) {
             Some(quorum) => Mode::Counted(Tally::new(quorum, self.targets.len())),
             None => Mode::Each,
@@ -115,7 +121,7 @@ impl Setup {
         self.start(Kind::Unary, mode, &requests)
     }
 
-    /// Starts a call with stages or retries. `None` if it needs neither.
+    /// Starts a call with stages or retries. Returns `None` if the call needs neither.
     #[inline(never)]
     fn start_with_stages_or_retries(
         &mut self,
@@ -125,6 +131,8 @@ impl Setup {
     ) -> Option<Reader> {
         let jitter_seed = self.targets.pool().and_then(|pool| pool.options().jitter_seed);
         let has_local_node = self.targets.has_local_node();
+
+        // Without stages, all nodes are asked now, and the scheduler handles only retries.
         let Some(stage) = self.stage.take() else {
             let mut retry = *self.options.retry.as_deref()?;
             if self.is_uncancellable {
@@ -134,6 +142,7 @@ impl Setup {
             if !retry.has_retries_or_attempt_timeout() {
                 return None;
             }
+
             let scheduler = Scheduler::new(None, Some(&retry), jitter_seed);
             let mut call = self.start(Kind::Unary, Mode::Each, requests);
             let prepared = self.prepare_requests(has_local_node, requests);
@@ -141,16 +150,20 @@ impl Setup {
             call.set_schedule(Schedule::Attempts(attempts));
             return Some(call);
         };
+
         if self.is_uncancellable {
             let status = reject_uncancellable_stages(self.method.name, stage.is_failover());
             let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
             call.flight.refuse(NodeErrorKind::Status(status), None);
             return Some(call);
         }
+
         warn_of_staged_call(&self.targets, &self.options, self.method.name, stage.is_failover());
+
         let prepared = self.prepare_requests(has_local_node, requests);
         let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
         let flight = &mut call.flight;
+
         let mut stages = {
             let ranks: SmallVec<[_; 8]> = flight.targets.iter().map(Rank::of).collect();
             let has_request = |index| prepared.has_request_for(Target::at(index));
@@ -167,13 +180,16 @@ impl Setup {
                 })
             })
         };
+
         let has_postponed_first_node = stage.is_failover()
             && self.options.wait_for_ready == Some(true)
             && !self.method.idempotent
             && postpone_first_node_if_long_down(flight, &mut stages);
+
         let later = stages.selection.first_and_later_stages().1.iter().copied().map(Target::at);
         let staging = if stage.is_failover() { Staging::Failover } else { Staging::Quorum };
         self.register(flight, Mode::Each, &|entry| entry.hold_for_later_stage(staging, later.clone()));
+
         let scheduler = Scheduler::new(Some(stages), self.options.retry.as_deref(), jitter_seed);
         let attempts = Attempts::start(scheduler, prepared, flight, has_postponed_first_node);
         call.set_schedule(Schedule::Attempts(attempts));
@@ -187,9 +203,11 @@ impl Setup {
             Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), requests, now),
             Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
         };
+
         let mut call = self.unregistered_call(kind, requests, now);
         let flight = &mut call.flight;
         self.register(flight, mode, &|entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));
+
         if let Some(id) = flight.id() {
             let recipients = Recipients { targets: &flight.targets, requests, lagging_targets: &omitted };
             let on_refusal = &mut |node: &Node, fault| node.channel().fail(id, fault);
@@ -207,8 +225,8 @@ impl Setup {
         call
     }
 
-    /// The lagging nodes, if at least `needed` other nodes are responsive and the call is cancellable. Otherwise none, so that all
-    /// nodes are asked.
+    /// Returns the lagging nodes that the call can skip. Returns none if the call is uncancellable, or if
+    /// fewer than `needed` other nodes are responsive.
     fn lagging_nodes_to_skip(
         &self,
         needed: usize,
@@ -219,6 +237,7 @@ impl Setup {
         if self.is_uncancellable || !self.targets.iter().any(|node| node.channel().is_lagging()) {
             return lagging;
         }
+
         for (index, node) in self.targets.iter().enumerate() {
             if requests.is_skipped(index) {
                 continue;
@@ -229,10 +248,11 @@ impl Setup {
                 responsive += 1;
             }
         }
+
         if responsive < needed { SmallVec::new() } else { lagging }
     }
 
-    /// The deadline that the call's own options give, before a calling handler shortens it.
+    /// Returns the deadline from the call's own options, before a calling handler shortens it.
     pub(super) fn deadline_from_options(&self, now: Instant) -> Option<Instant> {
         now.checked_add(self.timeout()?)
     }
@@ -245,7 +265,7 @@ impl Setup {
         }
     }
 
-    /// Creates the call, which takes the targets. It has yet to be [registered](Self::register).
+    /// Creates the call and moves the targets into it. The call must then be [registered](Self::register).
     #[inline(always)]
     pub(super) fn unregistered_call(
         &mut self,
@@ -255,20 +275,22 @@ impl Setup {
     ) -> Reader {
         let ends_with_handler = kind != Kind::OneWay && !self.is_uncancellable;
         let expiry = Expiry::new(self.deadline_from_options(now), ends_with_handler);
+
         let (targets, telemetry) = (mem::take(&mut self.targets), self.telemetry.take());
         let mut flight = Flight::new(kind, targets, self.method.name, now, expiry, telemetry);
         flight.is_uncancellable = self.is_uncancellable;
         Reader::new(flight, requests.are_replies_intercepted)
     }
 
-    /// Gives the call its entry in the table of calls, without sending anything. `init_entry` can adjust the entry.
+    /// Adds the call to the call table, without sending anything. `init_entry` can adjust the new entry.
     #[inline(always)]
     pub(super) fn register(&self, flight: &mut Flight, mode: Mode, init_entry: &dyn Fn(&mut Entry)) {
         let is_essential = self.options.essential == Some(true) || self.is_uncancellable;
         flight.register_or_refuse(mode, is_essential, init_entry);
     }
 
-    /// Encodes the requests for all nodes, for a call that sends some of them later. They take the call's metadata along.
+    /// Encodes every node's request, for a call that sends some of them later. The call's metadata moves into
+    /// the result.
     pub(super) fn prepare_requests(
         &mut self,
         has_local: bool,
@@ -286,6 +308,7 @@ impl Setup {
             overflow => overflow.unwrap_or_default(),
         };
         let wait_for_ready = options.wait_for_ready.unwrap_or_default();
+
         Template {
             method: method.name,
             idempotent: method.idempotent,
@@ -295,7 +318,8 @@ impl Setup {
         }
     }
 
-    /// Offers the request to its recipients. Returns its places in their queues. Nodes without an override share one encoding.
+    /// Offers the request to its recipients, and returns its place in each node's queue. Nodes without an
+    /// override share one encoding.
     pub(super) fn offer(
         &self,
         id: MessageId,
@@ -305,6 +329,8 @@ impl Setup {
         on_refusal: &mut dyn FnMut(&Node, Fault),
     ) -> Places {
         let template = self.request_template();
+
+        // The local node and nodes with an override each need a request of their own.
         let (mut shared, mut own): (Option<Outgoing>, Option<Outgoing>) = (None, None);
         let mut offer_to = |index: usize, node: &Node| {
             let node_override =
@@ -317,6 +343,7 @@ impl Setup {
             } else {
                 &mut shared
             };
+
             let request = if let Some(request) = request {
                 request
             } else {
@@ -325,9 +352,10 @@ impl Setup {
             };
             offer(node, request, timing.now)
         };
+
         let mut places = match targets.len() {
-            // For few nodes, initialize a fixed-size array, which is faster than the `memset` that a variable length
-            // needs.
+            // For a small number of nodes, initializing a fixed-size array is faster than the `memset` that a
+            // variable length needs.
             len @ ..=INLINE_PLACES => Places::from_buf_and_len([None; INLINE_PLACES], len),
             len => Places::from_elem(None, len),
         };
@@ -340,6 +368,7 @@ impl Setup {
                 }
             }
         }
+
         if let Some(shared) = shared {
             shared.body.recycle();
         } else if let Some(own) = own {
@@ -353,6 +382,6 @@ impl Setup {
 pub(super) struct Recipients<'a> {
     pub(super) targets: &'a Targets,
     pub(super) requests: &'a CallRequests<'a>,
-    /// Targets that get no request because they lag.
+    /// Targets that are skipped because they are lagging.
     pub(super) lagging_targets: &'a [Target],
 }

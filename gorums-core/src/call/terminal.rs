@@ -1,4 +1,4 @@
-//! Terminals, such as `majority()`, and what the compiler says when a quorum call is awaited without one.
+//! Terminals such as `majority()`, and the compiler error for a quorum call that is awaited without one.
 
 use std::marker::PhantomData;
 
@@ -15,7 +15,7 @@ pub trait HasTerminal {}
 /// is not a future.
 pub struct WithoutTerminal<Req, Resp>(PhantomData<(Req, Resp)>);
 
-/// Generates the terminals, such as `majority()`. The call type needs the methods `wait_for_quorum` and `decide`.
+/// Generates the terminals, such as `majority()`. The call type needs `wait_for_quorum` and `decide` methods.
 macro_rules! terminals {
     ($req:ty) => {
         /// Waits for the first successful reply.

@@ -1,7 +1,7 @@
-//! I6: a caller looks at its mailbox before it looks at the clock.
+//! Tests for I6: a caller checks its mailbox before it checks the clock.
 //!
-//! After `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady` of Go Gorums. The clock is paused, so that
-//! a reply comes for sure after the deadline and before its caller looks.
+//! Based on Go Gorums' `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`. The clock is
+//! paused, so a reply reliably arrives after the deadline but before the caller polls.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ const WATCH: Method<String, String> = Method::prost("test.Watch", CallType::Stre
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Hands the request that waits for each node to a connection. Returns its id, and the nodes for which it waited.
+/// Pops each node's queued request and marks it as sent. Returns the call's id and the ids of the nodes that
+/// had a request queued.
 pub(super) fn hand_over(nodes: &Configuration) -> (MessageId, Vec<u32>) {
     let (mut ids, mut asked) = (Vec::new(), Vec::new());
     for node in nodes {
@@ -33,6 +34,7 @@ pub(super) fn hand_over(nodes: &Configuration) -> (MessageId, Vec<u32>) {
         ids.push(request.id);
         asked.push(node.id().get());
     }
+
     assert!(ids.iter().all(|id| *id == ids[0]));
     (ids[0], asked)
 }
@@ -53,13 +55,17 @@ async fn an_rpc_gets_a_reply_that_comes_after_its_deadline() {
         if looks_before {
             assert!(call.as_mut().now_or_never().is_none());
         }
+
         advance(2 * SECOND).await;
         deliver(&nodes.nodes()[0], id, "late");
         assert_eq!(call.now_or_never().unwrap().unwrap(), "late");
     }
+
+    // Without a reply, the call times out.
     let call = NodeTarget::rpc(&nodes.nodes()[0], &ASK, String::new()).timeout(SECOND).send();
     hand_over(&nodes);
     advance(2 * SECOND).await;
+
     let error = call.now_or_never().unwrap().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
     assert_eq!(nodes.pending(), 0);
@@ -73,8 +79,10 @@ async fn a_quorum_call_gets_a_quorum_that_comes_after_its_deadline() {
         let mut call = Box::pin(call);
         assert!(call.as_mut().now_or_never().is_none());
         let (id, _) = hand_over(&nodes);
+
         advance(2 * SECOND).await;
         nodes.iter().take(replies).for_each(|node| deliver(node, id, "late"));
+
         match call.now_or_never().unwrap() {
             Ok(reply) => assert_eq!((replies, reply.as_str()), (2, "late")),
             Err(error) => {
@@ -83,18 +91,21 @@ async fn a_quorum_call_gets_a_quorum_that_comes_after_its_deadline() {
             }
         }
     }
+
     assert_eq!(nodes.pending(), 0);
 }
 
-/// There are a million others.
+/// Simulates a million calls in flight, which fill the call table.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_one_too_many_names_every_node() {
     let nodes = Node::detached(3);
     nodes.pool().pending().mark_all_slots_used();
     let call = || QuorumTarget::quorum_call(&nodes, &ASK, String::new());
+
     let error = call().majority().now_or_never().unwrap().unwrap_err();
     assert_eq!(error.nodes().len(), 3, "{error}");
     assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::QueueFull)), "{error}");
+
     let answered = call().map_reply(|_, node| Ok(node.id().to_string())).majority();
     assert_eq!(answered.now_or_never().unwrap().unwrap(), "1", "interceptors see the errors");
 }
@@ -104,13 +115,16 @@ async fn a_stream_of_replies_yields_those_that_came_and_then_the_deadline() {
     let nodes = Node::detached(1);
     let mut call = QuorumTarget::streaming_call(&nodes, &WATCH, String::new()).timeout(SECOND).send();
     let (id, _) = hand_over(&nodes);
+
     advance(2 * SECOND).await;
     deliver(&nodes.nodes()[0], id, "one");
     deliver(&nodes.nodes()[0], id, "two");
+
     for expected in ["one", "two"] {
         let reply = call.next().now_or_never().unwrap().unwrap();
         assert_eq!(reply.result.unwrap(), expected);
     }
+
     let error = call.next().now_or_never().unwrap().unwrap().result.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
     assert!(call.next().now_or_never().unwrap().is_none());

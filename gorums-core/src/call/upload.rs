@@ -48,7 +48,7 @@ pub trait UploadItem<Req> {
     /// Returns the request, or the error that aborts the upload.
     fn into_request(item: Self) -> Result<Req, Box<dyn Error + Send + Sync>>;
 
-    // Every type implements this trait, so an ordinary name could clash with a method of the user.
+    // Every type implements this trait, so an ordinary name could clash with one of the user's methods.
     #[doc(hidden)]
     fn __into_step(item: Self) -> Result<Step<Req>, Box<dyn Error + Send + Sync>>
     where
@@ -79,7 +79,7 @@ impl<Req, E: Into<Box<dyn Error + Send + Sync>>> UploadItem<Req> for Result<Req,
 /// Dropping the upload aborts it, unless it was sent in full.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Upload<Resp: 'static> {
-    /// It starts like an upload to a configuration of one node, and is then read like an rpc.
+    /// The call starts as an upload to a one-node configuration, and its reply is then read like an RPC's.
     call: Lazy<QuorumUpload<Resp>, RpcFuture<Resp>>,
 }
 
@@ -120,7 +120,7 @@ impl<Resp> Future for Upload<Resp> {
 /// [queue limit](crate::ConfigurationBuilder::queue_limit) or the size of a single upload, whichever is larger.
 #[must_use = "an upload starts at a terminal such as `majority()`, and sends its chunks only while it is awaited"]
 pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
-    /// The call that opens the upload, and gets its replies.
+    /// The call that opens the upload and receives its replies.
     description: Description<(), Resp>,
     chunks: Option<Chunks>,
     patience: Option<Duration>,
@@ -226,6 +226,7 @@ fn start_upload(
     let (requests, now) = (setup.prepare_requests(setup.targets.has_local_node(), opening), Instant::now());
     let mut call = setup.unregistered_call(Kind::Upload, opening, now);
     setup.register(&mut call.flight, Mode::Each, &|_| {});
+
     if let Some((id, chunks)) = call.flight.id().zip(chunks) {
         let deadline = call.flight.deadline();
         for target in Target::all(call.flight.node_count()) {

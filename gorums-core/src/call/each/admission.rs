@@ -1,4 +1,5 @@
-//! Admits an [`Each`](crate::Each) as a whole. The calls that its function makes are then never refused.
+//! Applies admission control to an [`Each`](crate::Each) as a whole. Once it is admitted, the calls inside
+//! its function are never rejected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +11,14 @@ use crate::link::node::members::Members;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
 use crate::quorum::tally::Quorum;
 
-/// Tells admission control which overloaded method the user's function calls.
+/// Reports to admission control which overloaded method the user's function calls.
 pub(super) type NestedMethodRecorder = Arc<dyn Fn(&'static str) + Send + Sync>;
 
 /// The admission control state of one `each` call on a configuration.
 pub(crate) struct Admission {
     members: Arc<Members>,
     pub(super) is_essential: bool,
-    /// The admission ticket and the deadline of the call. Taken when the call succeeds or fails.
+    /// The call's admission ticket and deadline. Taken when the call succeeds or fails.
     ticket_and_deadline: Option<(Ticket, Instant)>,
     /// Set once the call is admitted.
     pub(super) nested_method_recorder: Option<NestedMethodRecorder>,
@@ -29,8 +30,8 @@ impl Admission {
         Self { members, is_essential, ticket_and_deadline: None, nested_method_recorder: None }
     }
 
-    /// Admits or refuses a call that starts `now`. Returns the delay before the error if the call is refused, and
-    /// otherwise `None`. The type name of the user's function takes the place of a method name.
+    /// Admits or rejects a call that starts `now`. Returns `None` if the call is admitted, or the delay
+    /// before its error if it is rejected. The type name of the user's function serves as the method name.
     pub(super) fn admit_or_refusal_delay(
         &mut self,
         function_type_name: &'static str,
@@ -39,19 +40,22 @@ impl Admission {
         deadline: Option<Instant>,
     ) -> Option<Duration> {
         let (pool, nodes, roster) = (self.members.pool(), self.members.nodes(), self.members.roster());
+
         let Some(deadline) = deadline.filter(|_| pool.options().admission_control) else {
             self.nested_method_recorder = Some(Arc::new(|_| {}));
             return None;
         };
+
         let needed = quorum.map_or(1, |quorum| quorum.needed(nodes.len()));
         let channels = nodes.iter().map(|node| &**node.channel());
-        // Looking up the method takes a lock, and it matters only if a node reports a wait.
+        // Looking up the method takes a lock, so do it only if a node reports a queue delay.
         let nested_method = channels
             .clone()
             .any(Channel::reports_queue_delay)
             .then(|| roster.overloaded_nested_method(&pool.admission_gates, function_type_name));
         let reported_wait =
             nested_method.map_or(Duration::ZERO, |method| quorum_queue_delay(channels, method, needed));
+
         let call = Candidate {
             method: function_type_name,
             now,
@@ -66,6 +70,7 @@ impl Admission {
             }
             return Some(Ticket::refusal_delay(deadline - now));
         }
+
         self.nested_method_recorder = Some(Arc::new(ticket.nested_method_recorder()));
         self.ticket_and_deadline = Some((ticket, deadline));
         None
@@ -78,9 +83,10 @@ impl Admission {
         self.ticket_and_deadline.as_ref().is_none_or(|(ticket, _)| ticket.try_take_retry_token(reports_wait))
     }
 
-    /// Tells admission control that the call has succeeded or failed. Only the first report counts.
+    /// Reports the call's success or failure to admission control. Only the first report counts.
     pub(super) fn record_call_end(&mut self, has_succeeded: bool) {
         let Some((ticket, deadline)) = self.ticket_and_deadline.take() else { return };
+
         let now = Instant::now();
         let ending = if has_succeeded {
             CallEnding::Answered(now)

@@ -1,4 +1,4 @@
-//! One run of the user's function for one node, in the task of its call or as a straggler.
+//! A single run of the user's function for one node, either in the call's task or as a straggler.
 
 use std::future::{pending, poll_fn};
 use std::mem;
@@ -23,13 +23,13 @@ use crate::util::alarm::Alarm;
 pub(super) struct Attempt<T> {
     pub(super) node_index: usize,
     future: BoxFuture<'static, Result<T, Fault>>,
-    /// Set if the call was admitted as a whole, so that the calls of its function are essential.
+    /// Set if the call was admitted as a whole, which makes the calls inside its function essential.
     recorder: Option<NestedMethodRecorder>,
     contains_panics: bool,
 }
 
 impl<T: 'static> Attempt<T> {
-    /// Calls the user's function. The attempt watches its own `deadline`, because it may outlive its call.
+    /// Calls the user's function. The attempt enforces its own `deadline`, because it may outlive its call.
     pub(super) fn start(
         node_index: usize,
         function: impl FnOnce() -> BoxFuture<'static, Result<T, Fault>>,
@@ -48,12 +48,13 @@ impl<T: 'static> Attempt<T> {
         Self { node_index, future, recorder, contains_panics: false }
     }
 
-    /// Makes a panic of the function a failure of its node. The call has succeeded, so its caller must not see the panic.
+    /// Turns any later panic in the function into a failure of its node. The call has already succeeded, so
+    /// its caller must not see the panic.
     pub(super) fn contain_panics(&mut self) {
         self.contains_panics = true;
     }
 
-    /// Lets steps that run out of time name the longer `timeout` of the whole call.
+    /// Lets calls inside the function mention the longer `each` timeout in their errors when they time out.
     #[cold]
     pub(super) fn naming_timeout(self, timeout: Option<Duration>) -> Self {
         Self {
@@ -68,13 +69,14 @@ impl<T: 'static> Attempt<T> {
         Self { future: Box::pin(requests.collect(self.future)), ..self }
     }
 
-    /// Moves the attempt out of the set of its call. What is left behind never ends.
+    /// Moves the attempt out of its call's set, leaving behind a future that never completes.
     pub(super) fn take(&mut self) -> Self {
         let future = mem::replace(&mut self.future, Box::pin(pending()));
         Self { future, recorder: self.recorder.take(), ..*self }
     }
 
-    /// Runs an attempt that began at `started` to its end, or until the `deadline` of its call, for which it uses `alarm`.
+    /// Runs an attempt that began at `started` until it finishes or its call's `deadline` passes. `alarm` is
+    /// the timer for that deadline.
     pub(super) async fn run_as_straggler(
         self,
         permit: StragglerPermit,
@@ -90,6 +92,7 @@ impl<T: 'static> Attempt<T> {
             }
             () = poll_fn(|cx| alarm.poll_at(deadline, cx)) => false,
         };
+
         if !has_succeeded {
             permit.peer.record_missed("its straggler failed");
         }

@@ -1,4 +1,4 @@
-//! Clients of any kind, as the nodes of quorum calls.
+//! Lets arbitrary clients act as the nodes of quorum calls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,6 +45,7 @@ impl<C> Clients<C> {
                 None => Ok((Peer::new_client(id, &balancers), client)),
             }
         });
+
         let clients: Arc<[_]> = named.collect::<Result<_, _>>()?;
         if clients.is_empty() { Err(ConfigError::NoClients) } else { Ok(Self { clients, balancers }) }
     }
@@ -59,6 +60,7 @@ impl<C> Clients<C> {
         let peers = clients.iter().map(|(peer, _)| peer.clone()).collect();
         let timeout = Some(Duration::from_secs(5));
         let name = std::any::type_name_of_val(&function);
+
         Each::new(peers, timeout, name, Box::new(move |target| Box::pin(function(clients[target].1.clone()))))
     }
 
@@ -79,6 +81,7 @@ impl<C> Clients<C> {
                 None => unknown.push(id),
             }
         }
+
         if unknown.is_empty() {
             Ok(Self { clients: selected.into(), balancers: self.balancers.clone() })
         } else {
@@ -98,6 +101,7 @@ impl<C> Clients<C> {
     {
         let id = NodeId::new(id.number())
             .ok_or_else(|| ConfigError::ZeroId { address: "the new client".into() })?;
+
         let mut clients = self.clients.to_vec();
         let added = (Peer::new_client(id, &self.balancers), client);
         match clients.iter_mut().find(|(peer, _)| peer.id() == id) {

@@ -1,4 +1,4 @@
-//! Feeds a rule with the results of the functions.
+//! Feeds the results of an `each` call's functions to its rule.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -49,7 +49,8 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         poll_fn(|cx| self.poll_outcome(cx, true)).await
     }
 
-    /// If the caller `keeps_stragglers`, it polls them itself, so the call does not wait for room in the nodes' backlogs.
+    /// Drives the call to its outcome. If `keeps_stragglers` is set, the caller polls the stragglers itself,
+    /// so the call does not wait for room in the nodes' backlogs.
     fn poll_outcome(
         &mut self,
         cx: &mut Context<'_>,
@@ -58,6 +59,8 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         let (Some((run, rule)), decision) = (&mut self.run_and_rule, &mut self.decision) else {
             return Poll::Pending;
         };
+
+        // On the first poll, start the rule and then the functions.
         decision.verdict.get_or_insert_with(|| {
             let verdict = rule.begin(&run.state.node_ids);
             if !matches!(verdict, Verdict::Impossible(_)) {
@@ -65,6 +68,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
             }
             verdict
         });
+
         ready!(decision.poll(rule, run, cx));
         if decision.is_decided() {
             run.record_success();
@@ -72,6 +76,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
                 ready!(run.poll_room_for_stragglers(cx));
             }
         }
+
         let Some((mut run, rule)) = self.run_and_rule.take() else { return Poll::Pending };
         run.state.unreported_errors.extend(mem::take(&mut decision.errors));
         Poll::Ready(match decision.finish(rule, run.state.node_ids.len()) {

@@ -1,4 +1,4 @@
-//! A node that functions run for, and the bound on its stragglers.
+//! A node or client that an `each` function runs on, and the permits that limit its stragglers.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -22,10 +22,10 @@ pub(crate) enum Peer {
     Client(NodeId, Arc<ClientState>),
 }
 
-/// What gorums knows about one of the user's own clients.
+/// The state that gorums keeps for one of the user's own clients.
 pub(crate) struct ClientState {
     counters: Counters,
-    /// Shared by all clients of a set, and of the sets derived from it.
+    /// Shared by all clients in a set and in the sets derived from it.
     pub(super) balancers: Arc<Balancers>,
 }
 
@@ -72,8 +72,8 @@ impl Peer {
         }
     }
 
-    /// Updates the latency or last error of a user's own client. Does nothing for a `Node`, whose calls update its
-    /// counters themselves.
+    /// Updates the latency or last error for one of the user's own clients. Does nothing for a `Node`,
+    /// because calls to a node already update its counters.
     pub(super) fn record_client_result(&self, fault: Option<&Fault>, started: Instant) {
         match (self, fault) {
             (Self::Node(_), _) => {}
@@ -82,8 +82,8 @@ impl Peer {
         }
     }
 
-    /// Requests a permit for a function to keep running after its call, which began at `started`. Returns `None` if the
-    /// node lags.
+    /// Requests a permit for a function to outlive its call, which began at `started`. Returns `None` if the
+    /// node is lagging.
     pub(super) fn request_straggler_permit(
         &self,
         options: &Options,
@@ -93,11 +93,13 @@ impl Peer {
         if max_stragglers == 0 {
             return None;
         }
+
         let (id, outcome) = self.counters().each_stragglers.change(|backlog, now| {
             backlog.set_node(self.id(), self.counters().round_trip());
             backlog.budget.set_tolerance(Tolerance::FUNCTIONS.or_short_pauses(short_pauses));
             backlog.add(max_stragglers, started, now)
         });
+
         let is_granted = outcome == Detach::Accepted;
         (outcome != Detach::Dropped).then(|| StragglerPermit {
             peer: self.clone(),
@@ -107,7 +109,7 @@ impl Peer {
         })
     }
 
-    /// Counts a missed call for this node: the call has succeeded, but its function has not succeeded here.
+    /// Counts a missed call for this node: the call succeeded, but the function did not succeed on this node.
     pub(super) fn record_missed(&self, cause: &str) {
         self.counters().record_missed();
         tracing::debug!(node = %self.id(), cause, "node missed a function of `each`");
@@ -118,13 +120,14 @@ impl Peer {
 pub(super) struct StragglerPermit {
     pub(super) peer: Peer,
     id: FunctionId,
-    /// Whether there was room at once.
+    /// Whether the permit was granted immediately.
     is_granted: bool,
     has_succeeded: bool,
 }
 
 impl StragglerPermit {
-    /// Whether the straggler may run on without its call. If the call is blocked, `caller` is woken when there is room.
+    /// Checks whether the straggler may continue without its call. If the call is blocked, `caller` is woken
+    /// when there is room.
     pub(super) fn try_detach(&self, caller: &Waker) -> Detach {
         if self.is_granted {
             return Detach::Accepted;

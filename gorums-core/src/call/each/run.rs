@@ -1,4 +1,5 @@
-//! Runs the function of a call for its nodes, whenever the [scheduler](crate::call::scheduler) says so, and collects the results.
+//! Runs a call's function on its nodes as directed by the [scheduler](crate::call::scheduler), and collects
+//! the results.
 
 use std::mem;
 use std::task::{Context, Poll, Waker, ready};
@@ -44,7 +45,7 @@ impl<'a, T> Run<'a, T> {
         }
     }
 
-    /// The order key of the calls that the functions make on their nodes.
+    /// Returns the order key for the calls that the functions make on their nodes.
     pub(crate) fn order_key(&self) -> u8 {
         self.state.first_channel().map_or(0, Channel::order_key)
     }
@@ -75,11 +76,13 @@ impl<'a, T> Run<'a, T> {
             if !self.state.has_unfinished_nodes() {
                 return Poll::Ready(None);
             }
+
             while let Some((steps, now)) = self.state.take_due_steps(cx) {
                 for (target, _) in steps {
                     self.start_attempt(target, now);
                 }
             }
+
             if let Poll::Ready(Some((target, result))) = self.running_attempts.poll_next_unpin(cx) {
                 if let Some(result) = self.record_attempt_result(target, result) {
                     return Poll::Ready(Some(NodeReply { node: self.state.node_ids[target], result }));
@@ -107,7 +110,7 @@ impl<'a, T> Run<'a, T> {
         }
     }
 
-    /// Ends a call that lacks the `needed_successes` successes. Its error names every node that has not succeeded.
+    /// Ends a call that did not reach `needed_successes`. The error lists every node that has not succeeded.
     pub(super) fn fail(&mut self, needed_successes: usize) -> QuorumError {
         self.state.record_failure();
         self.running_attempts.clear();
@@ -120,13 +123,14 @@ impl<'a, T> Run<'a, T> {
         self.state.record_success();
     }
 
-    /// Ready when the call may return: each unfinished function was granted a permit to continue in the background, or
-    /// its node lags. Keeps polling the functions meanwhile. A staged call is ready at once, because it cancels them
-    /// instead.
+    /// Returns `Ready` once every unfinished function either has a permit to continue in the background or
+    /// runs on a lagging node. Keeps polling the functions in the meantime. A staged call is ready
+    /// immediately, because it cancels its unfinished functions.
     pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.state.options.stage.is_some() {
             return Poll::Ready(());
         }
+
         self.finish_woken_stragglers(cx);
         while self.state.request_permits_and_check_blocked(cx.waker()) {
             if self.poll_next(cx).is_pending() {
@@ -136,7 +140,8 @@ impl<'a, T> Run<'a, T> {
         Poll::Ready(())
     }
 
-    /// Polls the functions that are ready to go on. Replies arrive in batches, so many of them finish here, and need no tasks.
+    /// Polls the functions that have already been woken. Replies arrive in batches, so many functions finish
+    /// here and never need a task.
     fn finish_woken_stragglers(&mut self, cx: &mut Context<'_>) {
         self.running_attempts.iter_mut().for_each(Attempt::contain_panics);
         while let Poll::Ready(Some((target, result))) = self.running_attempts.poll_next_unpin(cx) {
@@ -182,14 +187,16 @@ impl<T> Drop for Run<'_, T> {
         if !state.has_succeeded {
             return;
         }
+
         state.request_permits_and_check_blocked(Waker::noop());
         for attempt in running_attempts {
             let Some((permit, since, runtime)) = state.take_permit(attempt.node_index) else { continue };
-            // The timer of the call is set for the same deadline, so one straggler needs none of its own.
+            // The call's timer is already set for the same deadline, so the first straggler reuses it.
             let alarm = mem::take(&mut state.expiry.alarm);
             let straggler = attempt.take().run_as_straggler(permit, since, state.expiry.deadline, alarm);
             crate::util::task::spawn_on(&runtime, Box::pin(straggler.in_current_span()));
         }
+
         state.record_failed_nodes_as_missed();
     }
 }

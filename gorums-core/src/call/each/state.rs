@@ -1,4 +1,5 @@
-//! The stages, retries, expiry and errors of a running `each` call. None of them needs the type of the results, so they are compiled once.
+//! The stages, retries, expiry and errors of a running `each` call. None of these depends on the result type,
+//! so this code is compiled only once.
 
 mod stragglers;
 
@@ -37,7 +38,8 @@ pub(super) struct Options {
     pub(super) function_type_name: &'static str,
 }
 
-/// All of a [`Run`](super::Run) but its function and its futures. Nodes are identified by their index.
+/// The state of a [`Run`](super::Run), except for its function and futures. Nodes are identified by their
+/// index.
 pub(super) struct RunState {
     pub(super) options: Options,
     pub(super) node_ids: SmallVec<[NodeId; 5]>,
@@ -46,7 +48,7 @@ pub(super) struct RunState {
     pub(super) scheduler: Outlined<Box<Scheduler>>,
     pub(super) started: Instant,
     pub(super) expiry: Expiry,
-    /// Set once the successful call has had to wait for room for its stragglers.
+    /// Set when a successful call first has to wait for room for its stragglers.
     room_wait: Option<RoomWait>,
     /// Node errors that the caller has not seen yet. They are yielded before any other result.
     pub(super) unreported_errors: VecDeque<NodeError>,
@@ -55,10 +57,10 @@ pub(super) struct RunState {
     /// Why the call fails, if it ends without a result.
     failure_kind: QuorumErrorKind,
     pub(super) has_succeeded: bool,
-    /// Whether the call has more time than its steps have by default.
+    /// Whether the call's timeout exceeds the default timeout of the calls inside its function.
     pub(super) outlasts_steps: bool,
     admission: Option<Admission>,
-    /// Set if the call was refused as overloaded: when it reports that.
+    /// If the call was rejected due to overload, the time at which it reports the error.
     refused_until: Option<Instant>,
 }
 
@@ -72,7 +74,7 @@ struct NodeRun {
 }
 
 enum State {
-    /// The node waits for its first attempt, or for a retry.
+    /// The node is waiting for its first attempt or for a retry.
     Waiting,
     /// An attempt has been running since this time.
     Running(Instant),
@@ -117,15 +119,18 @@ impl RunState {
         }
     }
 
-    /// Starts the call. Returns whether all nodes are due at once, because it is neither refused nor staged.
+    /// Starts the call. Returns whether the function should run on all nodes now, which is the case unless
+    /// the call is rejected or staged.
     pub(super) fn start(&mut self, quorum: Option<Quorum>, rule: WouldDecide<'_>) -> bool {
         self.started = Instant::now();
         self.expiry =
             Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
         let (now, deadline) = (self.started, self.expiry.deadline);
+
         let timeout = self.options.timeout.map_or(Timeout::Never, Timeout::After);
         self.outlasts_steps =
             self.first_channel().is_some_and(|channel| timeout > default_timeout(channel.pool()));
+
         if let Some(admission) = &mut self.admission
             && let Some(pause) =
                 admission.admit_or_refusal_delay(self.options.function_type_name, quorum, now, deadline)
@@ -134,6 +139,7 @@ impl RunState {
         } else if self.options.stage.is_some() || self.options.retry.is_some() {
             self.scheduler = Outlined::new(Some(self.new_scheduler(quorum, rule)));
         }
+
         self.refused_until.is_none() && self.options.stage.is_none()
     }
 
@@ -153,11 +159,12 @@ impl RunState {
                 deadline: self.expiry.deadline,
             })
         });
+
         let jitter_seed = self.first_channel().and_then(|channel| channel.pool().options().jitter_seed);
         Box::new(Scheduler::new(stages, retry, jitter_seed))
     }
 
-    /// The balancer for the user's function; `None` if the call has no nodes.
+    /// Returns the balancer for the user's function, or `None` if the call has no nodes.
     fn balancer(&self) -> Option<SharedBalancer> {
         let function = self.options.function_type_name;
         match &self.nodes.first()?.peer {
@@ -166,7 +173,7 @@ impl RunState {
         }
     }
 
-    /// `None` if the call is not on a configuration.
+    /// Returns the first node's channel, or `None` if the call is not on a configuration.
     pub(super) fn first_channel(&self) -> Option<&Channel> {
         let Peer::Node(node) = &self.nodes.first()?.peer else { return None };
         Some(node.channel())
@@ -190,13 +197,15 @@ impl RunState {
         &self.nodes[target].requests
     }
 
-    /// Takes the retries and stages that are due, with the time. No other step is ever due, because attempts watch their own timeouts.
+    /// Takes the retries and stages that are due, along with the current time. Timeout steps never occur
+    /// here, because attempts enforce their own timeouts.
     #[inline]
     pub(super) fn take_due_steps(&mut self, cx: &mut Context<'_>) -> Option<(Steps, Instant)> {
         let (scheduler, now) = (self.scheduler.as_mut()?, Instant::now());
         if self.expiry.deadline.is_some_and(|deadline| now >= deadline) {
             return None;
         }
+
         let steps = scheduler.poll_steps((self.successes, self.failures), cx);
         (!steps.is_empty()).then_some((steps, now))
     }
@@ -205,11 +214,12 @@ impl RunState {
         self.successes + self.failures < self.nodes.len()
     }
 
-    /// Ready when the call has to end, with the kind of error for its unfinished nodes.
+    /// Returns `Ready` when the call must end, with the error kind for its unfinished nodes.
     pub(super) fn poll_expiry(&mut self, cx: &mut Context<'_>) -> Poll<NodeErrorKind> {
         if self.refused_until.is_some() {
             return self.expiry.alarm.poll_at(self.refused_until, cx).map(|()| NodeErrorKind::Overloaded);
         }
+
         self.failure_kind = ready!(self.expiry.poll(None, cx));
         Poll::Ready(self.failure_kind.given(&[]).1)
     }
@@ -223,12 +233,14 @@ impl RunState {
         if let Some(scheduler) = &mut *self.scheduler {
             scheduler.end_attempt(target, fault.is_none());
         }
+
         let error = fault.map(|fault| node.error(fault));
         node.straggler_permit.take().into_iter().for_each(|permit| permit.finish(error.is_none()));
+
         let has_token =
             || self.admission.as_ref().is_none_or(|admission| admission.try_take_retry_token(target));
         if let (Some(error), Some(scheduler)) = (&error, &mut *self.scheduler) {
-            // The errors of the function itself have another kind.
+            // Only an attempt timeout has this kind. The function's own errors have the `Function` kind.
             if matches!(error.kind(), NodeErrorKind::DeadlineExceeded) {
                 scheduler.record_timed_out_attempt(node.peer.counters());
             }
@@ -237,6 +249,7 @@ impl RunState {
                 return None;
             }
         }
+
         if error.is_none() {
             (node.state, self.successes) = (State::Succeeded, self.successes + 1);
         } else {
@@ -245,10 +258,12 @@ impl RunState {
         error
     }
 
-    /// Fails each node without a result with an error of this kind. Drop the running functions first.
+    /// Fails every unfinished node with an error of this kind. Drop the running functions before calling
+    /// this.
     pub(super) fn fail_unfinished_nodes(&mut self, kind: &NodeErrorKind) {
         self.expiry.unlink_from_handler();
         let scheduler = mem::take(&mut self.scheduler);
+
         for (target, node) in self.nodes.iter_mut().enumerate() {
             node.straggler_permit = None;
             let fault = match node.state {
@@ -269,19 +284,21 @@ impl RunState {
                     Fault::sent(kind.clone(), None)
                 }
             };
+
             self.unreported_errors.push_back(node.error(fault));
             (node.state, self.failures) = (State::Failed, self.failures + 1);
         }
     }
 
-    /// Tells admission control that the call has failed.
+    /// Reports the call's failure to admission control.
     pub(super) fn record_failure(&mut self) {
         self.admission.iter_mut().for_each(|admission| admission.record_call_end(false));
     }
 
-    /// Fails the unfinished nodes, and returns the error of a call that lacks the `needed_successes` successes.
+    /// Fails the unfinished nodes, and returns the error for a call that did not reach `needed_successes`.
     pub(super) fn take_error(&mut self, needed_successes: usize) -> QuorumError {
         self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
+
         let errors = mem::take(&mut self.unreported_errors).into();
         let counts = (needed_successes, self.successes, self.node_ids.len());
         let error = QuorumError::new(self.failure_kind, "each", counts, errors);

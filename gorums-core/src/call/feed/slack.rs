@@ -1,27 +1,30 @@
-//! Tells whether an upload can still afford to wait for a node that its quorum does not need. Pure: no clock.
+//! Estimates how long an upload can afford to wait for a node that its quorum does not need. This module does
+//! not read the clock.
 
 use std::time::Duration;
 
 use crate::link::flow::handlers::UPLOAD_WINDOW;
 
-/// The share of its timeout that an upload of unknown length may lose by waiting. If the timeout is twice what the quorum
-/// needs, that suffices for a node with 0.6 of the quorum's speed.
+/// The fraction of its timeout that an upload of unknown length may lose to waiting. If the timeout is twice
+/// the time that the quorum needs, this is enough for a node that runs at 60% of the quorum's speed.
 const SHARE_FOR_UNKNOWN_LENGTH: f64 = 1.0 / 3.0;
-/// The share of its timeout that an upload of known length keeps for the replies, and for errors of its forecast.
+/// The fraction of its timeout that an upload of known length reserves for replies and forecast errors.
 const SHARE_IN_RESERVE: f64 = 0.2;
-/// The share of its timeout for which any upload may wait. Its first chunks are often slow, which makes an early forecast too gloomy.
+/// The fraction of its timeout that an upload may always spend waiting. The first chunks are often slow,
+/// which makes early forecasts too pessimistic.
 const SHARE_BEFORE_FORECAST: f64 = 1.0 / 64.0;
 
-/// The progress of an upload, from which it forecasts when its quorum could be done.
+/// Tracks an upload's progress to forecast when its quorum could finish.
 #[derive(Default)]
 pub(super) struct Slack {
     /// The number of chunks, if the source knows it.
     total_chunks: Option<usize>,
     read_chunks: usize,
     read_bytes: usize,
-    /// The length of all earlier stalls, in which the quorum waited for slower nodes.
+    /// The total duration of earlier stalls, during which the quorum waited for slower nodes.
     stalled: Duration,
-    /// The least average time for a byte that was seen. The first stall mostly sets it, because later ones include waits.
+    /// The lowest average time per byte seen so far. It is usually set at the first stall, because later
+    /// averages include time spent waiting.
     quorum_seconds_per_byte: Option<f64>,
 }
 
@@ -43,18 +46,23 @@ impl Slack {
         self.stalled += length;
     }
 
-    /// How much longer the upload may wait. It has run for `elapsed`, of which the current stall has taken `stall`.
+    /// Returns how much longer the upload may wait. `elapsed` is its total running time, which includes the
+    /// current `stall`.
     #[expect(clippy::cast_precision_loss, reason = "a forecast is an estimate")]
     pub(super) fn time_left(&mut self, elapsed: Duration, stall: Duration, timeout: Duration) -> Duration {
         let [elapsed, stalled, timeout] =
             [elapsed, self.stalled + stall, timeout].map(|time| time.as_secs_f64());
+
         let chunk = self.read_bytes as f64 / self.read_chunks.max(1) as f64;
         // The quorum has been sent all that was read. It buffers up to a window, and works on one more chunk.
         let consumed = (self.read_bytes as f64 - chunk.max(UPLOAD_WINDOW as f64) - chunk).max(1.0);
+
         let fastest = self.quorum_seconds_per_byte.unwrap_or(f64::MAX).min(elapsed / consumed);
         self.quorum_seconds_per_byte = Some(fastest);
-        // Time outside of stalls is the quorum's own, so this notices if the quorum or the source slows down.
+        // Time outside of stalls is attributed to the quorum, so the estimate rises if the quorum or the
+        // source slows down.
         let seconds_per_byte = fastest.max((elapsed - stalled) / consumed);
+
         let lost = elapsed - seconds_per_byte * consumed;
         let affordable = self.total_chunks.map_or(SHARE_FOR_UNKNOWN_LENGTH * timeout, |total| {
             (1.0 - SHARE_IN_RESERVE) * timeout - seconds_per_byte * chunk * total as f64

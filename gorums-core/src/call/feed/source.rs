@@ -33,13 +33,15 @@ struct WrongChunkCount {
 }
 
 impl Step<Chunk> {
-    /// Checks that the step can be sent to this many `nodes`. Returns the cost of its largest chunk.
+    /// Checks that the step can be sent to the given number of `nodes`. Returns the credit cost of its
+    /// largest chunk.
     pub(super) fn check(&self, nodes: usize, max_message_size: usize) -> Result<usize, Source> {
         let chunks = match self {
             Self::Shared(chunk) => std::slice::from_ref(chunk),
             Self::PerNode(chunks) if chunks.len() == nodes => chunks,
             Self::PerNode(chunks) => return Err(Arc::new(WrongChunkCount { chunks: chunks.len(), nodes })),
         };
+
         let mut largest_cost = 0;
         for chunk in chunks {
             let len = chunk.message.len() - wire::PREFIX;
@@ -94,6 +96,7 @@ fn encode_step<Req>(
 fn encode_chunk(id: MessageId, request: &dyn AnyMessage) -> Result<Chunk, Source> {
     let payload = request.writable().map_err(|error| Arc::new(error) as Source)?;
     let (outline, len) = (wire::Outline::reply(id.to_wire(), signal::DATA), payload.len());
+
     let mut message = BytesMut::with_capacity(len + wire::overhead(signal::DATA));
     wire::encode(&mut message, &outline, len, |buf| payload.write(buf));
     Ok(Chunk { message: message.freeze(), credit_cost: signal::cost(len) })

@@ -1,4 +1,4 @@
-//! How a call begins: [admission control](crate::overload::admission) refuses it, or it gets an entry in the table of calls.
+//! Registers a new call in the call table, unless [admission control](crate::overload::admission) rejects it.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::overload::admission::{CallEnding, Candidate, Ticket};
 use crate::util::outlined::Outlined;
 
 impl Flight {
-    /// Registers the call in the table of calls, unless the nodes are overloaded or the table is full. `init_entry`
-    /// initializes the new entry.
+    /// Registers the call in the call table, unless the nodes are overloaded or the table is full.
+    /// `init_entry` initializes the new entry.
     #[inline]
     pub(in crate::call) fn register_or_refuse(
         &mut self,
@@ -26,6 +26,7 @@ impl Flight {
     ) {
         let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
         let Some(pool) = self.targets.pool() else { return };
+
         if let (Some(roster), Some(deadline)) = (&roster, deadline)
             && self.is_subject_to_admission(pool)
         {
@@ -35,6 +36,7 @@ impl Flight {
                 return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::refusal_delay(deadline - now)));
             }
         }
+
         let registered = pool.pending().register(|entry| {
             entry.begin(roster, mode, now);
             entry.set_deadline(deadline);
@@ -44,6 +46,7 @@ impl Flight {
         {
             self.registered_id = registered;
         }
+
         match registered {
             Some(id) => self.phase = Phase::Running(id),
             None => self.refuse(NodeErrorKind::QueueFull, None),
@@ -53,7 +56,8 @@ impl Flight {
     fn is_subject_to_admission(&self, pool: &Pool) -> bool {
         match self.kind {
             Kind::Unary => pool.options().admission_control,
-            // The duration of these calls depends on their size or on the caller, so it cannot show overload.
+            // The duration of these calls depends on their size or on the caller, so it does not indicate
+            // overload.
             Kind::Streaming | Kind::Upload | Kind::OneWay => false,
         }
     }
@@ -63,16 +67,20 @@ impl Flight {
     fn candidate(&self, mode: &Mode, deadline: Instant, is_essential: bool) -> Candidate {
         // The quorum size is known only for rules that count replies. For other rules, assume that one node is enough.
         let needed = if let Mode::Counted(tally) = mode { tally.needed() } else { 1 };
+
         let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
         let reported_queue_delay = quorum_queue_delay(channels, Some(method), needed);
         Candidate { method, now: self.started, deadline, reported_queue_delay, is_essential }
     }
 
-    /// Fails the call at every node, after a pause if one is given.
+    /// Rejects the call, failing it on every node. If `error_delay` is set, the error is reported after that
+    /// delay.
     #[cold]
     pub(in crate::call) fn refuse(&mut self, kind: NodeErrorKind, error_delay: Option<Duration>) {
-        // A timer needs a Tokio runtime, and `send()` may be called outside of one. In that case, skip the pause.
+        // A timer needs a Tokio runtime, but `send()` may be called outside of one. In that case, skip the
+        // delay.
         let error_delay = error_delay.filter(|_| tokio::runtime::Handle::try_current().is_ok());
+
         self.unasked_targets.reserve(self.node_count());
         Target::all(self.node_count()).for_each(|target| self.unasked_targets.push(target));
         self.phase = Phase::Refused(Box::new(Refusal {
@@ -82,8 +90,8 @@ impl Flight {
         }));
     }
 
-    /// Tells a refused call which of its nodes would have got the request. They have missed it if the call is detached or
-    /// uncancellable.
+    /// Records which nodes would have received a rejected call's request. They count as having missed the
+    /// call if it is detached or uncancellable.
     #[cold]
     pub(in crate::call) fn set_recipients_of_refused(&mut self, is_recipient: &dyn Fn(Target) -> bool) {
         if let Phase::Refused(refusal) = &mut self.phase
@@ -95,6 +103,7 @@ impl Flight {
                 }
             }
         }
+
         if self.is_uncancellable {
             self.count_recipients_of_refused_as_missed();
         }
@@ -106,10 +115,12 @@ impl Flight {
     pub(super) fn report_end_to_admission(&mut self, last_answer_at: Option<Instant>, is_complete: bool) {
         let Some(ticket) = self.admission_ticket.take() else { return };
         let Some(deadline) = self.deadline() else { return };
+
         let last_answer_at = last_answer_at.map_or(CallEnding::Unrelated, CallEnding::Answered);
         if is_complete && self.result_counts.successes > 0 {
             return ticket.end(last_answer_at, deadline);
         }
+
         let now = Instant::now();
         let ending = if now + CLOCK_TOLERANCE >= deadline {
             CallEnding::Unanswered(deadline)

@@ -1,4 +1,5 @@
-//! Decides what happens to each request when its call ends. Pure: [`ending`](super::ending) acts on it.
+//! Decides what happens to each request when its call ends. This module is pure logic;
+//! [`ending`](super::ending) carries out the decisions.
 //!
 //! An uncancellable call always ends as a success. The columns are the variants of [`Ending`]:
 //!
@@ -24,7 +25,7 @@ pub(super) enum Ending {
     Success,
     /// A staged call has succeeded. It does not have to reach every node.
     StagedSuccess,
-    /// A streaming call has succeeded, and wants no more replies.
+    /// A streaming call has succeeded and needs no more replies.
     StreamingSuccess,
     /// The call has failed or was dropped.
     Failure {
@@ -101,7 +102,8 @@ impl EndedCall {
             (Progress::Sent(_), Ending::StagedSuccess) => Action::LeaveRunning,
             (Progress::Sent(_), _) => Action::Cancel,
 
-            // An overrun ends the records, but the requests may still be queued, or their nodes replying.
+            // An overrun marks the records as finished, but the requests may still be queued, or their nodes
+            // may still be replying.
             _ if self.is_mailbox_overrun => Action::WithdrawOrCancel,
             _ if self.is_upload => Action::RemoveUploadLane,
             (
@@ -120,7 +122,7 @@ impl EndedCall {
     }
 }
 
-/// Whether a node has missed a successful call if its request ends with this `progress`.
+/// Returns whether a node has missed a successful call, given its request's final `progress`.
 #[inline]
 pub(super) fn misses_success(progress: Progress) -> bool {
     !matches!(progress, Progress::Replied | Progress::Skipped)
@@ -159,7 +161,7 @@ mod tests {
 
     #[test]
     fn dispositions_match_the_table_in_the_header() {
-        // The requests, whether the call has withdrawn its queued ones, and the row of the table.
+        // Each case lists the request states, the values of `has_withdrawn`, and the expected table row.
         let either: &[bool] = &[false, true];
         let table: [(&[Progress], &[bool], [Disposition; 3]); 5] = [
             (&[Replied, Skipped], either, [only(Nothing); 3]),
@@ -202,7 +204,8 @@ mod tests {
 
     #[test]
     fn staged_and_streaming_calls_never_count_misses() {
-        // The kind, whether the call is staged, its successful ending, and whether it counts misses.
+        // Each case lists the kind, whether the call is staged, its ending on success, and whether it counts
+        // misses.
         for (kind, is_staged, success, counts_missed_on_success) in [
             (Kind::Unary, false, Ending::Success, true),
             (Kind::Upload, false, Ending::Success, true),

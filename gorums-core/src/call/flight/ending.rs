@@ -21,14 +21,14 @@ use crate::observe::CallOutcome;
 #[derive(Default)]
 pub(in crate::call) struct UnreadReplies {
     pub(in crate::call) replies: Vec<RawReply>,
-    /// How many more replies were replaced by newer ones.
+    /// How many additional replies were discarded because newer ones replaced them.
     pub(in crate::call) replaced_count: usize,
 }
 
 /// Why a call's entry is removed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Removal {
-    /// The caller has no use for the remaining results.
+    /// The caller does not need the remaining results.
     End,
     /// The caller will report the remaining results, so the unread replies and the records are kept. Unless
     /// the call is uncancellable, its queued requests have already been withdrawn.
@@ -42,8 +42,8 @@ struct UnsettledRequests {
 }
 
 impl Flight {
-    /// Ends the call as a success. Ready once each unsent request was either accepted into its node's backlog or
-    /// dropped.
+    /// Ends the call as a success. Returns `Ready` once every unsent request has been accepted into its
+    /// node's backlog or dropped.
     pub(crate) fn poll_succeed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.record_success();
         self.expiry.unlink_from_handler();
@@ -55,6 +55,7 @@ impl Flight {
     pub(crate) fn poll_succeed_with_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let was_running = matches!(self.phase, Phase::Running(_));
         self.record_success();
+
         let snapshot = |entry: &mut Entry| {
             entry.begin_reading_stragglers();
             (Records::from_slice(entry.records()), entry.last_answer_at)
@@ -66,23 +67,25 @@ impl Flight {
             self.report_end_to_admission(answered, true);
             self.detach_queued_requests(id, &records);
         }
+
         self.poll_room_for_unsent_work(cx)
     }
 
-    /// Ready when the call may report its failure. An uncancellable call first waits for room in its nodes' backlogs, as a
-    /// successful call does.
+    /// Returns `Ready` when the call may report its failure. An uncancellable call first waits for room in
+    /// its nodes' backlogs, as a successful call does.
     #[cold]
     pub(in crate::call) fn poll_ready_to_fail(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.is_uncancellable {
             return Poll::Ready(());
         }
+
         if let Some(id) = self.id().filter(|_| self.pending_detach.is_none()) {
             self.detach_queued_requests(id, &self.records());
         }
         self.poll_room_for_unsent_work(cx)
     }
 
-    /// A snapshot of the call's records; empty if it has no entry.
+    /// Returns a snapshot of the call's records, which is empty if the call has no entry.
     fn records(&self) -> Records {
         self.with_entry(|entry| Records::from_slice(entry.records())).unwrap_or_default()
     }
@@ -97,6 +100,7 @@ impl Flight {
     #[inline]
     fn record_success(&mut self) {
         self.record_outcome(CallOutcome::Ok);
+
         match &mut self.phase {
             Phase::Running(id) => self.phase = Phase::Succeeded(*id),
             // The entry is already gone, because all nodes have answered or the deadline passed during a grace period.
@@ -127,15 +131,15 @@ impl Flight {
         Poll::Ready(())
     }
 
-    /// Removes the call from the table of calls, if it is still there. Replies that have arrived but were not read are
-    /// discarded.
+    /// Removes the call from the call table, if it is still there. Any unread replies are discarded.
     pub(crate) fn end(&mut self) {
         if let Some(id) = self.id() {
             self.remove_entry(id, Removal::End);
         }
     }
 
-    /// Ends a call that is dropped before its end, and reports that. Not inlined, because each program would compile it many times.
+    /// Ends a call that was dropped early, and reports its outcome. Not inlined, because every application
+    /// would otherwise compile many copies of it.
     #[inline(never)]
     fn end_on_drop(&mut self) {
         if self.telemetry.is_some() {
@@ -143,11 +147,12 @@ impl Flight {
                 if self.has_unfinished_requests() { CallOutcome::Dropped } else { CallOutcome::Ended };
             self.record_outcome(outcome);
         }
+
         self.end();
         self.report_end_to_admission(None, false);
     }
 
-    /// Ends a call whose errors will be reported.
+    /// Ends a call whose errors will be reported, and returns its unread replies.
     pub(in crate::call) fn close_and_take_unread(&mut self) -> UnreadReplies {
         let Some(id) = self.id() else { return UnreadReplies::default() };
 
@@ -176,6 +181,7 @@ impl Flight {
             let requests = self.take_unsettled_requests(id, entry, removal);
             (entry.last_answer_at, Some(requests))
         };
+
         let removed = self.targets.pool().and_then(|pool| pool.pending().end(id, before_removal));
         debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
         self.phase = Phase::Finished;
@@ -193,13 +199,13 @@ impl Flight {
         unread
     }
 
-    /// Whether the call ends as a success. Valid only while the call has its entry.
+    /// Returns whether the call ends as a success. Valid only while the call has its entry.
     fn ends_as_success(&self) -> bool {
         matches!(self.phase, Phase::Succeeded(_)) || self.is_uncancellable
     }
 
-    /// Whether the fast path applies: every node that was asked has replied, and any others have missed a
-    /// successful call. Such a call does not have to copy its records.
+    /// Returns whether the fast path applies: every node that was asked has replied, and any others have
+    /// missed a successful call. On the fast path, the call does not have to copy its records.
     #[inline]
     fn has_all_replies(&self, entry: &Entry) -> bool {
         self.kind == Kind::Unary
@@ -336,8 +342,9 @@ impl Flight {
         PendingDetach::detach_or_block(&mut self.pending_detach, node, work, self.expiry.deadline);
     }
 
-    /// Takes an error for each node that had not answered when the call was [closed](Self::close_and_take_unread) for the reason `kind`.
-    /// For a node that was waiting for a retry, the error is its previous failure, which `last_fault` looks up.
+    /// Takes an error for each node that had not answered when the call was
+    /// [closed](Self::close_and_take_unread). `kind` is the reason for closing it. A node that was waiting
+    /// for a retry reports its previous failure, which `last_fault` looks up.
     pub(in crate::call) fn take_unanswered_errors(
         &mut self,
         kind: &NodeErrorKind,
@@ -345,15 +352,18 @@ impl Flight {
     ) -> Vec<(Target, NodeError)> {
         let mut errors = self.take_errors_of_unasked_nodes();
         let Phase::Closed(summary) = &mut self.phase else { return errors };
+
+        // Finish the stored records, so that each node's error is taken only once.
         let records = Records::from_slice(&summary.records);
         for record in summary.records.iter_mut().filter(|record| record.progress.is_unfinished()) {
             record.progress = Progress::Failed;
         }
+
         for (index, record) in records.iter().enumerate() {
             let target = Target::at(index);
             let mut fault = match record.progress {
                 Progress::Held => last_fault(target).unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None)),
-                // The request of an uncancellable call stays queued, and may still arrive.
+                // An uncancellable call's request stays queued, so it may still reach the node.
                 Progress::Queued => self.unanswered_fault(target, kind, self.is_uncancellable),
                 Progress::Sent(_) => self.unanswered_fault(target, kind, true),
                 Progress::Replied | Progress::Failed | Progress::Undelivered | Progress::Skipped => continue,
@@ -361,6 +371,7 @@ impl Flight {
             record.mark_ambiguous_if_in_doubt(&mut fault);
             errors.push((target, self.node_error(target, fault)));
         }
+
         #[cfg(feature = "testing")]
         for (target, error) in &mut errors {
             self.attach_request(*target, error);
@@ -368,7 +379,8 @@ impl Flight {
         errors
     }
 
-    /// The fault of a request that was in flight when its call ended, with the most helpful cause that is known.
+    /// Builds the fault for a request that was in flight when its call ended, using the most helpful known
+    /// cause.
     fn unanswered_fault(&self, target: Target, kind: &NodeErrorKind, was_sent: bool) -> Fault {
         let channel = self.node(target).channel();
         let down = channel.disconnect_cause();
@@ -382,6 +394,7 @@ impl Flight {
             NodeErrorKind::Cancelled if !was_sent && down.is_some() => (NodeErrorKind::Unavailable, down),
             _ => (kind.clone(), None),
         };
+
         let time_limit =
             if self.is_near_or_past_deadline() { TimeLimit::Call } else { TimeLimit::OtherAttempts };
         Fault { sent: was_sent, time_limit, ..Fault::unsent(kind, source) }

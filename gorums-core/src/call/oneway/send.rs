@@ -23,12 +23,12 @@ use crate::link::queue::{Awaits, UnsentRequest};
 use crate::quorum::tally::{Quorum, Tally};
 use crate::util::cooperation::cooperate;
 
-/// A one-way message that was offered to the queues of its nodes, without an entry in the table of calls.
+/// A one-way message that has been offered to its nodes' queues. It has no entry in the call table.
 struct OfferedMessage {
-    /// The id of the message; `None` if there are no nodes.
+    /// The message id, or `None` if there are no nodes.
     id: Option<MessageId>,
     queue_places: Places,
-    /// The errors of the nodes whose queues did not accept the message.
+    /// The errors for the nodes whose queues did not accept the message.
     errors: Vec<NodeError>,
     timing: Timing,
 }
@@ -52,8 +52,8 @@ impl<Req> Description<Req, ()> {
         setup.offer_unregistered(&requests)
     }
 
-    /// Starts a one-way call, and waits until the transports of a quorum have taken the message. If one node fails, the
-    /// others still get it.
+    /// Starts a one-way call, and waits until the message has been handed to the transport for a quorum of
+    /// nodes. If one node fails, the others still receive the message.
     pub(super) async fn hand_to_transports(mut self, quorum: Quorum) -> Result<(), QuorumError> {
         let (handover, decoder) = {
             let (setup, requests, decoder) = self.prepare();
@@ -63,6 +63,7 @@ impl<Req> Description<Req, ()> {
             cooperate().await;
             return Ok(());
         };
+
         let mut replies = Replies { reader, decoder };
         drop(self);
         wait_for_handover(&mut replies, needed).await
@@ -75,27 +76,32 @@ impl Setup {
         let now = Instant::now();
         let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
         let id = self.targets.pool().map(|pool| pool.pending().next_one_way_id());
+
         let recipients = Recipients { targets: &self.targets, requests, lagging_targets: &[] };
         let on_refusal = &mut |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
         let places =
             id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
+
         OfferedMessage { id, queue_places: places, errors, timing }
     }
 
-    /// Succeeds if a quorum of the nodes' queues has accepted the message, and then counts a miss for each node that
-    /// refused it.
+    /// Succeeds if a quorum of the nodes' queues accepted the message. On success, counts a miss for each
+    /// node whose queue rejected it.
     fn check_quorum_queued(&mut self, quorum: Quorum, offered: OfferedMessage) -> Result<(), QuorumError> {
         let (size, errors) = (self.targets.len(), offered.errors);
         let skipped = errors.iter().filter(|error| error.is_left_out()).count();
         let needed = self.needed_nodes(quorum, skipped);
         let queued = size - errors.len();
+
         if let Some(mut telemetry) = self.telemetry.take() {
             telemetry.record_one_way_outcome(&errors, queued >= needed);
         }
+
         if queued < needed {
             let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name);
             return Err(QuorumError::new(kind, method, (needed, queued, size), errors));
         }
+
         for error in errors.iter().filter(|error| !error.is_left_out()) {
             let nodes = self.targets.iter().filter(|node| node.id() == error.node());
             nodes.for_each(|node| node.channel().record_missed(error.kind()));
@@ -103,7 +109,8 @@ impl Setup {
         Ok(())
     }
 
-    /// Returns the call, and how many nodes it needs; `None` if it has succeeded already, because it skips all nodes.
+    /// Starts a call that waits for the handover, and returns it with the number of nodes it needs. Returns
+    /// `None` if the call skips all nodes and has therefore already succeeded.
     fn start_handover(&mut self, quorum: Quorum, requests: &CallRequests<'_>) -> Option<(Reader, usize)> {
         let skipped = requests.overrides.iter().filter(|node_override| node_override.skipped).count();
         let needed = self.needed_nodes(quorum, skipped);
@@ -112,11 +119,12 @@ impl Setup {
             debug_assert!(result.is_ok(), "a call that needs no node cannot fail");
             return None;
         }
+
         let tally = Tally::new(Quorum::Threshold(needed), self.targets.len());
         Some((self.start(Kind::OneWay, Mode::Handover(tally), requests), needed))
     }
 
-    /// How many nodes have to take the message. `Quorum::All` means all nodes that are not `skipped`.
+    /// Returns how many nodes must accept the message. `Quorum::All` means all nodes that are not `skipped`.
     fn needed_nodes(&self, quorum: Quorum, skipped: usize) -> usize {
         quorum.needed(self.targets.len()) - if quorum == Quorum::All { skipped } else { 0 }
     }
@@ -132,6 +140,7 @@ async fn wait_for_handover(replies: &mut Replies<()>, needed: usize) -> Result<(
             None => return Err(replies.fail(needed, errors)),
         }
     }
+
     poll_fn(|cx| replies.flight_mut().poll_succeed(cx)).await;
     poll_fn(|cx| replies.reader.cooperation.poll_spend(cx)).await;
     Ok(())
@@ -143,6 +152,7 @@ impl OfferedMessage {
     async fn wait_for_room(&mut self, targets: &Targets) {
         let Timing { deadline, now: started, .. } = self.timing;
         let Some(id) = self.id else { return cooperate().await };
+
         let mut detaching = None;
         for (node, &place) in targets.iter().zip(&self.queue_places).filter(|(_, place)| place.is_some()) {
             let unsent = UnsentRequest { id, place, awaits: Awaits::Nothing, call_needs_node: true, started };
@@ -152,11 +162,14 @@ impl OfferedMessage {
                 self.errors.push(node.unsent_error());
             }
         }
-        // Yield now and then. Otherwise, a caller that always finds room in the queues would starve the tasks that send
-        // the messages.
+
+        // Yield periodically. Otherwise, a caller that always finds room in the queues would starve the tasks
+        // that send the messages.
         cooperate().await;
+
         let Some(mut detaching) = detaching else { return };
         poll_fn(|cx| detaching.poll(cx)).await;
+
         let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).into_node_error(node);
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         for node in &detaching.nodes_with_dropped_work {

@@ -1,4 +1,4 @@
-//! The credit that the reader of a streaming call grants to its nodes.
+//! Grants flow-control credit to the nodes of a streaming call as their replies are read.
 
 use super::Reader;
 use crate::error::NodeErrorKind;
@@ -20,7 +20,7 @@ impl Reader {
         }
     }
 
-    /// Of the streamed replies that the caller has not taken, keeps only the newest of each node from now on.
+    /// Makes a streaming call keep only each node's newest unread reply from now on.
     pub(in crate::call) fn keep_only_newest_replies(&self) {
         if self.flight.is_streaming() {
             self.flight.with_entry(Entry::keep_only_newest_replies);
@@ -29,7 +29,7 @@ impl Reader {
         }
     }
 
-    /// Sends a node the flow-control credit for replies that `take_credit` computes from the call's entry, if any.
+    /// Sends a node any reply credit that `take_credit` takes from the call's entry.
     fn send_credit(&self, target: Target, take_credit: fn(&mut Entry, Target) -> Option<u64>) {
         let credit = self.flight.with_entry(|entry| take_credit(entry, target)).flatten();
         if let (Some(id), Some(credit)) = (self.flight.id(), credit) {

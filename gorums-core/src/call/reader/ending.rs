@@ -1,4 +1,5 @@
-//! Ends a call before all nodes have replied: keeps its unread results, and makes an error for each silent node.
+//! Ends a call before all nodes have replied, keeping its unread results and creating an error for each node
+//! that has not answered.
 
 use super::{AnyDecoder, Reader};
 use crate::call::flight::Kind;
@@ -8,10 +9,11 @@ use crate::link::ids::Target;
 use crate::observe::CallOutcome;
 
 impl Reader {
-    /// Ends the call. The results that have arrived and were not read become [buffered](Self::take_buffered).
+    /// Ends the call and [buffers](Self::take_buffered) any results that have arrived but have not been read.
     pub(in crate::call) fn close(&mut self, decoder: &mut dyn AnyDecoder) {
         let unread = self.flight.close_and_take_unread();
         self.replaced_reply_count += unread.replaced_count;
+
         for reply in unread.replies {
             let node = self.flight.node(reply.target).id();
             if let Some(result) = self.decode_and_intercept(decoder, reply) {
@@ -20,8 +22,8 @@ impl Reader {
         }
     }
 
-    /// Ends a call that lacks the `needed` replies. The returned error contains `errors`, plus an error for each node
-    /// that has not answered.
+    /// Ends a call that did not get the `needed` replies. The returned error contains `errors`, plus an error
+    /// for each node that has not answered.
     #[cold]
     pub(in crate::call) fn fail(
         &mut self,
@@ -35,6 +37,7 @@ impl Reader {
                 error.replace_in(&mut errors);
             }
         }
+
         let flight = &self.flight;
         // A slow node that an upload has dropped reports `DeadlineExceeded`. Before the real deadline, that error must
         // not turn the call's error into a timeout.
@@ -42,14 +45,17 @@ impl Reader {
             if flight.kind == Kind::Upload && !flight.is_near_or_past_deadline() { &[] } else { &errors[..] };
         let (kind, of_unanswered) =
             self.expiry_reason.unwrap_or(flight.failure_kind_before_deadline()).given(evidence);
+
         for (_, error) in self.take_unanswered_errors(&of_unanswered) {
             if errors.iter().all(|known| known.node() != error.node()) {
                 errors.push(error);
             }
         }
+
         let flight = &mut self.flight;
         let outcome = if flight.was_refused_as_overloaded() { CallOutcome::Overloaded } else { kind.into() };
         flight.record_outcome(outcome);
+
         let counts = (needed, flight.result_counts.successes, flight.node_count());
         let error = QuorumError::new(kind, flight.method, counts, errors);
         #[cfg(feature = "testing")]
@@ -57,13 +63,15 @@ impl Reader {
         error
     }
 
-    /// Ends a call whose time is up. Replies that have already arrived still count, so that none is lost between two
-    /// polls (I6). Each node that has not answered has failed.
+    /// Ends an expired call, and fails each node that has not answered. Replies that have already arrived
+    /// still count, so that none is lost between two polls (I6).
     #[cold]
     pub(super) fn expire(&mut self, decoder: &mut dyn AnyDecoder, reason: QuorumErrorKind) {
         self.close(decoder);
+
         let unanswered = self.take_unanswered_errors(&reason.given(&[]).1);
         self.buffer_errors(decoder, unanswered);
+
         (self.expiry_reason, self.has_call_ended) = (Some(reason), true);
     }
 
@@ -77,7 +85,8 @@ impl Reader {
         }
     }
 
-    /// Takes an error for each node that had not answered when the call was closed for the reason `kind`.
+    /// Takes an error for each node that had not answered when the call was closed. `kind` is the reason for
+    /// closing it.
     pub(in crate::call) fn take_unanswered_errors(
         &mut self,
         kind: &NodeErrorKind,

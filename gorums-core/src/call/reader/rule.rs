@@ -1,4 +1,4 @@
-//! Feeds the results of a call to its rule.
+//! Feeds a call's results to its quorum rule.
 
 use std::mem;
 use std::task::{Context, Poll, ready};
@@ -15,7 +15,8 @@ use crate::quorum::QuorumRule;
 pub(in crate::call) type Succeed = fn(&mut Flight, &mut Context<'_>) -> Poll<()>;
 
 impl Reader {
-    /// Drives the call until its rule has had all results that it needs. Returns whether the rule's output may count.
+    /// Drives the call until its rule has all the results it needs. Returns `false` if the call must fail
+    /// regardless of the rule's output.
     pub(in crate::call) fn poll_decision(
         &mut self,
         decoder: &mut dyn AnyDecoder,
@@ -28,7 +29,8 @@ impl Reader {
             decision.verdict = Some(self.flight.targets.with_ids(|nodes| rule.begin(nodes)));
         }
         ready!(decision.poll(rule, &mut Reading { reader: self, decoder }, cx));
-        // A custom rule may decide on errors alone. A call that was rejected has to fail even then.
+
+        // A custom rule may decide based on errors alone, but a rejected call must still fail.
         let is_refused = !decision.errors.is_empty() && self.flight.was_rejected();
         if decision.is_decided() && !is_refused {
             ready!(succeed(&mut self.flight, cx));
@@ -38,7 +40,7 @@ impl Reader {
         Poll::Ready(!is_refused)
     }
 
-    /// Ends a call whose rule has no output that counts.
+    /// Ends a call whose rule produced no usable output, and returns its error.
     #[cold]
     pub(in crate::call) fn fail_decision(
         &mut self,

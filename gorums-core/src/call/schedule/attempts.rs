@@ -1,4 +1,4 @@
-//! Sends, and times out, the requests of a call with stages or retries, whenever its [`Scheduler`] says so.
+//! Sends and times out the requests of a call with stages or retries, as directed by its [`Scheduler`].
 
 use std::pin::Pin;
 use std::task::Context;
@@ -22,7 +22,7 @@ pub(in crate::call) struct Attempts {
     may_have_run: SmallVec<[bool; 8]>,
     /// Set while a failover with `wait_for_ready` asks other nodes before its first one, which is down.
     is_first_node_postponed: bool,
-    /// Wakes a call that waits for a retry when its nodes are closed.
+    /// Wakes a call that is waiting to retry when its nodes are closed.
     pool_closing: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
@@ -36,8 +36,8 @@ pub(in crate::call) enum FailoverStep {
 }
 
 impl Attempts {
-    /// Takes over a call that has just been registered. If it is staged, queues the requests of its first stage. Otherwise, it has
-    /// asked all its nodes already.
+    /// Takes over a call that has just been registered. For a staged call, this queues the first stage's
+    /// requests. Any other call has already asked all of its nodes.
     pub(in crate::call) fn start(
         mut scheduler: Scheduler,
         requests: PreparedRequests,
@@ -50,10 +50,11 @@ impl Attempts {
             if scheduler.stages.is_none() {
                 scheduler.watch_attempt(target.index(), now);
             } else if !requests.has_request_for(target) {
-                // It was skipped or could not be encoded, and fails at once.
+                // The request was skipped or could not be encoded, so offering it fails the node immediately.
                 requests.offer(flight, target, if_down, now);
             }
         }
+
         // A rejected call sends nothing, so its requests must not count as pending.
         if flight.id().is_some() {
             for (index, _) in scheduler.take_stage(flight.success_and_failure_counts()) {
@@ -61,31 +62,36 @@ impl Attempts {
                 requests.offer(flight, Target::at(index), if_down, now);
             }
         }
+
         let may_have_run = smallvec![false; flight.node_count()];
         Self { scheduler, requests, may_have_run, is_first_node_postponed, pool_closing: None }
     }
 
-    /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
+    /// Records a node's answer. Returns `true` if the node failed and will be asked again.
     pub(super) fn retry_if_failed(&mut self, flight: &Flight, reply: &RawReply) -> bool {
         let (target, fault) = (reply.target, reply.result.as_ref().err());
+
         self.scheduler.end_attempt(target.index(), fault.is_none());
+
         if fault.is_none() && self.scheduler.is_failover() {
             flight.node(target).counters().latency.forget_unanswered_failover();
         }
+
         self.may_have_run[target.index()] = fault.is_none_or(Fault::is_ambiguous);
         fault.is_some_and(|fault| {
             self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))
         })
     }
 
-    /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did. A failover decides that later, in
-    /// [`try_fail_over`](Self::try_fail_over), because its hint has to see each error.
+    /// Schedules another attempt after this error if a retry is both wanted and safe, and returns whether it
+    /// did. A failover decides later, in [`try_fail_over`](Self::try_fail_over), because its hint callback
+    /// must see every error.
     pub(in crate::call) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
         !self.scheduler.is_failover() && self.try_ask_again(flight, target, error, false)
     }
 
-    /// Decides whether a failover continues after this error from `node`. If so, it asks the `hinted` node next, unless it has asked it in
-    /// this round already.
+    /// Decides whether a failover continues after this error from `node`. If it does, the `hinted` node is
+    /// asked next, unless it has already been asked in this round.
     pub(in crate::call) fn try_fail_over(
         &mut self,
         flight: &Flight,
@@ -93,16 +99,19 @@ impl Attempts {
         error: &NodeError,
         hinted: Option<NodeId>,
     ) -> FailoverStep {
-        // A permanent error would be the same at other nodes, unless this node lacks the method, as in a rolling upgrade.
+        // Other nodes would return the same permanent error, unless this node lacks the method, as during a
+        // rolling upgrade.
         let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
             && !error.fault().is_unhandled();
         if is_answer && hinted.is_none() || error.is_ambiguous() && !self.requests.template().idempotent {
             return FailoverStep::Stop;
         }
+
         let index_of = |id| flight.targets.iter().position(|node| node.id() == id);
         if let (Some(index), Some(stages)) = (hinted.and_then(index_of), &mut self.scheduler.stages) {
             stages.selection.ask_next(index);
         }
+
         if let Some(index) = index_of(node)
             && !error.was_left_out()
             && self.try_ask_again(flight, Target::at(index), error, hinted.is_some())
@@ -122,7 +131,7 @@ impl Attempts {
         is_asked_again
     }
 
-    /// Whether another attempt at this node is safe and possible.
+    /// Returns whether another attempt on this node is safe and possible.
     fn may_ask_again(&self, flight: &Flight, target: Target) -> bool {
         (self.requests.template().idempotent || !self.may_have_run[target.index()])
             && self.requests.has_request_for(target)
@@ -130,13 +139,14 @@ impl Attempts {
             && !flight.node(target).channel().pool().closing().is_cancelled()
     }
 
-    /// The fault to report for a node that was still to be asked again when the call ended. A failover has reported it already.
+    /// Returns the fault to report for a node that was waiting for a retry when the call ended. Returns
+    /// `None` for a failover, which has already reported the fault.
     pub(in crate::call) fn fault_of_held_request(&self, target: Target) -> Option<Fault> {
         let (fault, _) = self.scheduler.last_failure(target.index())?;
         (!self.scheduler.is_failover()).then(|| fault.clone())
     }
 
-    /// Takes the steps that are due, until the scheduler has set its timer for the next.
+    /// Runs the steps that are due, until the scheduler has set its timer for the next one.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         let Some(id) = flight.id() else { return };
         loop {
@@ -145,6 +155,7 @@ impl Attempts {
             if steps.is_empty() {
                 return;
             }
+
             for (index, step) in steps {
                 match step {
                     Step::Start => self.start_attempt(flight, id, Target::at(index)),
@@ -156,12 +167,14 @@ impl Attempts {
 
     fn start_attempt(&mut self, flight: &mut Flight, id: MessageId, target: Target) {
         let (node, now) = (flight.node(target), Instant::now());
+
         if let Some((fault, backoff)) = self.scheduler.last_failure(target.index()) {
             node.channel().forget_deferred_cancellation(id);
             if let Some(telemetry) = &*flight.telemetry {
                 telemetry.record_retry(&fault.clone().into_node_error(node), *backoff);
             }
         }
+
         self.is_first_node_postponed &= target.index() != 0;
         let if_down = if_down(&self.scheduler, self.is_first_node_postponed);
         self.scheduler.watch_attempt(target.index(), now);
@@ -180,10 +193,12 @@ impl Attempts {
         self.scheduler.record_timed_out_attempt(channel.counters());
     }
 
-    /// While the pool closes, each channel fails its own requests. That leaves those that wait for a retry.
+    /// Fails the requests that are waiting for a retry if the pool is closing. Each channel fails its own
+    /// requests, but these are not in any channel.
     fn fail_retries_if_closing(&mut self, flight: &Flight, cx: &mut Context<'_>) {
         let closing = || Box::pin(flight.targets.get(0).channel().pool().closing().clone().cancelled_owned());
         let is_closing = || self.pool_closing.get_or_insert_with(closing).as_mut().poll(cx).is_ready();
+
         for (index, step) in self.scheduler.cancel_retries_if(is_closing) {
             if let (Step::Start, Some(id), target) = (step, flight.id(), Target::at(index)) {
                 flight.with_entry(|entry| entry.release_held_request(target, Instant::now()));
@@ -193,7 +208,8 @@ impl Attempts {
     }
 }
 
-/// A failover does not wait for a node that is down if a later round will return to it, or while its first node is postponed.
+/// Returns what a request does if its node is down. A failover does not wait for such a node if a later round
+/// will return to it, or while its first node is postponed.
 fn if_down(scheduler: &Scheduler, is_first_node_postponed: bool) -> IfDown {
     if is_first_node_postponed || scheduler.is_failover() && scheduler.has_rounds() {
         IfDown::Fail

@@ -1,4 +1,4 @@
-//! What nodes are told, and what is kept about them, when a staged call ends.
+//! Tests what a staged call sends to its nodes, and what it records about them when it ends.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -32,10 +32,12 @@ async fn only_nodes_that_have_the_request_are_told_that_it_was_given_up() {
     for stream in &streams {
         stream.set_supports_cancel(true);
     }
+
     let mut call = Box::pin(call(&nodes));
     assert!(call.as_mut().now_or_never().is_none());
     assert_eq!(hand_over(&nodes).1, [1]);
     drop(call);
+
     let told: Vec<_> = streams.iter().map(|stream| stream.len() > 0).collect();
     assert_eq!(told, [true, false, false]);
     assert_eq!(nodes.pending(), 0);
@@ -45,14 +47,17 @@ async fn only_nodes_that_have_the_request_are_told_that_it_was_given_up() {
 async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_asked() {
     let nodes = Node::detached(3);
     let start = Instant::now();
+
     let mut call = Box::pin(call(&nodes));
     assert!(call.as_mut().now_or_never().is_none());
     advance(10 * MS).await;
     assert!(call.as_mut().now_or_never().is_none());
     let (id, got) = hand_over(&nodes);
     assert_eq!(got, [1, 2, 3]);
+
     advance(5 * MS).await;
     drop(call);
+
     let asked = |node: &Node| {
         let reply = Incoming::Reply(Payload::default());
         let late = nodes.pool().pending().deliver(id, node.channel().ordinal(), || reply, Instant::now());
@@ -60,13 +65,14 @@ async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_as
     };
     let asked: Vec<_> = nodes.iter().map(asked).collect();
     assert_eq!(asked, [Duration::ZERO, 10 * MS, 10 * MS]);
+
     let latencies: Vec<_> = nodes.iter().map(|node| node.latency().unwrap()).collect();
     assert_eq!(latencies, [15 * MS, 5 * MS, 5 * MS], "as long as they were waited for");
 }
 
 static ENCODED: AtomicUsize = AtomicUsize::new(0);
 
-/// Counts how often a request is encoded.
+/// A method that counts how often its request is encoded.
 const COUNTED: Method<String, String> = {
     let mut method = ASK;
     let encode = |message: &String, buf: &mut BytesMut| {
@@ -82,9 +88,11 @@ async fn the_message_is_encoded_once_and_the_head_says_how_much_time_is_left() {
     let nodes = Node::detached(3);
     let call = QuorumTarget::quorum_call(&nodes, &COUNTED, "ask".to_owned()).timeout(1_000 * MS);
     let mut call = Box::pin(call.staged(Stage::after(10 * MS)).first());
+
     assert!(call.as_mut().now_or_never().is_none());
     advance(10 * MS).await;
     assert!(call.as_mut().now_or_never().is_none());
+
     for (node, left) in nodes.iter().zip([1_000, 990, 990]) {
         let request = node.channel().with_queue(Queue::pop).unwrap();
         let Body::Short(message) = request.body else { panic!("a node elsewhere gets an encoded request") };

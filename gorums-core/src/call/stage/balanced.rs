@@ -1,4 +1,4 @@
-//! One call with a [balanced](super::Stage::balanced) stage: it reports its requests to the method's
+//! Tracks a call with a [balanced](super::Stage::balanced) stage: reports its requests to the method's
 //! [balancer](crate::balance), and decides when to hedge.
 
 use std::time::Duration;
@@ -12,18 +12,19 @@ use crate::balance::{Balancer, Candidate, LATE_MULTIPLE, Outcome, SharedBalancer
 use crate::id::NodeId;
 use crate::util::ordered::sort_by_key;
 
-/// Timers are no finer than this.
+/// The shortest hedge delay, which is the resolution of Tokio's timers.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
 /// The last hedge is outside the budget, so it waits until a request has taken this multiple of the typical
 /// latency, and at least [`MIN_LAST_HEDGE_DELAY`]. It never waits for more than half of the timeout.
 const LAST_HEDGE_MULTIPLE: u32 = 10;
-/// Half of the default timeout, so a call with a longer timeout, or none, leaves a hung node just as soon.
+/// Half of the default timeout, so that a call with a longer timeout, or none, routes around a hung node just
+/// as quickly.
 const MIN_LAST_HEDGE_DELAY: Duration = Duration::from_millis(2_500);
 
-/// Dropping it ends the call's pending requests in the balancer.
+/// The load-balancing state of one call. Dropping it ends the call's pending requests in the balancer.
 pub(in crate::call) struct BalancedCall {
     balancer: SharedBalancer,
-    /// One per node of the call.
+    /// One entry for each of the call's nodes.
     requests: SmallVec<[Request; 8]>,
     round_started_at: Instant,
     deadline: Option<Instant>,
@@ -35,9 +36,9 @@ struct Request {
     sent_at: Option<Instant>,
 }
 
-/// How long after the start of a round a call hedges.
+/// The delays from the start of a round until a call hedges.
 struct HedgeDelays {
-    /// When the call is late, and may use the budget. `None` until the method has had a reply.
+    /// When the call becomes late and may use the hedge budget. `None` until the method has received a reply.
     first: Option<Duration>,
     /// When the call asks all remaining nodes.
     last: Duration,
@@ -76,7 +77,7 @@ impl BalancedCall {
         turns
     }
 
-    /// Records that the nodes of the `first_stage` have had their turns.
+    /// Records that the nodes in `first_stage` have taken their turns.
     pub(super) fn take_turns(&self, turns: &Turns, first_stage: &[usize]) {
         let is_chosen =
             |turn: usize| first_stage.iter().any(|index| self.requests[*index].node.id == turns[turn].id);
@@ -106,7 +107,8 @@ impl BalancedCall {
     /// Starts a round, and returns when the call should first consider a hedge.
     pub(super) fn begin_round(&mut self, now: Instant) -> Option<Instant> {
         self.round_started_at = now;
-        // No request has been sent yet, so `hedge` accounts for their round trips.
+        // No request has been sent yet, so round trips are not included here. `hedge` accounts for them
+        // later.
         now.checked_add(self.delays(&self.balancer.lock()).next_after(Duration::ZERO))
     }
 
@@ -130,7 +132,7 @@ impl BalancedCall {
         self.round_started_at.checked_add(delays.next_after(elapsed))
     }
 
-    /// Adds all remaining nodes that may help. Returns when to reconsider the others.
+    /// Selects all remaining nodes that may help. Returns when to reconsider the others.
     ///
     /// Under overload, every call outlasts half of its timeout, and asking all nodes would multiply the load.
     fn select_last_hedge(
@@ -163,7 +165,7 @@ impl BalancedCall {
             }
         }
 
-        // An idle node that was slow may no longer be. If it still is, asking it only delays later calls.
+        // An idle node that was slow may have recovered. If it has not, asking it only delays later calls.
         if !doubtful.is_empty() && balancer.try_take_hedge(now) {
             helpful.extend_from_slice(&doubtful);
         }
@@ -188,7 +190,7 @@ impl BalancedCall {
         let round_trip = pending.map(|request| request.node.round_trip).max().unwrap_or_default();
         let typical = balancer.typical_latency(round_trip);
 
-        // The last hedge keeps G2, so an outdated average must not postpone it.
+        // The last hedge upholds G2, so an outdated average must not postpone it.
         let current = typical.filter(|_| balancer.has_recent_reply(self.round_started_at));
         let mut last =
             current.unwrap_or_default().saturating_mul(LAST_HEDGE_MULTIPLE).max(MIN_LAST_HEDGE_DELAY);
@@ -221,7 +223,8 @@ impl Drop for BalancedCall {
 }
 
 impl HedgeDelays {
-    /// The delay of the next check after one at `elapsed`. Once a call is late, its checks back off exponentially.
+    /// Returns the delay of the check that follows the one at `elapsed`. Once a call is late, its checks back
+    /// off exponentially.
     fn next_after(&self, elapsed: Duration) -> Duration {
         let first = self.first.unwrap_or(MIN_HEDGE_DELAY);
         let next = if elapsed < first { first } else { elapsed.saturating_mul(2) };

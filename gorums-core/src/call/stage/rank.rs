@@ -1,4 +1,5 @@
-//! The order in which staged calls and failovers prefer their nodes, and the [trials](crate::link::endpoint::latency) by which staged calls renew it.
+//! Ranks nodes for staged calls and failovers. Staged calls refresh the ranking with [latency
+//! probes](crate::link::endpoint::latency).
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::link::endpoint::stats::Counters;
 use crate::link::node::Node;
 use crate::util::ordered::sort_by_key;
 
-/// The state and latency of a node at the start of a call.
+/// A node's state and latency at the start of a call.
 pub(in crate::call) struct Rank<'a> {
     pub(super) is_unusable: bool,
     has_failed_without_reply: bool,
@@ -35,8 +36,9 @@ impl<'a> Rank<'a> {
         Self { is_unusable: !is_usable, has_failed_without_reply, latency, counters, node: None }
     }
 
-    /// The network's round-trip time, or zero if it is unknown. A busy connection is not pinged, so its last ping
-    /// may date from a fault. The node's average latency is an upper bound that stays current.
+    /// Returns the network round-trip time, or zero if it is unknown. A busy connection is not pinged, so its
+    /// last ping may have been measured during a fault. The node's average latency is an upper bound that
+    /// stays current.
     pub(super) fn round_trip(&self) -> Duration {
         let ping = self.counters.last_ping().unwrap_or_default();
         self.latency.map_or(ping, |latency| ping.min(latency))
@@ -48,12 +50,12 @@ impl<'a> Rank<'a> {
         }
     }
 
-    /// Nodes with lower keys are asked first.
+    /// Returns the node's sort key. Nodes with lower keys are asked first.
     pub(super) fn key(&self) -> ((bool, bool), Option<Duration>) {
         ((self.is_unusable, self.has_failed_without_reply), self.latency)
     }
 
-    /// Records that a call prefers other nodes. Returns whether this one is due for a trial.
+    /// Records that a call preferred other nodes. Returns whether this node is due for a latency probe.
     pub(super) fn record_passed_over(&self, now: Instant) -> bool {
         !self.is_unusable && self.counters.latency.record_passed_over(now)
     }
@@ -63,15 +65,18 @@ impl<'a> Rank<'a> {
     }
 }
 
-/// The indices of the nodes other than `first`, in the order in which a failover asks them.
+/// Returns the indices of all nodes except `first`, in the order that a failover asks them.
 ///
-/// A failover makes no trials. It asks one node at a time, so a trial of a node that still hangs would cost the whole call (G2). For the same
-/// reason, nodes that have left a failover unanswered come after the others, the most recent one last.
+/// A failover never probes latency. It asks one node at a time, so probing a node that is still hung could
+/// make the whole call time out (G2). For the same reason, nodes that failed to answer an earlier failover
+/// come after the others, with the most recent one last.
 pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
     let mut order: Order = (0..nodes.len()).collect();
     order.retain(|index| nodes[*index] != *first);
     sort_by_key(&mut order, |index| Rank::of(&nodes[*index]).key());
-    // A node whose disk hangs passes each trial of a staged call with a read, and would then cost a write each time.
+
+    // Averages are not trusted after a latency probe. A node with a hung disk may still answer probes that
+    // only read, and would then stall a write after every probe.
     let trusts_averages = !nodes.iter().any(|node| node.counters().latency.has_had_trial());
     sort_by_key(&mut order, |index| {
         let node = &nodes[*index];
@@ -103,6 +108,7 @@ mod tests {
         for (index, latency) in [(0, 30 * MS), (1, 10 * MS), (3, 10 * MS)] {
             nodes.nodes()[index].counters().record_latency(latency);
         }
+
         let refused = Arc::new(std::io::Error::other("refused"));
         for (index, state) in [
             (0, Connectivity::Up),
@@ -111,6 +117,7 @@ mod tests {
         ] {
             nodes.nodes()[index].channel().set_connectivity(state);
         }
+
         assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [5, 1, 3, 0, 2, 4]);
     }
 
@@ -128,6 +135,8 @@ mod tests {
         fail(3, NodeErrorKind::Unavailable);
         nodes.nodes()[4].channel().set_connectivity(Connectivity::Closed);
         assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 2, 1, 0, 4]);
+
+        // Once node 0 replies, it is ranked by its latency.
         nodes.nodes()[0].counters().record_latency(MS);
         assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 0, 2, 1, 4]);
     }

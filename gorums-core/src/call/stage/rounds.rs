@@ -1,4 +1,4 @@
-//! When a staged call or a failover asks more nodes, and when it begins another round.
+//! Decides when a staged call or a failover asks more nodes, and when it begins another round.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use tokio::time::Instant;
 use super::balanced::BalancedCall;
 use super::selection::{Order, Selection};
 
-/// Which nodes a call asks if those that it has asked are slow.
+/// How a call asks more nodes when the ones it has asked are slow.
 pub(in crate::call) enum Hedge {
-    /// All others, after this delay.
+    /// Asks all remaining nodes after this delay.
     AllAfter(Duration),
-    /// As many as the method's load and hedge budget allow.
+    /// Asks as many nodes as the method's load and hedge budget allow.
     Balanced(Box<BalancedCall>),
-    /// The next one, when the last has had its share of the time that is left.
+    /// Asks the next node once the previous one has used its share of the remaining time.
     OneByOne,
-    /// None, because the request must not run twice.
+    /// Never hedges, because the request must not run twice.
     Never,
 }
 
@@ -24,13 +24,13 @@ pub(in crate::call) struct Stages {
     pub(in crate::call) selection: Selection,
     pub(in crate::call) hedge: Hedge,
     deadline: Option<Instant>,
-    /// When more nodes are asked although none has failed.
+    /// When to ask more nodes even if none has failed.
     next_stage_at: Option<Instant>,
-    /// The number of the current round, from 1 up.
+    /// The current round number, starting at 1.
     pub(in crate::call) round: u32,
-    /// The pause before the next round; `None` while no failure has asked for that round.
+    /// The delay before the next round, or `None` until a failure makes another round necessary.
     backoff: Option<Duration>,
-    /// When the next round begins. It is set once the call needs another node, and has only deferred ones left.
+    /// When the next round begins. Set once the call needs another node and only deferred nodes remain.
     next_round_at: Option<Instant>,
 }
 
@@ -52,7 +52,7 @@ impl Stages {
     fn schedule_next_stage(&mut self, now: Instant) {
         match &mut self.hedge {
             Hedge::AllAfter(delay) => {
-                // Leave half of the time to the other nodes.
+                // Leave at least half of the remaining time for the other nodes.
                 let delay = self.deadline.map_or(*delay, |deadline| ((deadline - now) / 2).min(*delay));
                 self.next_stage_at = now.checked_add(delay);
             }
@@ -61,20 +61,24 @@ impl Stages {
         }
     }
 
-    /// Takes the nodes to ask now. If the call needs more than are left, the back-off before its next round begins.
+    /// Takes the nodes to ask now. If the call needs more nodes than remain, starts the back-off before the
+    /// next round.
     pub(in crate::call) fn take_nodes_to_ask(&mut self, successes_and_failures: (usize, usize)) -> Order {
         let nodes = Order::from_slice(self.selection.take_nodes_to_ask(successes_and_failures));
+
         if let Hedge::Balanced(balanced) = &mut self.hedge
             && !nodes.is_empty()
         {
             balanced.begin_requests(&nodes, Instant::now());
         }
+
         if matches!(self.hedge, Hedge::OneByOne) && !nodes.is_empty() {
-            // The deferred nodes get one share together.
+            // The deferred nodes together count as one share of the remaining time.
             let others = self.selection.unasked_count() + self.selection.deferred().len().min(1);
             let now = Instant::now();
             self.next_stage_at = self.deadline.map(|deadline| now + (deadline - now) / (others as u32 + 1));
         }
+
         if let Some(backoff) = self.backoff
             && self.selection.needs_deferred(successes_and_failures)
         {
@@ -83,13 +87,14 @@ impl Stages {
         nodes
     }
 
-    /// Keeps a failed node for the next round. The first failure of a round chooses the back-off, which this returns.
+    /// Defers a failed node to the next round, and returns the back-off before that round. The first failure
+    /// in a round sets the back-off.
     pub(in crate::call) fn defer_to_next_round(&mut self, node: usize, backoff: Duration) -> Duration {
         self.selection.defer(node);
         *self.backoff.get_or_insert(backoff)
     }
 
-    /// When the call has to [advance](Self::advance).
+    /// Returns when the call must next [advance](Self::advance).
     pub(in crate::call) fn next_change_at(&self) -> Option<Instant> {
         let has_more_nodes = self.selection.unasked_count() + self.selection.deferred().len() > 0;
         self.next_round_at.or(self.next_stage_at.filter(|_| has_more_nodes))
@@ -116,7 +121,8 @@ impl Stages {
             self.selection.recall(*node);
         }
         if matches!(self.hedge, Hedge::OneByOne) {
-            // Silent nodes that the call has passed may have failed since. It still asks only one node at a time.
+            // Unresponsive nodes that the call moved past may have failed since then. Regardless, the call
+            // asks only one node at a time.
             self.selection.want_one_more_node(failures);
         }
     }

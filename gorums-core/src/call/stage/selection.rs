@@ -1,4 +1,4 @@
-//! Which nodes of a staged call have to be asked by now. Pure: no clock, no I/O.
+//! Tracks which nodes a staged call should have asked so far. This module uses no clock and no I/O.
 
 use smallvec::SmallVec;
 
@@ -6,10 +6,10 @@ use crate::error::NodeError;
 use crate::id::NodeId;
 use crate::util::ordered::{OrderedSet, sort_by_key};
 
-/// Indices of the nodes of a call.
+/// A list of indices into a call's nodes.
 pub(in crate::call) type Order = SmallVec<[usize; 8]>;
 
-/// A callback that tells whether replies from a subset of the nodes would decide the call: see
+/// A callback that returns whether replies from a subset of the nodes would decide the call. See
 /// [`QuorumRule::would_decide`](crate::quorum::QuorumRule::would_decide).
 pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool) -> Option<bool>;
 
@@ -20,16 +20,18 @@ pub(in crate::call) struct Selection {
     /// Node indices: first the nodes that were already asked, then the others in the order in which they will be
     /// asked.
     ask_order: Order,
-    /// The order in which the nodes are preferred.
+    /// Node indices, most preferred first.
     preference_order: Order,
     asked_count: usize,
-    /// The asked nodes that have failed, but may be asked again. The call does not count them among its failures.
+    /// Nodes that have failed but may be asked again. The call does not count them as failures.
     deferred: Order,
     /// How many nodes the call should have asked by now, not counting nodes that have failed.
     wanted_node_count: usize,
-    /// The size of the first stage that the user has set, or 0. It is the lower bound when a quorum is selected.
+    /// The first-stage size that the user set, or 0. At least this many nodes are selected, even if a quorum
+    /// needs fewer.
     min_node_count: usize,
-    /// How many nodes are missing from `ask_order` because the call has no request for them. They fail at once.
+    /// How many nodes are missing from `ask_order` because the call has no request for them. These nodes fail
+    /// immediately.
     skipped_node_count: usize,
     /// Whether the rule only counts replies, so that any node can replace a failed one.
     pub(super) is_threshold_rule: bool,
@@ -65,6 +67,8 @@ impl Selection {
         if self.is_threshold_rule || self.unasked_count() == 0 {
             return;
         }
+
+        // Start with every node that can still reply.
         let mut quorum: OrderedSet<_> = self.ask_order.iter().map(|target| ids[*target]).collect();
         for error in failed {
             quorum.remove(&error.node());
@@ -72,25 +76,30 @@ impl Selection {
         for target in &self.deferred {
             quorum.remove(&ids[*target]);
         }
+
         let decides =
             |quorum: &OrderedSet<NodeId>| rule(ids, &|node| quorum.contains_key(&node)) == Some(true);
         if !decides(&quorum) {
             return;
         }
+
         self.ask_order.truncate(self.asked_count);
         let mut rest = Order::from_slice(&self.preference_order);
         rest.retain(|target| !self.ask_order.contains(target));
+
+        // Remove each unasked node that the quorum does not need, least preferred first.
         for node in rest.iter().rev().map(|target| ids[*target]) {
             if quorum.remove(&node).is_some() && !decides(&quorum) {
                 quorum.insert(node, ());
             }
         }
+
         sort_by_key(&mut rest, |target| !quorum.contains_key(&ids[*target]));
         self.ask_order.extend_from_slice(&rest);
         self.wanted_node_count = quorum.len().max(self.min_node_count);
     }
 
-    /// The nodes of the first stage, and the others.
+    /// Returns the nodes in the first stage, and the remaining nodes.
     pub(in crate::call) fn first_and_later_stages(&self) -> (&[usize], &[usize]) {
         self.ask_order.split_at(self.wanted_node_count.min(self.ask_order.len()))
     }
@@ -103,7 +112,7 @@ impl Selection {
         self.ask_order.len() - self.asked_count
     }
 
-    /// Moves `node` to the front of the nodes that were not asked yet, if it is among them.
+    /// Moves `node` to the front of the unasked nodes. Does nothing if it has already been asked.
     pub(in crate::call) fn ask_next(&mut self, node: usize) {
         let unasked = &mut self.ask_order[self.asked_count..];
         if let Some(position) = unasked.iter().position(|other| *other == node) {
@@ -116,7 +125,7 @@ impl Selection {
         self.wanted_node_count = self.wanted_node_count.saturating_add(additional);
     }
 
-    /// Lets the call ask one node besides those that have yet to answer.
+    /// Lets the call ask one node in addition to those that have not yet answered.
     pub(super) fn want_one_more_node(&mut self, failures: usize) {
         self.wanted_node_count = self.asked_count.saturating_sub(self.count_replaced(failures)) + 1;
     }
@@ -128,7 +137,7 @@ impl Selection {
         &self.ask_order[from..self.asked_count]
     }
 
-    /// How many nodes the call should have asked by now. That may be more than it has.
+    /// Returns how many nodes the call should have asked by now. This may exceed the number of nodes.
     fn count_due(&self, (successes, failures): (usize, usize)) -> usize {
         if successes >= self.wanted_node_count {
             // All selected nodes have succeeded and the rule is still undecided, so ask all remaining nodes.
@@ -137,7 +146,7 @@ impl Selection {
         self.wanted_node_count.saturating_add(self.count_replaced(failures))
     }
 
-    /// How many of the asked nodes have failed, so that others have to take their place.
+    /// Returns how many of the asked nodes have failed and must be replaced.
     fn count_replaced(&self, failures: usize) -> usize {
         failures.saturating_sub(self.skipped_node_count) + self.deferred.len()
     }
@@ -147,17 +156,17 @@ impl Selection {
         self.deferred.push(node);
     }
 
-    /// The deferred nodes, in the order in which they have failed.
+    /// Returns the deferred nodes in the order they failed.
     pub(in crate::call) fn deferred(&self) -> &[usize] {
         &self.deferred
     }
 
-    /// Whether the call needs another node, and has only deferred ones left.
+    /// Returns whether the call needs another node and only deferred nodes remain.
     pub(super) fn needs_deferred(&self, successes_and_failures: (usize, usize)) -> bool {
         !self.deferred.is_empty() && self.count_due(successes_and_failures) > self.ask_order.len()
     }
 
-    /// Makes a deferred node the last of those that were not asked yet.
+    /// Moves a deferred node to the end of the unasked nodes.
     pub(super) fn recall(&mut self, node: usize) {
         self.deferred.retain(|other| *other != node);
         self.ask_order.retain(|other| *other != node);
@@ -165,7 +174,7 @@ impl Selection {
         self.asked_count -= 1;
     }
 
-    /// Takes the deferred nodes, whose failures the call then has to count.
+    /// Takes the deferred nodes. The call must then count them as failures.
     pub(in crate::call) fn take_deferred(&mut self) -> Order {
         std::mem::take(&mut self.deferred)
     }
@@ -176,7 +185,8 @@ mod tests {
     use super::*;
     use crate::error::{Fault, NodeErrorKind};
 
-    /// Sets of nodes are bit masks, and a lower bit is preferred. So the best quorum is the least number.
+    /// Sets of nodes are bit masks in which lower bits are preferred, so the best quorum is the smallest
+    /// number.
     #[test]
     fn selects_the_quorum_that_brute_force_finds_also_after_failures() {
         for seed in 0..2_000 {
@@ -187,7 +197,9 @@ mod tests {
             let is_quorum = |set: u32| quorums.iter().any(|quorum| quorum & !set == 0);
             let rule: WouldDecide<'_> =
                 &|ids, has| Some(is_quorum((0..size).map(|bit| u32::from(has(ids[bit])) << bit).sum()));
+
             let mut selection = Selection::new((0..size).collect(), size, size, 0);
+
             let (mut asked, mut alive, mut failed) = (0, 0, Vec::new());
             while let Some(best) = (0..1 << size).find(|more| more & asked == 0 && is_quorum(alive | more)) {
                 selection.select_minimal_quorum(&ids, &failed, rule);

@@ -1,4 +1,4 @@
-//! Finds room for the unfinished functions of a successful call, and counts a miss for each node that has none.
+//! Finds room for a successful call's unfinished functions, and counts a miss for each node that has no room.
 
 use std::task::{Context, Poll, Waker};
 
@@ -24,12 +24,13 @@ impl RunState {
         is_blocked
     }
 
-    /// Ready when the call has to stop waiting for permits.
+    /// Returns `Ready` when the call must stop waiting for permits.
     pub(in crate::call::each) fn poll_room_wait_over(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.room_wait.get_or_insert_with(|| RoomWait::new(None, false)).poll_over(cx)
     }
 
-    /// Takes the granted permit of a running function, with its start and the runtime for its task. Without these, counts a miss.
+    /// Takes a running function's granted permit, along with its start time and the runtime for its task. If
+    /// any of these is unavailable, counts a miss and returns `None`.
     pub(in crate::call::each) fn take_permit(
         &mut self,
         target: usize,
@@ -42,11 +43,12 @@ impl RunState {
         {
             return Some((permit, *since, runtime));
         }
+
         node.peer.record_missed("it has no room for more stragglers");
         None
     }
 
-    /// Counts a miss for each node that has failed, or waits for a retry.
+    /// Counts a miss for each node that has failed or is waiting for a retry.
     pub(in crate::call::each) fn record_failed_nodes_as_missed(&self) {
         let failed = self.nodes.iter().filter(|node| matches!(node.state, State::Failed | State::Waiting));
         failed.for_each(|node| node.peer.record_missed("its function failed"));

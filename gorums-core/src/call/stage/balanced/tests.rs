@@ -6,10 +6,10 @@ use crate::balance::Balancers;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// The last hedge comes after half of this, so 2 s have passed and 2 s are left.
+/// The last hedge fires after half of this timeout, when 2 s have passed and 2 s remain.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Whether the node that the call waits for has replied to other calls in the meantime.
+/// Whether the awaited node has replied to other calls in the meantime.
 #[derive(Clone, Copy, Debug)]
 enum Awaited {
     Silent,
@@ -34,7 +34,7 @@ enum Budget {
 struct LastHedge {
     /// The indices of the nodes that the hedge asks.
     asked: Vec<usize>,
-    /// How much later the call reconsiders the other nodes.
+    /// How long the call waits before reconsidering the other nodes.
     recheck_after: Option<Duration>,
     is_budget_left: bool,
 }
@@ -91,19 +91,21 @@ fn last_hedge(awaited: Awaited, spares: &[Spare], budget: Budget) -> LastHedge {
 
 #[test]
 fn last_hedge_asks_a_node_only_if_it_may_help() {
-    // The situation, whether the spare node is asked, and whether the budget has a hedge afterwards.
+    // Each case lists the inputs, whether the spare node is asked, and whether any hedge budget remains
+    // afterwards.
     for (awaited, spare, budget, is_asked, is_budget_left) in [
         // A node that may reply in time is asked outside the budget.
         (Silent, Unmeasured, Empty, true, false),
         (Silent, Idle(2_000), Empty, true, false),
         (Silent, Busy(2_000), Empty, true, false),
         (Silent, Idle(2_000), Available, true, true),
-        // If the awaited node is still replying, the other one must need at most half of the time left.
+        // If the awaited node is still replying, the spare must need at most half of the remaining time.
         (Replying, Idle(1_000), Empty, true, false),
         (Replying, Idle(1_500), Empty, false, false),
         (Replying, Idle(1_500), Available, true, false),
         (Replying, Busy(1_500), Available, false, true),
-        // The call has not yet outlasted the node's last reply, and may still do as well.
+        // The call has not yet taken longer than the spare's last reply, so it may still finish just as
+        // quickly.
         (Replying, Idle(2_000), Available, false, true),
         (Silent, Idle(3_999), Available, false, true),
         // A node that was slower than the timeout is asked within the budget, once it is idle.
