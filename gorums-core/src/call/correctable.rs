@@ -69,7 +69,8 @@ impl<Resp> Correctable<Resp> {
     /// Whether the final level has been reached or is no longer reachable.
     pub fn is_done(&mut self) -> bool {
         self.record_arrived_replies();
-        let (Some(replies), levels) = (&self.replies, &self.levels) else { return true };
+        let Some(replies) = &self.replies else { return true };
+        let levels = &self.levels;
         levels.reached >= levels.target || levels.is_unreachable(replies.flight(), levels.target)
     }
 
@@ -159,8 +160,9 @@ impl Levels {
     ) -> Poll<bool> {
         loop {
             let is_out_of_reach = level.is_some_and(|level| self.is_unreachable(&reader.flight, level));
-            let is_last = self.reached >= self.target;
-            if is_last {
+            let has_reached_target = self.reached >= self.target;
+
+            if has_reached_target {
                 ready!(reader.flight.poll_succeed(cx));
             }
             if self.reached >= level.unwrap_or(self.target) {
@@ -171,13 +173,14 @@ impl Levels {
                 ready!(reader.cooperation.poll_spend(cx));
                 ready!(reader.flight.poll_ready_to_fail(cx));
             }
-            if is_last || is_out_of_reach {
+            if has_reached_target || is_out_of_reach {
                 break;
             }
 
             match ready!(reader.poll_result(decoder, NO_RULE, cx)) {
                 Some((_, Ok(()))) => {
-                    self.reached += 1 + if reader.is_intercepted { 0 } else { reader.take_replaced_count() };
+                    let replaced = if reader.is_intercepted { 0 } else { reader.take_replaced_count() };
+                    self.reached += 1 + replaced;
                     return Poll::Ready(true);
                 }
                 Some((_, Err(error))) => error.replace_in(&mut self.failures),
@@ -185,7 +188,8 @@ impl Levels {
             }
         }
 
-        Poll::Ready(self.fail(reader, decoder, self.target.max(level.unwrap_or(0))))
+        let needed_level = self.target.max(level.unwrap_or(0));
+        Poll::Ready(self.fail(reader, decoder, needed_level))
     }
 
     /// Ends the call with an error, because it cannot reach `needed_level`. Returns whether unread replies
@@ -202,8 +206,9 @@ impl Levels {
 
         // Count the successes that were read before the `Correctable` existed. The error includes them, but the level
         // does not.
-        let before = reader.flight.success_and_failure_counts().0.saturating_sub(self.reached);
-        self.error = Some(reader.fail(decoder, before + needed_level, mem::take(&mut self.failures)));
+        let (successes, _) = reader.flight.success_and_failure_counts();
+        let read_earlier = successes.saturating_sub(self.reached);
+        self.error = Some(reader.fail(decoder, read_earlier + needed_level, mem::take(&mut self.failures)));
         self.reached > old_level
     }
 }

@@ -30,8 +30,8 @@ impl RoomWait {
     /// Begins a wait that ends at `deadline`. Unless `ignores_handler` is set, the wait may end earlier, so
     /// that the handler that made the call has time left to reply.
     pub(super) fn new(deadline: Option<Instant>, ignores_handler: bool) -> Self {
-        let for_handler = handling::limit_for_optional_wait().filter(|_| !ignores_handler);
-        Self { since: Instant::now(), gives_up_at: earlier(deadline, for_handler), alarm: Alarm::default() }
+        let handler_limit = handling::limit_for_optional_wait().filter(|_| !ignores_handler);
+        Self { since: Instant::now(), gives_up_at: earlier(deadline, handler_limit), alarm: Alarm::default() }
     }
 
     /// Returns `Ready` when the call must stop waiting.

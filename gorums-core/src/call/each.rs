@@ -208,8 +208,9 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
 /// Converts an error from the user's function into a node fault.
 fn fault_from_function_error(class: Option<ErrorClass>, error: Source) -> Fault {
     let class_of = |error: &(dyn Error + 'static)| {
-        let node = error.downcast_ref().map(NodeError::class);
-        node.or(error.downcast_ref().map(QuorumError::class))
+        let node_class = error.downcast_ref().map(NodeError::class);
+        node_class
+            .or(error.downcast_ref().map(QuorumError::class))
             .or(error.downcast_ref::<Status>().map(ErrorClass::of_own_call))
     };
 

@@ -22,11 +22,15 @@ pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
     let first = setup.targets.get(0).clone();
     setup.options.order_key = setup.options.order_key.or(first.order_key());
 
-    let mut all = Vec::with_capacity(nodes.nodes().len() + 1);
-    all.push(first.clone());
-    failover_order(nodes.nodes(), &first).iter().for_each(|index| all.push(nodes.nodes()[*index].clone()));
-    // The call has its options already. Those of `nodes` are kept only to tell the user that they do not apply.
-    setup.targets = Targets::Many(Arc::new(nodes.with_nodes(all, nodes.call_options().cloned())));
+    let mut ordered = Vec::with_capacity(nodes.nodes().len() + 1);
+    ordered.push(first.clone());
+    failover_order(nodes.nodes(), &first)
+        .iter()
+        .for_each(|index| ordered.push(nodes.nodes()[*index].clone()));
+
+    // The call already has its options. The options from `nodes` are kept only to warn the user that they do
+    // not apply.
+    setup.targets = Targets::Many(Arc::new(nodes.with_nodes(ordered, nodes.call_options().cloned())));
     setup.stage = Some(Box::new(Stage::failover(setup.method.idempotent)));
 }
 

@@ -76,10 +76,13 @@ impl Feed {
         let Some(id) = flight.id().filter(|_| self.chunk_source.is_some()) else { return };
         let limit = backlog_limit(self.largest_chunk_cost);
 
-        let (mut backlogs, mut least, mut most) = (SmallVec::<[(&Node, usize); 8]>::new(), usize::MAX, 0);
+        let mut backlogs = SmallVec::<[(&Node, usize); 8]>::new();
+        let mut min_backlog = usize::MAX;
+        let mut max_backlog = 0;
         for node in flight.targets.nodes() {
             if let Some(backlog) = node.channel().uploads().watch_backlog_bytes(id, cx.waker()) {
-                (least, most) = (least.min(backlog), most.max(backlog));
+                min_backlog = min_backlog.min(backlog);
+                max_backlog = max_backlog.max(backlog);
                 backlogs.push((node, backlog));
             }
         }
@@ -87,8 +90,8 @@ impl Feed {
             return;
         }
 
-        if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
-            let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
+        if max_backlog < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
+            let room = READ_AHEAD.saturating_sub(min_backlog).min(limit.saturating_sub(max_backlog));
             self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);
             if let Some(since) = self.stalled_since.take() {
                 self.slack.record_stall(since.elapsed());
@@ -110,7 +113,8 @@ impl Feed {
 
         let mut pause = time_left;
         for &(node, backlog) in &backlogs {
-            let (channel, uploads) = (node.channel(), node.channel().uploads());
+            let channel = node.channel();
+            let uploads = channel.uploads();
             if backlog < limit {
                 uploads.end_stall(id);
                 continue;
@@ -170,7 +174,8 @@ impl Feed {
         let limit = nodes[0].channel().pool().options().transport.max_message_size;
 
         // A source fills only one of these two vectors.
-        let (mut shared, mut per_node) = (Vec::new(), Vec::<Vec<Chunk>>::new());
+        let mut shared = Vec::new();
+        let mut per_node = Vec::<Vec<Chunk>>::new();
         while room_bytes > 0
             && let Some(chunks) = &mut self.chunk_source
             && let Poll::Ready(next) = chunks.poll_next.get_mut()(id, cx)

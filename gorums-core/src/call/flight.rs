@@ -231,7 +231,11 @@ impl Flight {
             self.result_counts.counted_targets.push(target);
         }
 
-        *(if is_success { &mut self.result_counts.successes } else { &mut self.result_counts.failures }) += 1;
+        if is_success {
+            self.result_counts.successes += 1;
+        } else {
+            self.result_counts.failures += 1;
+        }
         debug_assert!(
             self.result_counts.successes + self.result_counts.failures <= self.node_count(),
             "a node was counted twice"
@@ -309,26 +313,26 @@ impl Flight {
             return false;
         }
 
-        let Some((own, status)) = handling::possible_self_deadlock() else { return false };
-        let progress_at_own_node = |entry: &mut Entry| {
+        let Some((local, status)) = handling::possible_self_deadlock() else { return false };
+        let progress_at_local_node = |entry: &mut Entry| {
             let target = entry.sole_unfinished_target()?;
-            Arc::ptr_eq(&own, self.node(target).channel()).then(|| entry.progress(target))
+            Arc::ptr_eq(&local, self.node(target).channel()).then(|| entry.progress(target))
         };
-        let (Some(id), Some(Some(progress))) = (self.id(), self.with_entry(progress_at_own_node)) else {
+        let (Some(id), Some(Some(progress))) = (self.id(), self.with_entry(progress_at_local_node)) else {
             return false;
         };
 
         match progress {
             _ if self.is_uncancellable => {}
-            Progress::Sent(_) => own.cancel(id),
-            _ => own.withdraw_or_cancel(id, None),
+            Progress::Sent(_) => local.cancel(id),
+            _ => local.withdraw_or_cancel(id, None),
         }
 
         // The request cannot have started if this handler has held the turn from before the call until after the cancellation.
         let may_have_run = self.is_uncancellable
             || !self.expiry.is_call_of_current_handler()
             || handling::possible_self_deadlock().is_none();
-        own.fail(id, Fault { sent: may_have_run, ..Fault::unsent(NodeErrorKind::Status(status), None) });
+        local.fail(id, Fault { sent: may_have_run, ..Fault::unsent(NodeErrorKind::Status(status), None) });
         true
     }
 

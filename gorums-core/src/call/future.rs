@@ -119,7 +119,8 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         cx: &mut Context<'_>,
         succeed: Succeed,
     ) -> Poll<Result<R::Output, QuorumError>> {
-        let (Some(rule), decision) = (&mut self.rule, &mut self.decision) else { return Poll::Pending };
+        let Some(rule) = &mut self.rule else { return Poll::Pending };
+        let decision = &mut self.decision;
 
         let current = Cell::new(None);
         let rule = &mut UntypedRule { rule, current: &current };
@@ -129,11 +130,11 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         let Replies { reader, decoder } = self.call.get_or_start(|description| description.start(how));
         let decoder = &mut Decoding(decoder, &current);
 
-        let output_counts = ready!(reader.poll_decision(decoder, rule, decision, succeed, cx));
+        let is_output_usable = ready!(reader.poll_decision(decoder, rule, decision, succeed, cx));
 
         let Some(rule) = self.rule.take() else { return Poll::Pending };
         let failure = match decision.finish(rule, reader.flight.node_count()) {
-            Ok(output) if output_counts => return Poll::Ready(Ok(output)),
+            Ok(output) if is_output_usable => return Poll::Ready(Ok(output)),
             Ok(_) => RuleFailure::default(),
             Err(failure) => failure,
         };

@@ -24,14 +24,14 @@ tokio::task_local! {
 
 /// Warns about options that a staged call or a failover ignores. `options` are the call's options.
 pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, method: &str, is_failover: bool) {
-    let of_configuration = targets.call_options();
-    let of_builder = targets.nodes().first().and_then(|node| node.default_options());
+    let configuration_options = targets.call_options();
+    let builder_options = targets.nodes().first().and_then(|node| node.default_options());
 
     if let Some(retry) = own_retry(targets, options) {
         warn_if_retry_lacks_rounds(retry, method);
     }
 
-    if is_failover && let Some(key) = dropped_key(options, of_configuration, of_builder) {
+    if is_failover && let Some(key) = dropped_key(options, configuration_options, builder_options) {
         static WARNED: Once = Once::new();
         warn_once(
             &WARNED,
@@ -48,12 +48,12 @@ pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, meth
 /// because it is meant for the calls that can use it.
 fn own_retry<'a>(targets: &Targets, options: &'a CallOptions) -> Option<&'a Retry> {
     let retry = options.retry.as_ref()?;
-    let has_it = |defaults: Option<&CallOptions>| {
+    let is_inherited_from = |defaults: Option<&CallOptions>| {
         defaults.and_then(|defaults| defaults.retry.as_ref()).is_some_and(|other| Arc::ptr_eq(other, retry))
     };
 
-    let of_builder = targets.nodes().first().and_then(|node| node.default_options());
-    (!has_it(targets.call_options()) && !has_it(of_builder)).then_some(retry)
+    let builder_options = targets.nodes().first().and_then(|node| node.default_options());
+    (!is_inherited_from(targets.call_options()) && !is_inherited_from(builder_options)).then_some(retry)
 }
 
 /// Warns if an uncancellable call has to ignore the `attempt_timeout` that was set on it.
@@ -101,20 +101,22 @@ fn warn_once(warned: &Once, method: &str, text: std::fmt::Arguments<'_>) {
 /// Finds a user metadata key whose values the configuration sets but the call does not send. Ignores keys
 /// that the call overrides.
 fn dropped_key<'a>(
-    of_call: &CallOptions,
-    of_configuration: Option<&'a CallOptions>,
-    of_builder: Option<&CallOptions>,
+    call_options: &CallOptions,
+    configuration_options: Option<&'a CallOptions>,
+    builder_options: Option<&CallOptions>,
 ) -> Option<&'a str> {
     fn headers(options: Option<&CallOptions>) -> Option<&http::HeaderMap> {
         options?.metadata.as_deref().map(MetadataMap::as_ref)
     }
 
-    let configured = headers(of_configuration)?;
+    let configured = headers(configuration_options)?;
     configured.keys().map(http::HeaderName::as_str).find(|key| {
         let values =
             |options| headers(options).map(|all| all.get_all(*key)).filter(|all| all.iter().next().is_some());
-        let sent = values(Some(of_call));
-        !key.starts_with(OWN_KEY_PREFIX) && sent != values(of_configuration) && sent == values(of_builder)
+        let sent = values(Some(call_options));
+        !key.starts_with(OWN_KEY_PREFIX)
+            && sent != values(configuration_options)
+            && sent == values(builder_options)
     })
 }
 
@@ -161,12 +163,12 @@ fn note_longer_timeout(flight: &Flight, error: &mut NodeError, ignored: Option<T
     let applied = deadline - flight.started;
     let default = default_timeout(pool);
     if Timeout::After(applied) == default && ignored > default && flight.is_near_or_past_deadline() {
-        let (ignored, remedy) = match ignored {
+        let (ignored, fix) = match ignored {
             Timeout::After(timeout) => (format!("timeout of {timeout:?}"), "timeout(..)"),
             Timeout::Never => ("`no_timeout`".to_owned(), "no_timeout()"),
         };
         error.set_note(format!(
-            "the call had {applied:?}, because the {ignored} of {why}: add `.{remedy}` to the call"
+            "the call had {applied:?}, because the {ignored} of {why}: add `.{fix}` to the call"
         ));
     }
 }

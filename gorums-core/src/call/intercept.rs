@@ -182,16 +182,16 @@ impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
     fn receive(&mut self, answer: Answer<'_>, current: &Cell<Option<Resp>>) -> Option<Result<(), NodeError>> {
         let Answer { node, result, is_last } = answer;
         let mut reply = with_reply(result, current);
-        let failed = reply.as_ref().err().cloned();
+        let original_error = reply.as_ref().err().cloned();
 
         for interceptor in self.interceptors.get_mut() {
             let error = reply.as_ref().err().cloned();
             reply = match interceptor.reply(node, reply) {
-                Some(reply) => reply.map_err(|error| error.in_place_of(failed.as_ref())),
-                None if failed.is_none() && !is_last => return None,
+                Some(reply) => reply.map_err(|error| error.in_place_of(original_error.as_ref())),
+                None if original_error.is_none() && !is_last => return None,
                 None => {
                     let filtered = || Fault::sent(NodeErrorKind::Filtered, None).into_node_error(node);
-                    return Some(Err(error.or(failed).unwrap_or_else(filtered).left_out()));
+                    return Some(Err(error.or(original_error).unwrap_or_else(filtered).left_out()));
                 }
             };
         }

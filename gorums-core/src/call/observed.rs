@@ -83,7 +83,8 @@ impl CallTelemetry {
     /// Counts and logs a node's reply or error.
     pub(crate) fn record_result(&mut self, node: &Node, error: Option<&NodeError>) {
         let Some(started) = self.started else { return };
-        let (id, after) = (node.id().get(), || started.elapsed());
+        let id = node.id().get();
+        let after = || started.elapsed();
 
         if let Some(error) = error {
             self.failures += 1;

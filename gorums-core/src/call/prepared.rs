@@ -91,7 +91,8 @@ impl PreparedRequests {
     /// Offers a node its request, with the remaining timeout. If the node has no request, the call fails on
     /// that node.
     pub(super) fn offer(&self, flight: &mut Flight, target: Target, if_down: IfDown, now: Instant) {
-        let (Some(id), node) = (flight.id(), flight.node(target)) else { return };
+        let Some(id) = flight.id() else { return };
+        let node = flight.node(target);
 
         let built = self.request_for(target).as_ref().map_err(Fault::clone).and_then(|request| {
             let metadata = request.metadata.as_deref().or(self.metadata.as_deref());

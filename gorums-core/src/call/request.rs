@@ -88,8 +88,11 @@ impl Template {
     ) -> Result<Outgoing, Fault> {
         let outline = wire::Outline::request(id.to_wire(), self.method, timing.timeout, metadata);
         let body = if node.channel().is_local() {
-            let len = outline.encoded_len(message.local_len().map_err(|error| self.encoding_fault(error))?);
-            let (method, payload, metadata) = (self.method, message.copy(), metadata.cloned().map(Arc::new));
+            let payload_len = message.local_len().map_err(|error| self.encoding_fault(error))?;
+            let len = outline.encoded_len(payload_len);
+            let method = self.method;
+            let payload = message.copy();
+            let metadata = metadata.cloned().map(Arc::new);
             Body::Local(Box::new(LocalRequest { method, payload, deadline: timing.deadline, metadata, len }))
         } else {
             let message = message.writable().map_err(|error| self.encoding_fault(error))?;

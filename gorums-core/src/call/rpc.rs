@@ -97,10 +97,10 @@ impl<Req, Resp> Rpc<Req, Resp> {
         {
             let reason = "the failover nodes do not share their connections with this node: use the \
                           configuration that this node is from, or one that was derived from it";
-            let refuse = move |_, node: &Node| {
+            let reject = move |_, node: &Node| {
                 Err(NodeError::from_status(node, never_sent(Code::InvalidArgument, reason.into())))
             };
-            return self.map_request(|_, _| None).map_reply(refuse);
+            return self.map_request(|_, _| None).map_reply(reject);
         }
 
         self.configure_call(|description| set_up_failover(&mut description.setup, nodes))
@@ -203,7 +203,8 @@ impl Reader {
         let result = result.inspect_err(crate::call::blame::report_node_error);
 
         let flight = &mut self.flight;
-        flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
+        let outcome = result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok);
+        flight.record_outcome(outcome);
         flight.end();
         Poll::Ready(result)
     }

@@ -28,8 +28,8 @@ impl Schedule {
         cx: &mut Context<'_>,
     ) -> Poll<Option<RawReply>> {
         loop {
-            let look = flight.poll_reply(cx.waker());
-            match (&look, &mut *self) {
+            let polled = flight.poll_reply(cx.waker());
+            match (&polled, &mut *self) {
                 (Poll::Ready(Some(reply)), Self::Attempts(attempts)) => {
                     if attempts.retry_if_failed(flight, reply) {
                         continue;
@@ -43,7 +43,7 @@ impl Schedule {
                 (Poll::Pending, Self::Attempts(attempts)) => attempts.poll(flight, cx),
                 (Poll::Pending, Self::Upload(feed)) => feed.poll(flight, rule, cx),
             }
-            return look;
+            return polled;
         }
     }
 }

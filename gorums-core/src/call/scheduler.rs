@@ -77,25 +77,25 @@ impl Scheduler {
     ) -> Steps {
         let mut steps = self.take_stage(successes_and_failures);
         while steps.is_empty() {
-            let of_nodes = self.nodes.values().filter_map(|node| Some(node.next_step?.0)).min();
-            let of_stages = self.stages.as_ref().and_then(Stages::next_change_at);
-            let due = earlier(of_nodes, of_stages);
+            let node_step_at = self.nodes.values().filter_map(|node| Some(node.next_step?.0)).min();
+            let stage_change_at = self.stages.as_ref().and_then(Stages::next_change_at);
+            let due = earlier(node_step_at, stage_change_at);
             if self.alarm.poll_at(due, cx).is_pending() {
                 break;
             }
 
-            if due == of_nodes {
-                return self.take_steps_of_nodes(due.max(Some(Instant::now())));
+            if due == node_step_at {
+                return self.take_node_steps(due.max(Some(Instant::now())));
             }
 
             if let Some(stages) = &mut self.stages {
                 // Move nodes that timed out to the end, because they would probably delay the others again.
-                let was_silent = |node: &usize| {
+                let has_timed_out = |node: &usize| {
                     let failure = self.nodes.get(node).and_then(|node| node.last_failure.as_ref());
                     failure.is_some_and(|(fault, _)| matches!(fault.kind, NodeErrorKind::DeadlineExceeded))
                 };
                 let mut deferred = Order::from_slice(stages.selection.deferred());
-                sort_by_key(&mut deferred, was_silent);
+                sort_by_key(&mut deferred, has_timed_out);
                 stages.advance(&deferred, successes_and_failures);
             }
             steps = self.take_stage(successes_and_failures);
@@ -115,7 +115,7 @@ impl Scheduler {
     }
 
     /// Takes the retries and timeouts that are due `by` the given time, or all of them if it is `None`.
-    fn take_steps_of_nodes(&mut self, by: Option<Instant>) -> Steps {
+    fn take_node_steps(&mut self, by: Option<Instant>) -> Steps {
         let mut steps = Steps::new();
         self.nodes.for_each_mut(|index, node| {
             if let Some((_, step)) = node.next_step.take_if(|(due, _)| by.is_none_or(|by| *due <= by)) {
@@ -188,7 +188,10 @@ impl Scheduler {
             has_hint || error.class() == ErrorClass::SteppedDown || error.fault().is_unhandled();
         let (attempts, may_help) = match &self.stages {
             Some(stages) => (stages.round, may_help_in_next_round),
-            None => (self.nodes.get(&index).map_or(0, |node| node.retried_failures).saturating_add(1), false),
+            None => {
+                let retried_failures = self.nodes.get(&index).map_or(0, |node| node.retried_failures);
+                (retried_failures.saturating_add(1), false)
+            }
         };
         if !(may_help || error.is_transient()) || !self.policy.allows_retry(error, attempts) {
             return false;
@@ -230,7 +233,7 @@ impl Scheduler {
             return Steps::new();
         }
 
-        let mut steps = self.take_steps_of_nodes(None);
+        let mut steps = self.take_node_steps(None);
         if let Some(stages) = &mut self.stages {
             stages.selection.take_deferred().iter().for_each(|node| steps.push((*node, Step::Start)));
         }

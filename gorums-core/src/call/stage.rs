@@ -170,8 +170,8 @@ impl Stage {
     /// Like [`adaptive`](Self::adaptive), but with a custom latency multiplier and delay bounds. If the lower bound
     /// exceeds the upper bound, the upper bound applies.
     pub fn adaptive_within(multiple: u32, bounds: RangeInclusive<Duration>) -> Self {
-        let (least, most) = bounds.into_inner();
-        Self { delay: Delay::Latency(multiple, least, most), size: None, in_order: false }
+        let (min, max) = bounds.into_inner();
+        Self { delay: Delay::Latency(multiple, min, max), size: None, in_order: false }
     }
 
     /// Creates a stage that asks the nodes one at a time, in order, until one answers. A non-idempotent
@@ -222,7 +222,7 @@ impl Stage {
         let (first, _) = selection.first_and_later_stages();
         let hedge = self.hedge(first.iter().map(|target| ranks[*target].latency));
         if matches!(hedge, Hedge::AllAfter(Duration::ZERO))
-            || !self.in_order && begin_trial_if_due(&selection, ranks, now)
+            || !self.in_order && begin_probe_if_due(&selection, ranks, now)
         {
             selection.raise_wanted_node_count(usize::MAX);
         }
@@ -265,8 +265,9 @@ impl Stage {
     /// Returns how many of the `node_count` nodes are in the first stage. `quorum` is `None` if the rule is not a simple
     /// threshold.
     fn first_stage_size(self, quorum: Option<Quorum>, node_count: usize) -> usize {
-        let least = quorum.unwrap_or(Quorum::First).needed(node_count);
-        self.size.unwrap_or(quorum.unwrap_or(Quorum::Majority).needed(node_count)).max(least).min(node_count)
+        let min_size = quorum.unwrap_or(Quorum::First).needed(node_count);
+        let default_size = quorum.unwrap_or(Quorum::Majority).needed(node_count);
+        self.size.unwrap_or(default_size).max(min_size).min(node_count)
     }
 
     /// Computes when the remaining nodes are asked, from the average latencies of the nodes in the first stage.
@@ -277,8 +278,8 @@ impl Stage {
             Delay::Failover { is_idempotent: false } => Hedge::Never,
             // A balanced call gets here only if it has no nodes, and therefore no balancer.
             Delay::Balanced => Hedge::AllAfter(Duration::ZERO),
-            Delay::Latency(multiple, least, most) => match first_stage_latencies.max().flatten() {
-                Some(slowest) => Hedge::AllAfter(slowest.saturating_mul(multiple).max(least).min(most)),
+            Delay::Latency(multiple, min, max) => match first_stage_latencies.max().flatten() {
+                Some(slowest) => Hedge::AllAfter(slowest.saturating_mul(multiple).max(min).min(max)),
                 None => Hedge::AllAfter(Duration::ZERO),
             },
         }
@@ -287,7 +288,7 @@ impl Stage {
 
 /// Begins a latency probe if a node outside the first stage is due for one. If this returns `true`, the call
 /// must ask all nodes immediately.
-fn begin_trial_if_due(selection: &Selection, ranks: &[Rank<'_>], now: Instant) -> bool {
+fn begin_probe_if_due(selection: &Selection, ranks: &[Rank<'_>], now: Instant) -> bool {
     let (first, later) = selection.first_and_later_stages();
     let mut is_due = false;
     for target in later {
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_stage_is_never_smaller_than_the_quorum_nor_larger_than_the_configuration() {
+    fn first_stage_size_is_between_quorum_and_node_count() {
         let stage = Stage::after(MS);
         for (stage, needed, width) in [
             (stage, 3, 3),
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn delays() {
+    fn hedge_delay_is_fixed_or_a_clamped_latency_multiple() {
         let first = [Some(4 * MS), None, Some(7 * MS)];
         for (stage, delay) in [
             (Stage::after(5 * MS), 5 * MS),

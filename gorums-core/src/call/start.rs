@@ -146,7 +146,8 @@ impl Setup {
             let scheduler = Scheduler::new(None, Some(&retry), jitter_seed);
             let mut call = self.start(Kind::Unary, Mode::Each, requests);
             let prepared = self.prepare_requests(has_local_node, requests);
-            let attempts = Attempts::start(scheduler, prepared, &mut call.flight, false);
+            let has_postponed_first_node = false;
+            let attempts = Attempts::start(scheduler, prepared, &mut call.flight, has_postponed_first_node);
             call.set_schedule(Schedule::Attempts(attempts));
             return Some(call);
         };
@@ -198,7 +199,8 @@ impl Setup {
 
     /// Registers a [prepared](Self::prepare) call, and offers its request to its nodes.
     pub(super) fn start(&mut self, kind: Kind, mode: Mode, requests: &CallRequests<'_>) -> Reader {
-        let (now, timeout) = (Instant::now(), self.timeout());
+        let now = Instant::now();
+        let timeout = self.timeout();
         let omitted = match &mode {
             Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), requests, now),
             Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
@@ -233,11 +235,12 @@ impl Setup {
         requests: &CallRequests<'_>,
         now: Instant,
     ) -> SmallVec<[Target; 2]> {
-        let (mut lagging, mut responsive) = (SmallVec::new(), 0);
+        let mut lagging = SmallVec::new();
         if self.is_uncancellable || !self.targets.iter().any(|node| node.channel().is_lagging()) {
             return lagging;
         }
 
+        let mut responsive = 0;
         for (index, node) in self.targets.iter().enumerate() {
             if requests.is_skipped(index) {
                 continue;
@@ -276,7 +279,8 @@ impl Setup {
         let ends_with_handler = kind != Kind::OneWay && !self.is_uncancellable;
         let expiry = Expiry::new(self.deadline_from_options(now), ends_with_handler);
 
-        let (targets, telemetry) = (mem::take(&mut self.targets), self.telemetry.take());
+        let targets = mem::take(&mut self.targets);
+        let telemetry = self.telemetry.take();
         let mut flight = Flight::new(kind, targets, self.method.name, now, expiry, telemetry);
         flight.is_uncancellable = self.is_uncancellable;
         Reader::new(flight, requests.are_replies_intercepted)
@@ -331,7 +335,8 @@ impl Setup {
         let template = self.request_template();
 
         // The local node and nodes with an override each need a request of their own.
-        let (mut shared, mut own): (Option<Outgoing>, Option<Outgoing>) = (None, None);
+        let mut shared: Option<Outgoing> = None;
+        let mut own: Option<Outgoing> = None;
         let mut offer_to = |index: usize, node: &Node| {
             let node_override =
                 requests.overrides.get(index).filter(|node_override| !node_override.is_unchanged());
@@ -359,7 +364,8 @@ impl Setup {
             len @ ..=INLINE_PLACES => Places::from_buf_and_len([None; INLINE_PLACES], len),
             len => Places::from_elem(None, len),
         };
-        let (nodes, slots) = (targets.nodes(), &mut places[..]);
+        let nodes = targets.nodes();
+        let slots = &mut places[..];
         for (index, node) in nodes.iter().enumerate() {
             if omitted.is_empty() || !omitted.contains(&Target::at(index)) {
                 match offer_to(index, node) {

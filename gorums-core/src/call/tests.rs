@@ -27,7 +27,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Pops each node's queued request and marks it as sent. Returns the call's id and the ids of the nodes that
 /// had a request queued.
 pub(super) fn hand_over(nodes: &Configuration) -> (MessageId, Vec<u32>) {
-    let (mut ids, mut asked) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut asked = Vec::new();
     for node in nodes {
         let Some(request) = node.channel().with_queue(Queue::pop) else { continue };
         assert!(nodes.pool().pending().mark_sent(request.id, node.channel().ordinal(), Epoch(1)));
@@ -46,13 +47,13 @@ fn deliver(node: &Node, id: MessageId, reply: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_rpc_gets_a_reply_that_comes_after_its_deadline() {
+async fn rpc_accepts_reply_delivered_after_deadline() {
     let nodes = Node::detached(1);
-    for looks_before in [false, true] {
+    for is_polled_first in [false, true] {
         let call = NodeTarget::rpc(&nodes.nodes()[0], &ASK, String::new()).timeout(SECOND).send();
         let mut call = Box::pin(call);
         let (id, _) = hand_over(&nodes);
-        if looks_before {
+        if is_polled_first {
             assert!(call.as_mut().now_or_never().is_none());
         }
 
@@ -72,7 +73,7 @@ async fn an_rpc_gets_a_reply_that_comes_after_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_call_gets_a_quorum_that_comes_after_its_deadline() {
+async fn quorum_call_counts_replies_delivered_after_deadline() {
     let nodes = Node::detached(3);
     for replies in [1, 2] {
         let call = QuorumTarget::quorum_call(&nodes, &ASK, String::new()).timeout(SECOND).majority();
@@ -84,10 +85,14 @@ async fn a_quorum_call_gets_a_quorum_that_comes_after_its_deadline() {
         nodes.iter().take(replies).for_each(|node| deliver(node, id, "late"));
 
         match call.now_or_never().unwrap() {
-            Ok(reply) => assert_eq!((replies, reply.as_str()), (2, "late")),
+            Ok(reply) => {
+                assert_eq!(replies, 2);
+                assert_eq!(reply, "late");
+            }
             Err(error) => {
-                let (kind, came) = (error.kind(), error.replies());
-                assert_eq!((replies, kind, came), (1, QuorumErrorKind::DeadlineExceeded, 1), "{error}");
+                assert_eq!(replies, 1, "{error}");
+                assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded, "{error}");
+                assert_eq!(error.replies(), 1, "{error}");
             }
         }
     }
@@ -97,7 +102,7 @@ async fn a_quorum_call_gets_a_quorum_that_comes_after_its_deadline() {
 
 /// Simulates a million calls in flight, which fill the call table.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_one_too_many_names_every_node() {
+async fn full_call_table_fails_call_on_every_node() {
     let nodes = Node::detached(3);
     nodes.pool().pending().mark_all_slots_used();
     let call = || QuorumTarget::quorum_call(&nodes, &ASK, String::new());
@@ -111,7 +116,7 @@ async fn a_call_that_is_one_too_many_names_every_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_of_replies_yields_those_that_came_and_then_the_deadline() {
+async fn streaming_call_yields_delivered_replies_before_deadline_error() {
     let nodes = Node::detached(1);
     let mut call = QuorumTarget::streaming_call(&nodes, &WATCH, String::new()).timeout(SECOND).send();
     let (id, _) = hand_over(&nodes);

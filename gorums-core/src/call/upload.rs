@@ -223,7 +223,8 @@ fn start_upload(
     chunks: Option<Chunks>,
     patience: Option<Duration>,
 ) -> Reader {
-    let (requests, now) = (setup.prepare_requests(setup.targets.has_local_node(), opening), Instant::now());
+    let requests = setup.prepare_requests(setup.targets.has_local_node(), opening);
+    let now = Instant::now();
     let mut call = setup.unregistered_call(Kind::Upload, opening, now);
     setup.register(&mut call.flight, Mode::Each, &|_| {});
 

@@ -39,7 +39,9 @@ impl Admission {
         now: Instant,
         deadline: Option<Instant>,
     ) -> Option<Duration> {
-        let (pool, nodes, roster) = (self.members.pool(), self.members.nodes(), self.members.roster());
+        let pool = self.members.pool();
+        let nodes = self.members.nodes();
+        let roster = self.members.roster();
 
         let Some(deadline) = deadline.filter(|_| pool.options().admission_control) else {
             self.nested_method_recorder = Some(Arc::new(|_| {}));
@@ -53,14 +55,14 @@ impl Admission {
             .clone()
             .any(Channel::reports_queue_delay)
             .then(|| roster.overloaded_nested_method(&pool.admission_gates, function_type_name));
-        let reported_wait =
+        let reported_queue_delay =
             nested_method.map_or(Duration::ZERO, |method| quorum_queue_delay(channels, method, needed));
 
         let call = Candidate {
             method: function_type_name,
             now,
             deadline,
-            reported_queue_delay: reported_wait,
+            reported_queue_delay,
             is_essential: self.is_essential,
         };
         let ticket = roster.admit(&pool.admission_gates, &call);
@@ -79,8 +81,8 @@ impl Admission {
     /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
     /// budget.
     pub(super) fn try_take_retry_token(&self, target: usize) -> bool {
-        let reports_wait = self.members.nodes()[target].channel().reports_queue_delay();
-        self.ticket_and_deadline.as_ref().is_none_or(|(ticket, _)| ticket.try_take_retry_token(reports_wait))
+        let reports_delay = self.members.nodes()[target].channel().reports_queue_delay();
+        self.ticket_and_deadline.as_ref().is_none_or(|(ticket, _)| ticket.try_take_retry_token(reports_delay))
     }
 
     /// Reports the call's success or failure to admission control. Only the first report counts.

@@ -73,7 +73,8 @@ impl<C> Clients<C> {
     where
         C: Clone,
     {
-        let (mut selected, mut unknown) = (Vec::new(), Vec::new());
+        let mut selected = Vec::new();
+        let mut unknown = Vec::new();
         for id in ids.into_iter().map(|id| id.number()) {
             match find(&self.clients, id) {
                 Some(client) if find(&selected, id).is_none() => selected.push(client.clone()),

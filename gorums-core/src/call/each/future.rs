@@ -56,9 +56,8 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         cx: &mut Context<'_>,
         keeps_stragglers: bool,
     ) -> Poll<Outcome<'a, T, R::Output>> {
-        let (Some((run, rule)), decision) = (&mut self.run_and_rule, &mut self.decision) else {
-            return Poll::Pending;
-        };
+        let Some((run, rule)) = &mut self.run_and_rule else { return Poll::Pending };
+        let decision = &mut self.decision;
 
         // On the first poll, start the rule and then the functions.
         decision.verdict.get_or_insert_with(|| {

@@ -93,7 +93,7 @@ impl NodeRun {
 
 impl RunState {
     pub(super) fn new(peers: Peers, options: Options, admission: Option<Admission>) -> Self {
-        let target = |peer| NodeRun {
+        let new_node = |peer| NodeRun {
             peer,
             state: State::Waiting,
             straggler_permit: None,
@@ -103,7 +103,7 @@ impl RunState {
         Self {
             options,
             node_ids: peers.iter().map(Peer::id).collect(),
-            nodes: peers.into_iter().map(target).collect(),
+            nodes: peers.into_iter().map(new_node).collect(),
             scheduler: Outlined::NONE,
             started: Instant::now(),
             expiry: Expiry::default(),
@@ -123,9 +123,12 @@ impl RunState {
     /// the call is rejected or staged.
     pub(super) fn start(&mut self, quorum: Option<Quorum>, rule: WouldDecide<'_>) -> bool {
         self.started = Instant::now();
-        self.expiry =
-            Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
-        let (now, deadline) = (self.started, self.expiry.deadline);
+        let now = self.started;
+
+        let own_deadline = self.options.timeout.and_then(|timeout| now.checked_add(timeout));
+        let ends_with_handler = true;
+        self.expiry = Expiry::new(own_deadline, ends_with_handler);
+        let deadline = self.expiry.deadline;
 
         let timeout = self.options.timeout.map_or(Timeout::Never, Timeout::After);
         self.outlasts_steps =
@@ -147,7 +150,7 @@ impl RunState {
         let retry = self.options.retry.as_ref();
         let stages = self.options.stage.map(|stage| {
             retry.inspect(|retry| warn_if_retry_lacks_rounds(retry, "each"));
-            let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
+            let ranks: Vec<_> = self.nodes.iter().map(|node| node.peer.rank()).collect();
             stage.select_first_stage(&StageContext {
                 ids: &self.node_ids,
                 ranks: &ranks,
@@ -201,7 +204,8 @@ impl RunState {
     /// here, because attempts enforce their own timeouts.
     #[inline]
     pub(super) fn take_due_steps(&mut self, cx: &mut Context<'_>) -> Option<(Steps, Instant)> {
-        let (scheduler, now) = (self.scheduler.as_mut()?, Instant::now());
+        let scheduler = self.scheduler.as_mut()?;
+        let now = Instant::now();
         if self.expiry.deadline.is_some_and(|deadline| now >= deadline) {
             return None;
         }
@@ -221,7 +225,8 @@ impl RunState {
         }
 
         self.failure_kind = ready!(self.expiry.poll(None, cx));
-        Poll::Ready(self.failure_kind.given(&[]).1)
+        let (_, unfinished_kind) = self.failure_kind.given(&[]);
+        Poll::Ready(unfinished_kind)
     }
 
     /// Records that an attempt has succeeded, or failed with `fault`. Returns the node's error, unless a retry was scheduled.
@@ -235,7 +240,9 @@ impl RunState {
         }
 
         let error = fault.map(|fault| node.error(fault));
-        node.straggler_permit.take().into_iter().for_each(|permit| permit.finish(error.is_none()));
+        if let Some(permit) = node.straggler_permit.take() {
+            permit.finish(error.is_none());
+        }
 
         let has_token =
             || self.admission.as_ref().is_none_or(|admission| admission.try_take_retry_token(target));
@@ -251,9 +258,11 @@ impl RunState {
         }
 
         if error.is_none() {
-            (node.state, self.successes) = (State::Succeeded, self.successes + 1);
+            node.state = State::Succeeded;
+            self.successes += 1;
         } else {
-            (node.state, self.failures) = (State::Failed, self.failures + 1);
+            node.state = State::Failed;
+            self.failures += 1;
         }
         error
     }
@@ -286,7 +295,8 @@ impl RunState {
             };
 
             self.unreported_errors.push_back(node.error(fault));
-            (node.state, self.failures) = (State::Failed, self.failures + 1);
+            node.state = State::Failed;
+            self.failures += 1;
         }
     }
 
@@ -297,7 +307,8 @@ impl RunState {
 
     /// Fails the unfinished nodes, and returns the error for a call that did not reach `needed_successes`.
     pub(super) fn take_error(&mut self, needed_successes: usize) -> QuorumError {
-        self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
+        let (_, unfinished_kind) = self.failure_kind.given(&[]);
+        self.fail_unfinished_nodes(&unfinished_kind);
 
         let errors = mem::take(&mut self.unreported_errors).into();
         let counts = (needed_successes, self.successes, self.node_ids.len());

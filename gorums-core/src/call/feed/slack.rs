@@ -53,9 +53,10 @@ impl Slack {
         let [elapsed, stalled, timeout] =
             [elapsed, self.stalled + stall, timeout].map(|time| time.as_secs_f64());
 
-        let chunk = self.read_bytes as f64 / self.read_chunks.max(1) as f64;
-        // The quorum has been sent all that was read. It buffers up to a window, and works on one more chunk.
-        let consumed = (self.read_bytes as f64 - chunk.max(UPLOAD_WINDOW as f64) - chunk).max(1.0);
+        let chunk_size = self.read_bytes as f64 / self.read_chunks.max(1) as f64;
+        // Everything read so far has been sent to the quorum, but up to one window may be buffered, and one
+        // more chunk may be in progress.
+        let consumed = (self.read_bytes as f64 - chunk_size.max(UPLOAD_WINDOW as f64) - chunk_size).max(1.0);
 
         let fastest = self.quorum_seconds_per_byte.unwrap_or(f64::MAX).min(elapsed / consumed);
         self.quorum_seconds_per_byte = Some(fastest);
@@ -65,7 +66,7 @@ impl Slack {
 
         let lost = elapsed - seconds_per_byte * consumed;
         let affordable = self.total_chunks.map_or(SHARE_FOR_UNKNOWN_LENGTH * timeout, |total| {
-            (1.0 - SHARE_IN_RESERVE) * timeout - seconds_per_byte * chunk * total as f64
+            (1.0 - SHARE_IN_RESERVE) * timeout - seconds_per_byte * chunk_size * total as f64
         });
         let left = (affordable - lost).max(SHARE_BEFORE_FORECAST * timeout - stalled);
         Duration::try_from_secs_f64(left).unwrap_or_default()

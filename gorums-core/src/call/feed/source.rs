@@ -69,11 +69,11 @@ pub(in crate::call) fn encode_chunks<Req>(
     steps: impl Stream<Item = Result<Step<Req>, Source>> + Send + 'static,
 ) -> Chunks {
     let mut steps = Box::pin(steps);
-    let (least, most) = steps.size_hint();
+    let (lower, upper) = steps.size_hint();
     let poll_next: Box<PollStep> = Box::new(move |id, cx| {
         steps.poll_next_unpin(cx).map(|next| next.map(|step| encode_step(id, codec, step?)))
     });
-    Chunks { poll_next: SyncWrapper::new(poll_next), count: most.filter(|most| *most == least) }
+    Chunks { poll_next: SyncWrapper::new(poll_next), count: upper.filter(|upper| *upper == lower) }
 }
 
 fn encode_step<Req>(
@@ -95,7 +95,8 @@ fn encode_step<Req>(
 
 fn encode_chunk(id: MessageId, request: &dyn AnyMessage) -> Result<Chunk, Source> {
     let payload = request.writable().map_err(|error| Arc::new(error) as Source)?;
-    let (outline, len) = (wire::Outline::reply(id.to_wire(), signal::DATA), payload.len());
+    let outline = wire::Outline::reply(id.to_wire(), signal::DATA);
+    let len = payload.len();
 
     let mut message = BytesMut::with_capacity(len + wire::overhead(signal::DATA));
     wire::encode(&mut message, &outline, len, |buf| payload.write(buf));

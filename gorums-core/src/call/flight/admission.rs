@@ -24,7 +24,9 @@ impl Flight {
         is_essential: bool,
         init_entry: &dyn Fn(&mut Entry),
     ) {
-        let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
+        let roster = self.targets.roster();
+        let now = self.started;
+        let deadline = self.deadline();
         let Some(pool) = self.targets.pool() else { return };
 
         if let (Some(roster), Some(deadline)) = (&roster, deadline)
@@ -68,7 +70,8 @@ impl Flight {
         // The quorum size is known only for rules that count replies. For other rules, assume that one node is enough.
         let needed = if let Mode::Counted(tally) = mode { tally.needed() } else { 1 };
 
-        let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
+        let method = self.method;
+        let channels = self.targets.iter().map(|node| &**node.channel());
         let reported_queue_delay = quorum_queue_delay(channels, Some(method), needed);
         Candidate { method, now: self.started, deadline, reported_queue_delay, is_essential }
     }
@@ -116,9 +119,9 @@ impl Flight {
         let Some(ticket) = self.admission_ticket.take() else { return };
         let Some(deadline) = self.deadline() else { return };
 
-        let last_answer_at = last_answer_at.map_or(CallEnding::Unrelated, CallEnding::Answered);
+        let default_ending = last_answer_at.map_or(CallEnding::Unrelated, CallEnding::Answered);
         if is_complete && self.result_counts.successes > 0 {
-            return ticket.end(last_answer_at, deadline);
+            return ticket.end(default_ending, deadline);
         }
 
         let now = Instant::now();
@@ -127,7 +130,7 @@ impl Flight {
         } else if !is_complete && self.success_and_failure_counts() == (0, 0) {
             CallEnding::Unanswered(now)
         } else {
-            last_answer_at
+            default_ending
         };
         ticket.end(ending, deadline);
     }

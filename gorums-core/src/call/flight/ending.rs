@@ -61,10 +61,10 @@ impl Flight {
             (Records::from_slice(entry.records()), entry.last_answer_at)
         };
         if let Some(id) = self.id().filter(|_| was_running)
-            && let Some((records, answered)) = self.with_entry(snapshot)
+            && let Some((records, last_answer_at)) = self.with_entry(snapshot)
         {
             self.expiry.ignore_upstream_cancellation();
-            self.report_end_to_admission(answered, true);
+            self.report_end_to_admission(last_answer_at, true);
             self.detach_queued_requests(id, &records);
         }
 
@@ -383,15 +383,17 @@ impl Flight {
     /// cause.
     fn unanswered_fault(&self, target: Target, kind: &NodeErrorKind, was_sent: bool) -> Fault {
         let channel = self.node(target).channel();
-        let down = channel.disconnect_cause();
+        let disconnect_cause = channel.disconnect_cause();
         let (kind, source) = match kind {
             NodeErrorKind::DeadlineExceeded => {
                 channel.counters().record_failure(kind.clone());
-                (kind.clone(), handling::likely_timeout_cause(channel).or(down))
+                (kind.clone(), handling::likely_timeout_cause(channel).or(disconnect_cause))
             }
             // If the request was never sent because the node is down, report `Unavailable`, which is more useful than
             // `Cancelled`.
-            NodeErrorKind::Cancelled if !was_sent && down.is_some() => (NodeErrorKind::Unavailable, down),
+            NodeErrorKind::Cancelled if !was_sent && disconnect_cause.is_some() => {
+                (NodeErrorKind::Unavailable, disconnect_cause)
+            }
             _ => (kind.clone(), None),
         };
 

@@ -74,7 +74,8 @@ impl Setup {
     /// Offers the message to every node, without registering a call.
     fn offer_unregistered(&self, requests: &CallRequests<'_>) -> OfferedMessage {
         let now = Instant::now();
-        let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
+        let timing = Timing::new(self.deadline_from_options(now), now);
+        let mut errors = Vec::new();
         let id = self.targets.pool().map(|pool| pool.pending().next_one_way_id());
 
         let recipients = Recipients { targets: &self.targets, requests, lagging_targets: &[] };
@@ -88,7 +89,8 @@ impl Setup {
     /// Succeeds if a quorum of the nodes' queues accepted the message. On success, counts a miss for each
     /// node whose queue rejected it.
     fn check_quorum_queued(&mut self, quorum: Quorum, offered: OfferedMessage) -> Result<(), QuorumError> {
-        let (size, errors) = (self.targets.len(), offered.errors);
+        let size = self.targets.len();
+        let errors = offered.errors;
         let skipped = errors.iter().filter(|error| error.is_left_out()).count();
         let needed = self.needed_nodes(quorum, skipped);
         let queued = size - errors.len();
@@ -98,8 +100,8 @@ impl Setup {
         }
 
         if queued < needed {
-            let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name);
-            return Err(QuorumError::new(kind, method, (needed, queued, size), errors));
+            let counts = (needed, queued, size);
+            return Err(QuorumError::new(QuorumErrorKind::SendFailure, self.method.name, counts, errors));
         }
 
         for error in errors.iter().filter(|error| !error.is_left_out()) {
@@ -131,7 +133,8 @@ impl Setup {
 }
 
 async fn wait_for_handover(replies: &mut Replies<()>, needed: usize) -> Result<(), QuorumError> {
-    let (mut handed_over, mut errors) = (0, Vec::new());
+    let mut handed_over = 0;
+    let mut errors = Vec::new();
     while handed_over < needed {
         let reply = poll_fn(|cx| replies.poll_with(Reader::poll_result, NO_RULE, cx)).await;
         match reply.map(|reply| reply.result) {

@@ -43,10 +43,10 @@ impl Reader {
         // not turn the call's error into a timeout.
         let evidence =
             if flight.kind == Kind::Upload && !flight.is_near_or_past_deadline() { &[] } else { &errors[..] };
-        let (kind, of_unanswered) =
+        let (kind, unanswered_kind) =
             self.expiry_reason.unwrap_or(flight.failure_kind_before_deadline()).given(evidence);
 
-        for (_, error) in self.take_unanswered_errors(&of_unanswered) {
+        for (_, error) in self.take_unanswered_errors(&unanswered_kind) {
             if errors.iter().all(|known| known.node() != error.node()) {
                 errors.push(error);
             }
@@ -69,10 +69,12 @@ impl Reader {
     pub(super) fn expire(&mut self, decoder: &mut dyn AnyDecoder, reason: QuorumErrorKind) {
         self.close(decoder);
 
-        let unanswered = self.take_unanswered_errors(&reason.given(&[]).1);
+        let (_, unanswered_kind) = reason.given(&[]);
+        let unanswered = self.take_unanswered_errors(&unanswered_kind);
         self.buffer_errors(decoder, unanswered);
 
-        (self.expiry_reason, self.has_call_ended) = (Some(reason), true);
+        self.expiry_reason = Some(reason);
+        self.has_call_ended = true;
     }
 
     /// Passes the errors of nodes that have not answered through the interceptors, and buffers the results.

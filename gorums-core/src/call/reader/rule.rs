@@ -31,13 +31,13 @@ impl Reader {
         ready!(decision.poll(rule, &mut Reading { reader: self, decoder }, cx));
 
         // A custom rule may decide based on errors alone, but a rejected call must still fail.
-        let is_refused = !decision.errors.is_empty() && self.flight.was_rejected();
-        if decision.is_decided() && !is_refused {
+        let is_rejected = !decision.errors.is_empty() && self.flight.was_rejected();
+        if decision.is_decided() && !is_rejected {
             ready!(succeed(&mut self.flight, cx));
         } else {
             ready!(self.flight.poll_ready_to_fail(cx));
         }
-        Poll::Ready(!is_refused)
+        Poll::Ready(!is_rejected)
     }
 
     /// Ends a call whose rule produced no usable output, and returns its error.

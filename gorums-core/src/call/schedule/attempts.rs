@@ -69,7 +69,8 @@ impl Attempts {
 
     /// Records a node's answer. Returns `true` if the node failed and will be asked again.
     pub(super) fn retry_if_failed(&mut self, flight: &Flight, reply: &RawReply) -> bool {
-        let (target, fault) = (reply.target, reply.result.as_ref().err());
+        let target = reply.target;
+        let fault = reply.result.as_ref().err();
 
         self.scheduler.end_attempt(target.index(), fault.is_none());
 
@@ -166,7 +167,8 @@ impl Attempts {
     }
 
     fn start_attempt(&mut self, flight: &mut Flight, id: MessageId, target: Target) {
-        let (node, now) = (flight.node(target), Instant::now());
+        let node = flight.node(target);
+        let now = Instant::now();
 
         if let Some((fault, backoff)) = self.scheduler.last_failure(target.index()) {
             node.channel().forget_deferred_cancellation(id);
@@ -200,7 +202,8 @@ impl Attempts {
         let is_closing = || self.pool_closing.get_or_insert_with(closing).as_mut().poll(cx).is_ready();
 
         for (index, step) in self.scheduler.cancel_retries_if(is_closing) {
-            if let (Step::Start, Some(id), target) = (step, flight.id(), Target::at(index)) {
+            let target = Target::at(index);
+            if let (Step::Start, Some(id)) = (step, flight.id()) {
                 flight.with_entry(|entry| entry.release_held_request(target, Instant::now()));
                 flight.node(target).channel().fail(id, Fault::unsent(NodeErrorKind::Closed, None));
             }

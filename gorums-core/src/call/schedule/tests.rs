@@ -26,7 +26,7 @@ fn call(nodes: &Configuration) -> crate::call::QuorumFuture<String, String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_nodes_that_have_the_request_are_told_that_it_was_given_up() {
+async fn dropped_call_cancels_only_on_nodes_that_were_asked() {
     let nodes = Node::detached(3);
     let streams: Vec<_> = nodes.iter().map(|node| node.channel().open_stream()).collect();
     for stream in &streams {
@@ -38,13 +38,13 @@ async fn only_nodes_that_have_the_request_are_told_that_it_was_given_up() {
     assert_eq!(hand_over(&nodes).1, [1]);
     drop(call);
 
-    let told: Vec<_> = streams.iter().map(|stream| stream.len() > 0).collect();
-    assert_eq!(told, [true, false, false]);
+    let was_cancelled: Vec<_> = streams.iter().map(|stream| stream.len() > 0).collect();
+    assert_eq!(was_cancelled, [true, false, false]);
     assert_eq!(nodes.pending(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_asked() {
+async fn late_reply_latency_is_measured_from_when_node_was_asked() {
     let nodes = Node::detached(3);
     let start = Instant::now();
 
@@ -52,22 +52,22 @@ async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_as
     assert!(call.as_mut().now_or_never().is_none());
     advance(10 * MS).await;
     assert!(call.as_mut().now_or_never().is_none());
-    let (id, got) = hand_over(&nodes);
-    assert_eq!(got, [1, 2, 3]);
+    let (id, recipients) = hand_over(&nodes);
+    assert_eq!(recipients, [1, 2, 3]);
 
     advance(5 * MS).await;
     drop(call);
 
-    let asked = |node: &Node| {
+    let asked_after = |node: &Node| {
         let reply = Incoming::Reply(Payload::default());
         let late = nodes.pool().pending().deliver(id, node.channel().ordinal(), || reply, Instant::now());
         late.unwrap_err().request_start.unwrap().at - start
     };
-    let asked: Vec<_> = nodes.iter().map(asked).collect();
-    assert_eq!(asked, [Duration::ZERO, 10 * MS, 10 * MS]);
+    let delays: Vec<_> = nodes.iter().map(asked_after).collect();
+    assert_eq!(delays, [Duration::ZERO, 10 * MS, 10 * MS]);
 
     let latencies: Vec<_> = nodes.iter().map(|node| node.latency().unwrap()).collect();
-    assert_eq!(latencies, [15 * MS, 5 * MS, 5 * MS], "as long as they were waited for");
+    assert_eq!(latencies, [15 * MS, 5 * MS, 5 * MS], "each latency is the time spent waiting for the node");
 }
 
 static ENCODED: AtomicUsize = AtomicUsize::new(0);
@@ -84,7 +84,7 @@ const COUNTED: Method<String, String> = {
 };
 
 #[tokio::test(start_paused = true)]
-async fn the_message_is_encoded_once_and_the_head_says_how_much_time_is_left() {
+async fn request_is_encoded_once_and_carries_remaining_timeout() {
     let nodes = Node::detached(3);
     let call = QuorumTarget::quorum_call(&nodes, &COUNTED, "ask".to_owned()).timeout(1_000 * MS);
     let mut call = Box::pin(call.staged(Stage::after(10 * MS)).first());
@@ -95,7 +95,9 @@ async fn the_message_is_encoded_once_and_the_head_says_how_much_time_is_left() {
 
     for (node, left) in nodes.iter().zip([1_000, 990, 990]) {
         let request = node.channel().with_queue(Queue::pop).unwrap();
-        let Body::Short(message) = request.body else { panic!("a node elsewhere gets an encoded request") };
+        let Body::Short(message) = request.body else {
+            panic!("expected an encoded request for a remote node")
+        };
         let envelope = wire::Envelope::from_message(message.freeze().slice(wire::PREFIX..)).unwrap();
         assert_eq!(envelope.timeout(), Some(left * MS));
         assert_eq!(envelope.payload, "ask".to_owned().encode_to_vec());

@@ -56,8 +56,8 @@ impl BalancedCall {
         for (id, rank) in ids.iter().zip(ranks) {
             // Connecting measures the round trip, so distant nodes are recognized without being asked.
             rank.connect_if_idle();
-            requests
-                .push(Request { node: Candidate { id: *id, round_trip: rank.round_trip() }, sent_at: None });
+            let node = Candidate { id: *id, round_trip: rank.round_trip() };
+            requests.push(Request { node, sent_at: None });
         }
         Self { balancer, requests, round_started_at: now, deadline }
     }

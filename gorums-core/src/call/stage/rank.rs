@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unmeasured_are_asked_first_and_the_unreachable_last() {
+    fn ranks_unmeasured_nodes_first_and_unreachable_nodes_last() {
         let nodes = Node::detached(6);
         for (index, latency) in [(0, 30 * MS), (1, 10 * MS), (3, 10 * MS)] {
             nodes.nodes()[index].counters().record_latency(latency);
@@ -123,15 +123,16 @@ mod tests {
 
     /// A node that always fails has no latency, and would otherwise always be asked first.
     #[test]
-    fn whoever_only_fails_is_asked_behind_those_that_answer() {
+    fn ranks_node_that_only_fails_after_nodes_that_reply() {
         let nodes = Node::detached(6);
         let fail = |index: usize, kind| nodes.nodes()[index].counters().record_failure(kind);
-        let refused = || NodeErrorKind::Status(tonic::Status::failed_precondition("no"));
-        fail(0, refused());
+        let rejected = || NodeErrorKind::Status(tonic::Status::failed_precondition("no"));
+
+        fail(0, rejected());
         for (index, latency) in [(1, 30 * MS), (2, 10 * MS)] {
             nodes.nodes()[index].counters().record_latency(latency);
         }
-        fail(2, refused());
+        fail(2, rejected());
         fail(3, NodeErrorKind::Unavailable);
         nodes.nodes()[4].channel().set_connectivity(Connectivity::Closed);
         assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 2, 1, 0, 4]);

@@ -104,7 +104,8 @@ impl Stages {
     pub(in crate::call) fn advance(&mut self, deferred: &[usize], successes_and_failures: (usize, usize)) {
         let due = self.next_stage_at.take();
         if self.next_round_at.take().is_some() {
-            (self.round, self.backoff) = (self.round.saturating_add(1), None);
+            self.round = self.round.saturating_add(1);
+            self.backoff = None;
             self.recall(deferred, successes_and_failures);
             self.schedule_next_stage(Instant::now());
         } else if let (Hedge::Balanced(balanced), Some(due)) = (&self.hedge, due) {

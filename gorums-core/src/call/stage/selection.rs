@@ -188,7 +188,7 @@ mod tests {
     /// Sets of nodes are bit masks in which lower bits are preferred, so the best quorum is the smallest
     /// number.
     #[test]
-    fn selects_the_quorum_that_brute_force_finds_also_after_failures() {
+    fn selection_matches_brute_force_after_each_failure() {
         for seed in 0..2_000 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let size = rng.usize(1..=8);
@@ -200,15 +200,20 @@ mod tests {
 
             let mut selection = Selection::new((0..size).collect(), size, size, 0);
 
-            let (mut asked, mut alive, mut failed) = (0, 0, Vec::new());
+            let mut asked = 0;
+            let mut alive = 0;
+            let mut failed = Vec::new();
             while let Some(best) = (0..1 << size).find(|more| more & asked == 0 && is_quorum(alive | more)) {
                 selection.select_minimal_quorum(&ids, &failed, rule);
                 let due: u32 =
                     selection.take_nodes_to_ask((0, failed.len())).iter().map(|bit| 1 << bit).sum();
                 assert_eq!(due, best, "seed {seed}");
-                (asked, alive) = (asked | due, alive | due);
-                let bit =
-                    rng.choice((0..size).filter(|bit| alive >> bit & 1 == 1).collect::<Vec<_>>()).unwrap();
+                asked |= due;
+                alive |= due;
+
+                // Fail a random node among those that have been asked.
+                let alive_bits: Vec<_> = (0..size).filter(|bit| alive >> bit & 1 == 1).collect();
+                let bit = rng.choice(alive_bits).unwrap();
                 alive ^= 1 << bit;
                 failed.push(Fault::unsent(NodeErrorKind::Unavailable, None).at(ids[bit], "".into()));
             }

@@ -123,7 +123,7 @@ fn last_hedge_asks_a_node_only_if_it_may_help() {
 }
 
 #[test]
-fn last_hedge_passes_over_a_slow_node_and_reconsiders_it_later() {
+fn last_hedge_skips_slow_node_and_reconsiders_it_later() {
     let hedge = last_hedge(Silent, &[Idle(3_000), Idle(100)], Available);
 
     assert_eq!(hedge.asked, [2]);
