@@ -1,4 +1,5 @@
-//! Load balancing for [balanced stages](crate::Stage::balanced). Pure: no I/O, and the time is passed in.
+//! Load balancing for [balanced stages](crate::Stage::balanced). The logic does no I/O, and takes the time as
+//! an argument.
 //!
 //! A [`Balancer`] holds what one caller has learned about one method. It answers two questions.
 //!
@@ -30,17 +31,17 @@ use crate::util::ordered::{OrderedMap, sort_by_key};
 use crate::util::sync::Mutex;
 
 /// A request is late once it has taken this multiple of the typical latency. With exponentially distributed
-/// latencies, 5% of requests are.
+/// latencies, 5% of requests are late.
 pub(crate) const LATE_MULTIPLE: u32 = 3;
-/// Measurements are forgotten at this age, so that a node which has recovered is tried again (G12).
+/// Measurements expire at this age, so that a node that has recovered is tried again (G12).
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(10);
-/// How often old measurements are removed. It extends their lifetime by up to this much.
+/// How often expired measurements are removed. A measurement can outlive its lifetime by up to this long.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// The least weight of one reply in a moving average, as in TCP's smoothed round-trip time (RFC 6298).
+/// The minimum weight of one reply in a moving average, as in TCP's smoothed round-trip time (RFC 6298).
 const SMOOTHING: f64 = 1.0 / 8.0;
 /// The handling time that is assumed before the first reply. It hides the noise in local round-trip times.
 const INITIAL_HANDLING_TIME: Duration = Duration::from_millis(1);
-/// The share of calls that goes to nodes which seem far worse than the others, in case they no longer are.
+/// The share of calls sent to nodes that seem far worse than the others, in case they have recovered.
 const EXPLORATION_SHARE: f64 = 0.02;
 
 pub(crate) type SharedBalancer = Arc<Mutex<Balancer>>;
@@ -50,7 +51,7 @@ pub(crate) type SharedBalancer = Arc<Mutex<Balancer>>;
 pub(crate) struct Balancers(MethodCache<SharedBalancer>);
 
 impl Balancers {
-    /// Returns the balancer of `method`. The `seed` makes its choices reproducible.
+    /// Returns the balancer for `method`. A `seed` makes its choices reproducible.
     pub(crate) fn of_method(&self, method: &'static str, seed: Option<u64>) -> SharedBalancer {
         let create = || {
             let rng = seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed);
@@ -73,7 +74,7 @@ pub(crate) struct Candidate {
 pub(crate) struct Turn {
     pub(crate) id: NodeId,
     weight: f64,
-    /// How far the round robin has to advance until it is this node's turn. Negative if that is overdue.
+    /// How far the round robin must advance before it is this node's turn. Negative if the turn is overdue.
     pub(crate) due_in: f64,
 }
 
@@ -95,7 +96,7 @@ pub(crate) struct Balancer {
     handling_time: Option<Duration>,
     last_reply_at: Option<Instant>,
     hedge_budget: HedgeBudget,
-    /// Gives each node a random position in the round robin, so that callers do not move in step.
+    /// Gives each node a random position in the round robin, so that callers do not move in lockstep.
     rng: fastrand::Rng,
     last_sweep_at: Instant,
 }
@@ -151,7 +152,8 @@ impl Balancer {
         turns
     }
 
-    /// Advances the round robin until each chosen node has had its turn. `is_chosen` takes an index of `turns`.
+    /// Advances the round robin until each chosen node has had its turn. `is_chosen` takes an index into
+    /// `turns`.
     pub(crate) fn advance(&mut self, turns: &[Turn], is_chosen: &dyn Fn(usize) -> bool) {
         let chosen = turns.iter().enumerate().filter(|(index, _)| is_chosen(*index));
         let step = chosen.fold(0.0, |step, (_, turn)| turn.due_in.max(step));
@@ -160,7 +162,8 @@ impl Balancer {
             let Some(node) = self.nodes.get_mut(&turn.id) else { continue };
             node.progress += turn.weight * step;
             if is_chosen(index) {
-                // A node keeps at most one spare turn, however long the call has waited for another node's.
+                // A node saves at most one spare turn, no matter how far the round robin advanced for another
+                // node.
                 node.progress = (node.progress - 1.0).clamp(0.0, 1.0);
             }
         }
@@ -188,20 +191,20 @@ impl Balancer {
         }
     }
 
-    /// The latency of a typical reply over this round trip. `None` before the first reply.
+    /// Returns the typical latency for a node with this round-trip time, or `None` before the first reply.
     pub(crate) fn typical_latency(&self, round_trip: Duration) -> Option<Duration> {
         Some(self.handling_time?.saturating_add(round_trip))
     }
 
-    /// Estimates the node's latency from its last reply, which keeps up with a growing queue better than its
-    /// average does. `None` if no node has replied recently.
+    /// Estimates a node's latency from its last reply, which tracks a growing queue better than its average
+    /// does. Returns `None` if no node has replied recently.
     pub(crate) fn recent_latency(&self, candidate: Candidate, now: Instant) -> Option<Duration> {
         let typical = self.typical_latency(candidate.round_trip).filter(|_| self.has_recent_reply(now));
         let last_reply =
             self.last_reply_of(candidate.id).filter(|reply| now - reply.at <= MEASUREMENT_LIFETIME);
         let latest = last_reply.map(|reply| reply.latency);
 
-        // Under overload, the queues' lengths oscillate, so one quick reply from a busy node proves little.
+        // Under overload, queue lengths oscillate, so one quick reply from a busy node proves little.
         if self.has_pending_requests(candidate.id) { latest.max(typical) } else { latest.or(typical) }
     }
 
@@ -251,8 +254,8 @@ impl Balancer {
     }
 }
 
-/// The weight of a reply in an average of this `age`. The older an average is, the less it counts, so that it
-/// also follows a change if replies are rare.
+/// Returns the weight of a new reply in an average of this `age`. An older average counts for less, so that
+/// it can track changes even when replies are rare.
 fn smoothing_after(age: Duration) -> f64 {
     age.div_duration_f64(MEASUREMENT_LIFETIME).clamp(SMOOTHING, 1.0)
 }

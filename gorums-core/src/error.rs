@@ -1,11 +1,11 @@
-//! What can go wrong with a call: on one node, and for a quorum.
+//! Error types for calls, both per node and for a whole quorum.
 //!
-//! No error of this crate is told apart by its text. A [`NodeErrorKind`] says what happened on one
-//! node. [`NodeError::class`] and [`NodeError::is_ambiguous`] say what you can do about it. A [`QuorumError`]
-//! names every node that did not contribute.
+//! You never need to inspect an error's message to handle it. A [`NodeErrorKind`] describes what happened on
+//! one node, and [`NodeError::class`] and [`NodeError::is_ambiguous`] indicate what you can do about it. A
+//! [`QuorumError`] lists every node that did not contribute.
 //!
-//! An error prints what went wrong, and leaves the cause to [`source()`](std::error::Error::source). So the chains
-//! of crates such as `anyhow` name each cause once. `{error:#}` prints the causes too, as it does there.
+//! An error's message describes the failure and leaves the cause to [`source()`](std::error::Error::source),
+//! so crates such as `anyhow` print each cause only once. As in `anyhow`, `{error:#}` also prints the causes.
 
 mod ambiguity;
 mod broken_call;
@@ -40,7 +40,7 @@ pub(crate) use self::stream::StreamStatus;
 pub use self::system::SystemError;
 use crate::util::one_line::OneLine;
 
-/// Prints what went wrong, and for `{:#}` its causes too.
+/// Prints an error message, followed by its causes if the format is `{:#}`.
 pub(crate) fn print(
     f: &mut fmt::Formatter<'_>,
     what: fmt::Arguments<'_>,

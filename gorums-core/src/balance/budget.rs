@@ -6,9 +6,10 @@ use tokio::time::Instant;
 
 /// Hedges add at most 5% to the load, the share that "The Tail at Scale" suggests.
 const REPLIES_PER_HEDGE: u32 = 20;
-/// The most hedges that can be saved up. That covers the calls which reach a node just after it has hung.
+/// The maximum number of hedges that can be saved up. This covers the calls that reach a node just after it
+/// hangs.
 const MAX_SAVED_HEDGES: u32 = 10;
-/// A caller that makes too few calls to earn hedges may still send one this often.
+/// A caller that makes too few calls to earn hedges may still send one hedge per interval.
 const FREE_HEDGE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct HedgeBudget {

@@ -1,4 +1,4 @@
-//! What a balancer knows about one node, and the weight that follows from it.
+//! A balancer's measurements for one node, and the weight derived from them.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use super::{LATE_MULTIPLE, MEASUREMENT_LIFETIME, smoothing_after};
 const LATENCY_EXPONENT: i32 = 3;
 /// Pending requests are the only signal that does not lag. Without them, the load oscillates between nodes.
 const PENDING_EXPONENT: i32 = 2;
-/// Each failure in a row divides a node's weight by this, so that a node which fails instantly does not seem
-/// fast.
+/// Each consecutive failure divides a node's weight by this factor, so that a node that fails instantly does
+/// not appear fast.
 const FAILURE_PENALTY: f64 = 8.0;
-/// Further failures are not counted, because the weight has reached its minimum.
+/// Failures beyond this number are not counted, because the weight has already reached its minimum.
 const MAX_FAILURES: i32 = 4;
 /// On a paused clock, a reply can take no time, which would make its node's weight infinite.
 const MIN_LATENCY: Duration = Duration::from_micros(1);
@@ -32,7 +32,7 @@ pub(super) struct NodeLoad {
     average_latency: Option<Duration>,
     pub(super) last_reply: Option<Reply>,
     failures_in_a_row: i32,
-    /// When the node last replied or failed, or else when this entry was created.
+    /// When the node last replied or failed. Initially, when this entry was created.
     measured_at: Instant,
     pending_requests: u32,
     /// The sum of the pending requests' start times, each measured from `created_at`.
@@ -62,8 +62,8 @@ impl NodeLoad {
         self.pending_requests > 0
     }
 
-    /// The average latency, or `default` if the node has not been measured. Pending requests raise it once they
-    /// are late on average, because a node that has stalled sends no replies to measure.
+    /// Returns the average latency, or `default` if the node has not been measured. Pending requests raise
+    /// the result once they are late on average, because a stalled node sends no replies to measure.
     pub(super) fn expected_latency(&self, default: Duration, now: Instant) -> Duration {
         let mean_start = self.pending_start_sum.checked_div(self.pending_requests);
         let mean_age = mean_start.map(|start| (now - self.created_at).saturating_sub(start));
@@ -72,7 +72,8 @@ impl NodeLoad {
         average.max(mean_age.unwrap_or_default() / LATE_MULTIPLE).max(MIN_LATENCY)
     }
 
-    /// The node's weight in the round robin, given its expected `latency`. It is always positive.
+    /// Returns the node's weight in the round robin, given its expected `latency`. The weight is always
+    /// positive.
     pub(super) fn weight(&self, latency: Duration) -> f64 {
         let latency_cost = latency.as_secs_f64().powi(LATENCY_EXPONENT);
         let pending_cost = (f64::from(self.pending_requests) + 1.0).powi(PENDING_EXPONENT);
@@ -81,7 +82,7 @@ impl NodeLoad {
     }
 
     pub(super) fn begin_request(&mut self, now: Instant) {
-        // Another thread may have read the clock earlier than the one that created this entry. Its offset then
+        // `now` may be earlier than `created_at` if another thread created this entry. The offset then
         // saturates at zero, both here and in `end_request`.
         self.pending_start_sum += now - self.created_at;
         self.pending_requests += 1;
@@ -108,7 +109,7 @@ impl NodeLoad {
         self.measured_at = now;
     }
 
-    /// Forgets the node's latency and failures if they are too old. Returns whether they were.
+    /// Forgets the node's latency and failures if they have expired. Returns whether they had expired.
     pub(super) fn forget_if_expired(&mut self, now: Instant) -> bool {
         let has_expired = now - self.measured_at > MEASUREMENT_LIFETIME;
         if has_expired {

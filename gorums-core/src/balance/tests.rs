@@ -18,7 +18,7 @@ impl Fixture {
         Self { balancer: Balancer::new(fastrand::Rng::with_seed(1), now), candidates, now }
     }
 
-    /// Records a request to the node at `index`, and lets its `latency` pass.
+    /// Records a request to the node at `index`, and advances the clock by its `latency`.
     fn request(&mut self, index: usize, latency: Duration, outcome: Outcome) {
         let sent_at = self.now;
         self.now += latency;

@@ -1,9 +1,9 @@
-//! How a status says whether the request may have taken effect, where its code alone does not.
+//! Records in a status whether the request may have taken effect, when the code alone does not show it.
 //!
-//! Ambiguity propagates through nested calls. A handler that passes on the error of a nested call keeps its
-//! code, because the code says what to do next. The details of the status say that the nested call may have
-//! taken effect, as the `google.rpc.ErrorInfo` of "API Improvement Proposal 193". They also say when a
-//! request was not handled because its deadline had passed. Peers that ignore the details see an ordinary
+//! Ambiguity propagates through nested calls. A handler that forwards a nested call's error keeps its code,
+//! because the code tells the caller what to do next. The status details record that the nested call may have
+//! taken effect, using the `google.rpc.ErrorInfo` from "API Improvement Proposal 193". They also record when
+//! a request was not handled because its deadline had passed. Peers that ignore the details see an ordinary
 //! status.
 
 use std::borrow::Cow;
@@ -19,26 +19,29 @@ const NEVER_STARTED: &str = "NEVER_STARTED";
 const NEVER_SENT: &str = "NEVER_SENT";
 const NO_EFFECT: &str = "NO_EFFECT";
 
-/// Whether a request may have taken effect that was answered with this status.
+/// Returns whether a request that was answered with this status may have taken effect.
 pub(super) fn may_have_run(status: &Status) -> bool {
     states_doubt(status) || broken_call::may_have_run(status)
 }
 
-/// Prepares a status for a caller in another process, who cannot see the sources that make it ambiguous.
+/// Prepares a status for a caller in another process. Source errors are not sent, so any ambiguity that they
+/// imply is recorded in the status itself.
 pub(crate) fn for_remote_caller(status: &Status) -> Cow<'_, Status> {
     let has_unstated_doubt = broken_call::may_have_run(status) && !states_doubt(status);
     if has_unstated_doubt { Cow::Owned(with_doubt(status.clone())) } else { Cow::Borrowed(status) }
 }
 
-/// Makes a status say that the request may have taken effect. Its code, its text and the user's details stay.
+/// Marks a status as ambiguous, keeping its code, its message and the user's details.
 pub(super) fn with_doubt(mut status: Status) -> Status {
     if states_doubt(&status) {
         return status;
     }
+
     if !status.details().is_empty() {
         status.metadata_mut().insert(AMBIGUOUS, 1.into());
         return status;
     }
+
     let mut marked = with_reason(status.code(), status.message().to_owned(), MAY_HAVE_RUN);
     *marked.metadata_mut() = std::mem::take(status.metadata_mut());
     marked
@@ -48,17 +51,17 @@ fn states_doubt(status: &Status) -> bool {
     reason(status).map_or_else(|| is_told_by(status.code()), |reason| reason == MAY_HAVE_RUN)
 }
 
-/// The status of a request that was not handled, because its deadline had passed before its turn came.
+/// Returns the status for a request that was not handled, because its deadline passed before its turn.
 pub(crate) fn never_started(text: String) -> Status {
     with_reason(Code::DeadlineExceeded, text, NEVER_STARTED)
 }
 
-/// Whether a request was not handled because its deadline had passed.
+/// Returns whether the request was not handled because its deadline had passed.
 pub(super) fn has_expired(status: &Status) -> bool {
     status.code() == Code::DeadlineExceeded && reason(status).is_some_and(|reason| reason == NEVER_STARTED)
 }
 
-/// The status of a request that the caller itself refuses to send.
+/// Returns the status for a request that the caller rejects without sending it.
 pub(crate) fn never_sent(code: Code, text: String) -> Status {
     with_reason(code, text, NEVER_SENT)
 }
@@ -67,7 +70,7 @@ pub(super) fn is_unsent(status: &Status) -> bool {
     reason(status).is_some_and(|reason| reason == NEVER_SENT)
 }
 
-/// The status of work whose nested call failed. `may_have_run` says whether that may have taken effect.
+/// Returns the status for a failed nested call, marked as ambiguous if `may_have_run` is set.
 pub(crate) fn of_nested_call(code: Code, text: String, may_have_run: bool) -> Status {
     let status = Status::new(code, text);
     if may_have_run { with_doubt(status) } else { status }
@@ -77,13 +80,13 @@ fn with_reason(code: Code, text: String, reason: &str) -> Status {
     with_details(code, text, vec![ErrorInfo::pack(reason)])
 }
 
-/// A status with one detail, of the type with this URL.
+/// Creates a status with a single detail, whose type is `type_url`.
 pub(crate) fn with_detail(code: Code, text: String, type_url: &str, detail: &impl Message) -> Status {
     with_details(code, text, vec![Any::pack(type_url, detail.encode_to_vec())])
 }
 
-/// A status with an encoded detail of the user. A second detail says whether the request may have taken effect, if the code
-/// suggests the opposite.
+/// Creates a status with the user's encoded detail. If the code implies the opposite of `may_have_run`, adds
+/// a second detail that overrides it.
 pub(super) fn with_verdict(code: Code, text: String, detail: Bytes, may_have_run: bool) -> Status {
     let mut details = vec![detail];
     if may_have_run != is_told_by(code) {
@@ -97,12 +100,12 @@ fn with_details(code: Code, text: String, details: Vec<Bytes>) -> Status {
     Status::with_details(code, text, whole.encode_to_vec().into())
 }
 
-/// Codes that leave it open whether the handler has done its work.
+/// Returns whether this code leaves it unclear whether the request took effect.
 fn is_told_by(code: Code) -> bool {
     matches!(code, Code::Unknown | Code::Internal | Code::DeadlineExceeded | Code::Cancelled | Code::DataLoss)
 }
 
-/// The reason that gorums has added to a status, if any.
+/// Returns the reason that gorums added to a status, if any.
 fn reason(status: &Status) -> Option<String> {
     if status.metadata().contains_key(AMBIGUOUS) {
         return Some(MAY_HAVE_RUN.to_owned());
@@ -110,7 +113,7 @@ fn reason(status: &Status) -> Option<String> {
     RpcStatus::decode(status.details()).ok()?.details.iter().find_map(ErrorInfo::reason)
 }
 
-/// The valid details of a status.
+/// Returns a status's details, skipping any that cannot be decoded.
 pub(crate) fn details(status: &Status) -> impl Iterator<Item = Any> {
     let all = RpcStatus::decode(status.details()).unwrap_or_default().details;
     all.into_iter().filter_map(|detail| Any::decode(detail).ok())
@@ -155,6 +158,7 @@ mod tests {
             let whole = RpcStatus { code: 14, message: Bytes::new(), details: vec![details.into()] };
             assert!(!may_have_run(&whole.to_status()));
         }
+
         assert!(!may_have_run(&Status::with_details(Code::Unavailable, "", Bytes::from_static(b"\xff"))));
     }
 }

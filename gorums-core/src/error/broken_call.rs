@@ -1,6 +1,7 @@
-//! Recognizes the status of a call that broke on its way, such as one of a tonic client whose connection was lost.
+//! Recognizes statuses from calls that failed in transit, for example because a tonic client lost its
+//! connection.
 //!
-//! No server has chosen the code of such a status, so the code does not say whether the request took effect.
+//! No server chose the code in such a status, so the code does not indicate whether the request took effect.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -11,47 +12,52 @@ use tonic::{ConnectError, Status};
 
 use crate::error::{NodeError, QuorumError, ambiguity};
 
-/// How tonic begins the text of a status if a proxy has lost its server, or if a reply is too long. It marks these
-/// statuses in no other way. The test `tonic_calls` fails if the wording changes.
+/// The message prefixes that tonic uses when a proxy has lost its server, or when a reply is too large.
+/// Nothing else identifies these statuses. The `tonic_calls` test fails if the wording changes.
 const TONIC_TEXTS: [&str; 2] =
     ["grpc-status header missing, mapped from HTTP status code 5", "Error, decoded message length too large"];
 
-/// Whether the status comes from a broken call whose request may have reached its server.
+/// Returns whether the status comes from a broken call whose request may have reached the server.
 pub(super) fn may_have_run(status: &Status) -> bool {
     if status.source().is_none() {
         return TONIC_TEXTS.iter().any(|text| status.message().starts_with(text));
     }
+
     let verdict = successors(status.source(), |&cause| cause.source()).find_map(verdict);
     verdict.unwrap_or_else(|| has_transport_cause(status))
 }
 
-/// Whether the status comes from a call that has lost its connection or its stream, or has timed out in its client.
+/// Returns whether the status comes from a call that lost its connection or stream, or that timed out on the
+/// client.
 pub(super) fn is_interrupted(status: &Status) -> bool {
     let interrupts = |cause: &(dyn Error + 'static)| {
         (cause.downcast_ref().map(is_interrupted))
             .or_else(|| cause.downcast_ref().map(NodeError::is_transient))
             .or_else(|| cause.downcast_ref().map(QuorumError::is_transient))
-            // All other causes that have a verdict are failures of a transport.
+            // Any other cause that `verdict` recognizes is a transport failure.
             .or_else(|| verdict(cause).map(|_| true))
     };
+
     successors(status.source(), |&cause| cause.source())
         .find_map(interrupts)
         .unwrap_or_else(|| has_transport_cause(status))
 }
 
-/// tonic recognizes the errors of hyper, such as a keepalive timeout, whose types this crate cannot name.
+/// Returns whether tonic recognizes one of the status's causes. This detects hyper errors, such as a
+/// keepalive timeout, whose types this crate cannot name.
 fn has_transport_cause(status: &Status) -> bool {
     Status::try_from_error(Box::new(Causes(status.clone()))).is_ok()
 }
 
-/// Whether a request that failed for this cause may have run. `None` if the cause does not tell.
+/// Returns whether a request that failed with this cause may have run, or `None` if the cause is
+/// inconclusive.
 fn verdict(cause: &(dyn Error + 'static)) -> Option<bool> {
     (cause.is::<ConnectError>().then_some(false))
         .or_else(|| cause.is::<Elapsed>().then_some(true))
         .or_else(|| cause.downcast_ref().map(ambiguity::may_have_run))
         .or_else(|| cause.downcast_ref().map(NodeError::is_ambiguous))
         .or_else(|| cause.downcast_ref().map(QuorumError::is_ambiguous))
-        // A server has not processed a stream that it refuses (RFC 9113, 8.7).
+        // A refused stream was not processed by the server (RFC 9113, 8.7).
         .or_else(|| Some(cause.downcast_ref::<h2::Error>()?.reason() != Some(h2::Reason::REFUSED_STREAM)))
         .or_else(|| is_lost_connection(cause.downcast_ref()?).then_some(true))
 }
@@ -61,7 +67,7 @@ fn is_lost_connection(error: &io::Error) -> bool {
     matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | TimedOut | UnexpectedEof)
 }
 
-/// An error that has the causes of a status, but is no status itself.
+/// An error that has the same source chain as a status, but is not a `Status` itself.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct Causes(Status);

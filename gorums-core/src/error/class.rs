@@ -1,4 +1,4 @@
-//! What to do after an error. Every question of that kind is answered here.
+//! Classifies errors by how a caller should respond to them. All such decisions are made in this module.
 
 use tonic::{Code, Status};
 
@@ -44,8 +44,8 @@ impl ErrorClass {
         }
     }
 
-    /// The class of a status that a client of the user has returned. tonic reports a lost connection or its own timeout with a code
-    /// that is otherwise permanent.
+    /// Classifies a status returned by one of the user's own clients. This differs from [`of`](Self::of),
+    /// because tonic reports a lost connection or its own timeout with a code that is normally permanent.
     pub(crate) fn of_own_call(status: &Status) -> Self {
         let is_vague = matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled);
         if is_vague && broken_call::is_interrupted(status) { Self::Transient } else { Self::of(status) }
@@ -79,7 +79,7 @@ impl NodeErrorKind {
         self.class() == ErrorClass::Transient
     }
 
-    /// Whether a request may have taken effect that was sent and then failed in this way.
+    /// Returns whether a request that was sent and then failed this way may have taken effect.
     pub(crate) fn may_have_run(&self) -> bool {
         match self {
             Self::Status(status) => ambiguity::may_have_run(status),
@@ -108,6 +108,7 @@ mod tests {
     #[test]
     fn each_kind_has_its_class() {
         use ErrorClass::{Permanent, SteppedDown, Transient};
+
         for (kind, class) in [
             (NodeErrorKind::Unavailable, Transient),
             (NodeErrorKind::ConnectionLost, Transient),

@@ -1,4 +1,4 @@
-//! Errors in what a user configures.
+//! Errors from setting up a configuration or a server.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,4 @@
-//! The status with which a handler passes on a failure to its own caller.
+//! Builds the status that a handler returns to forward a failure to its own caller.
 
 use bytes::Bytes;
 use prost::Message;
@@ -8,7 +8,7 @@ use crate::error::{NodeError, QuorumError, ambiguity};
 use crate::id::AsNodeId;
 use crate::wire::{Any, ErrorInfo, RpcStatus};
 
-/// How the types of the details begin with which a member refuses a call.
+/// The type URL prefix of the details that a member attaches when it rejects a call.
 const MEMBERSHIP_TYPES: &str = "type.googleapis.com/gorums.Membership.";
 
 impl NodeError {
@@ -60,6 +60,7 @@ fn without_own_details(details: &[u8]) -> Bytes {
     if !whole.details.iter().any(is_own) {
         return Bytes::copy_from_slice(details);
     }
+
     whole.details.retain(|detail| !is_own(detail));
     whole.tonic_details()
 }

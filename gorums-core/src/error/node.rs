@@ -1,4 +1,4 @@
-//! The error of one node.
+//! The error type for a call to one node.
 
 use std::error::Error;
 use std::fmt;
@@ -30,19 +30,19 @@ use crate::id::NodeId;
 #[derive(Clone)]
 pub struct NodeError(Box<Details>);
 
-/// Boxed, because each reply passes through many functions in a `Result` that has room for an error.
+/// Boxed to keep `Result<_, NodeError>` small, because every reply passes through many functions in one.
 #[derive(Clone)]
 struct Details {
     node: NodeId,
-    /// Whether an interceptor of the call has left out the answer of the node.
+    /// Whether one of the call's interceptors discarded the node's answer.
     left_out: bool,
     address: Arc<str>,
     fault: Fault,
-    /// The errors of the other nodes of a failover.
+    /// The errors from the other nodes in a failover.
     earlier_errors: Vec<NodeError>,
-    /// Advice on the options of the call; usually empty.
+    /// A hint about the call's options. Usually empty.
     note: String,
-    /// The requests that this error stands for, so that a test cluster can trace it to a panic.
+    /// The requests that this error came from, so that a test cluster can trace it to a panic.
     #[cfg(feature = "testing")]
     requests: Box<[crate::probe::RequestId]>,
 }
@@ -64,51 +64,54 @@ impl Fault {
 }
 
 impl NodeError {
-    /// The same error, in place of a reply, or of the error `replaced`.
+    /// Makes this error replace a reply or the `replaced` error, preserving any ambiguity.
     pub(crate) fn in_place_of(mut self, replaced: Option<&Self>) -> Self {
         self.0.fault.earlier |= replaced.is_some_and(|replaced| replaced.0.fault.earlier);
-        // After a reply, the node has handled the request all the same.
+
+        // Replacing a reply or an ambiguous error does not undo the request's possible effects.
         if replaced.is_none_or(|replaced| replaced.is_ambiguous() && !self.is_ambiguous()) {
             (self.0.fault.sent, self.0.fault.handled) = (true, true);
         }
         self
     }
 
-    /// The error of a failover whose other nodes have ended with these `errors`.
+    /// Attaches the `errors` from a failover's other nodes.
     pub(crate) fn with_earlier_errors(mut self, mut errors: Vec<Self>) -> Self {
         errors.retain(|error| {
             let Fault { kind, sent, .. } = &error.0.fault;
             self.0.fault.earlier |= error.is_ambiguous();
-            // Leave out the nodes that the call has not asked.
+
+            // Leave out the nodes that the call never asked.
             *sent
                 || !matches!(
                     kind,
                     NodeErrorKind::Cancelled | NodeErrorKind::Overloaded | NodeErrorKind::Skipped
                 )
         });
+
         self.0.earlier_errors = errors;
         self
     }
 
-    /// Adds advice to the text of the error.
+    /// Adds a hint to the error message.
     pub(crate) fn set_note(&mut self, note: String) {
         self.0.note = note;
     }
 
-    /// The same error, where an earlier attempt of the call may have taken effect.
+    /// Records that an earlier attempt of the call may have taken effect.
     pub(crate) fn after_earlier(mut self) -> Self {
         self.0.fault.earlier = true;
         self
     }
 
-    /// The same error, which an interceptor has left out.
+    /// Marks the error as discarded by an interceptor.
     pub(crate) fn left_out(mut self) -> Self {
         self.0.left_out = true;
         self
     }
 
-    /// Adds the error to others, in place of an earlier one of the same node: in a streaming call, a node can fail any
-    /// number of times.
+    /// Adds this error to `errors`, replacing any earlier error from the same node. In a streaming call, a
+    /// node can fail any number of times.
     pub(crate) fn replace_in(mut self, errors: &mut Vec<Self>) {
         errors.retain(|old| {
             let is_other = old.0.node != self.0.node;
@@ -118,12 +121,13 @@ impl NodeError {
         errors.push(self);
     }
 
-    /// Whether an interceptor has left out what the node answered, be it a reply or an error.
+    /// Returns whether an interceptor discarded the node's answer, whether that was a reply or an error.
     pub(crate) fn was_left_out(&self) -> bool {
         self.0.left_out
     }
 
-    /// Whether the caller left the node or its reply out: neither a success nor a failure.
+    /// Returns whether the caller skipped the node or filtered out its reply. This is neither a success nor a
+    /// failure.
     pub(crate) fn is_left_out(&self) -> bool {
         matches!(self.0.fault.kind, NodeErrorKind::Skipped | NodeErrorKind::Filtered)
     }
@@ -132,7 +136,7 @@ impl NodeError {
         &self.0.fault
     }
 
-    /// The requests whose handlers may have caused the error.
+    /// Returns the requests whose handlers may have caused the error.
     #[cfg(feature = "testing")]
     pub(crate) fn requests(&self) -> &[crate::probe::RequestId] {
         &self.0.requests
@@ -234,16 +238,19 @@ impl fmt::Display for NodeError {
         let earlier = if fault.earlier { ", where an earlier attempt may have taken effect" } else { "" };
         let what = fault.description();
         print(f, format_args!("node {node} ({address}){earlier}: {what}"), self.source())?;
-        // `{:#}` has printed the method with the cause.
+
+        // With `{:#}`, the method has already been printed as part of the cause.
         let cause = self.source().filter(|_| matches!(fault.kind, NodeErrorKind::Encode) && !f.alternate());
         let method = cause.and_then(|cause| cause.downcast_ref::<MessageError>()?.method());
         method.map_or(Ok(()), |method| write!(f, ": {method}"))?;
+
         if !f.alternate() && self.find_source().is_some_and(StreamStatus::is_outdated) {
             write!(f, " ({OUTDATED})")?;
         }
         if !note.is_empty() {
             write!(f, " ({note})")?;
         }
+
         let shown = if f.alternate() { &earlier_errors[..] } else { &[] };
         shown.iter().try_for_each(|error| write!(f, "; earlier, {error:#}"))
     }
@@ -260,7 +267,8 @@ impl Error for NodeError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match &self.0.fault.source {
             Some(source) => Some(&**source),
-            // The text of the error has all of the status, but not what the status has as its own cause.
+            // The message already includes the status, so the next link in the chain is the status's own
+            // source.
             None => self.status()?.source(),
         }
     }
@@ -313,12 +321,15 @@ mod tests {
     fn says_which_node_what_and_why() {
         let cause: Source = Arc::new(std::io::Error::other("connection refused"));
         let error = error(Fault::unsent(NodeErrorKind::Unavailable, Some(cause)));
+
         assert_eq!(
             error.to_string(),
             "node 2 (10.0.0.2:80): no connection, never sent (is the node up, and its address right?)"
         );
+
         let with_cause = format!("{error}: connection refused");
         assert_eq!(format!("{error:#}"), with_cause);
+
         let status = Status::from(error);
         assert_eq!((status.code(), status.message()), (Code::Unavailable, with_cause.as_str()));
     }

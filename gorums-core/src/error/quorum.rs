@@ -1,4 +1,4 @@
-//! The error of a quorum call.
+//! The error type for quorum calls.
 
 use std::error::Error;
 use std::fmt;
@@ -8,8 +8,9 @@ use tonic::{Code, Status};
 use crate::error::{ErrorClass, NodeError, NodeErrorKind, Reason, TimeLimit, ambiguity};
 use crate::util::ordered::sort_by_key;
 
-/// An error names up to this many *bystanders*: nodes that have not failed, but that the call left out or did not wait for. That covers
-/// all nodes of a typical consensus group.
+/// The maximum number of *bystanders* that an error lists individually. A bystander is a node that did not
+/// fail, but that the call left out or did not wait for. The limit covers all nodes in a typical consensus
+/// group.
 const MAX_LISTED_BYSTANDERS: usize = 8;
 
 /// Why a quorum was not reached.
@@ -42,10 +43,11 @@ pub enum QuorumErrorKind {
 }
 
 impl QuorumErrorKind {
-    /// The kind to report for a call with these errors, and the kind for nodes that have not answered.
+    /// Returns the kind to report for a call with these errors, and the kind for nodes that have not
+    /// answered.
     ///
-    /// If nodes were too late, the call has missed its deadline, whichever end noticed it. A deadline of a
-    /// node's own does not count: it is a status like any other.
+    /// If any node timed out, the call has missed its deadline, regardless of which end noticed. A node's own
+    /// deadline does not count, because it is reported as an ordinary status.
     pub(crate) fn given(self, errors: &[NodeError]) -> (Self, NodeErrorKind) {
         let late = |error: &NodeError| matches!(error.kind(), NodeErrorKind::DeadlineExceeded);
         if self == Self::DeadlineExceeded || errors.iter().any(late) {
@@ -147,7 +149,7 @@ impl QuorumError {
         &self.details.nodes
     }
 
-    /// The error of the first node. For a call to one node, that is its error.
+    /// Returns the first node's error, which is the only error in a call to a single node.
     pub(crate) fn into_first(mut self) -> Option<NodeError> {
         let nodes = &mut self.details.nodes;
         (!nodes.is_empty()).then(|| nodes.swap_remove(0))
@@ -167,6 +169,7 @@ impl QuorumError {
     /// severe failure determines the class: permanent, then stepped down, then transient.
     pub fn class(&self) -> ErrorClass {
         let Details { kind, needed, replies, nodes, reason, .. } = &*self.details;
+
         let (mut open, mut transient, mut stepped_down, mut permanent) = (0, 0, 0, 0);
         for error in nodes {
             match error.class() {
@@ -177,6 +180,7 @@ impl QuorumError {
                 ErrorClass::Permanent => permanent += 1,
             }
         }
+
         let possible = replies + open + transient;
         let told = reason.as_ref().and_then(Reason::class);
         match (kind, told) {
@@ -227,6 +231,7 @@ impl fmt::Display for QuorumError {
         if self.is_overloaded() {
             return write!(f, "{method}: {}", NodeErrorKind::Overloaded);
         }
+
         let has_exceeded = |limit| nodes.iter().any(|error| error.fault().exceeded_limit() == Some(limit));
         let what = match kind {
             QuorumErrorKind::DeadlineExceeded
@@ -239,24 +244,27 @@ impl fmt::Display for QuorumError {
             QuorumErrorKind::Cancelled => "cancelled before the quorum was reached",
             QuorumErrorKind::SendFailure => "not sent to enough nodes",
         };
+
         write!(f, "{method}: {what}: {replies} of {size} nodes had succeeded")?;
         if *needed > 0 {
             write!(f, ", {needed} needed")?;
         }
-        // Of nodes that are only counted, this says it all.
+        // For a threshold rule, the counts above already explain the failure.
         if let Some(reason) = reason.as_ref().filter(|_| *needed == 0) {
             write!(f, "; {reason}")?;
         }
+
         let separator = if f.alternate() { "\n  " } else { "; " };
         print_nodes(f, separator, nodes)
     }
 }
 
-/// Prints the error of each node. If there are many bystanders, only their number is printed, after the failures.
+/// Prints each node's error. If there are many bystanders, prints only their count, after the failures.
 fn print_nodes(f: &mut fmt::Formatter<'_>, separator: &str, nodes: &[NodeError]) -> fmt::Result {
     let is_bystander =
         |error: &NodeError| !error.fault().earlier && (error.fault().is_abandoned() || error.is_left_out());
     let counts_bystanders = nodes.iter().filter(|error| is_bystander(error)).count() > MAX_LISTED_BYSTANDERS;
+
     let mut counts: Vec<(String, usize)> = Vec::new();
     for error in nodes {
         if counts_bystanders && is_bystander(error) {
@@ -269,6 +277,7 @@ fn print_nodes(f: &mut fmt::Formatter<'_>, separator: &str, nodes: &[NodeError])
             write!(f, "{separator}{error:#}")?;
         }
     }
+
     counts.iter().try_for_each(|(what, count)| {
         write!(f, "{separator}{count} {}: {what}", if *count == 1 { "node" } else { "nodes" })
     })
@@ -333,6 +342,7 @@ mod tests {
     #[test]
     fn names_every_node_in_order() {
         let error = incomplete((2, 1, 3), &[(3, DeadlineExceeded), (1, ConnectionLost)]);
+
         assert_eq!(
             error.to_string(),
             "p.S.M: quorum out of reach: 1 of 3 nodes had succeeded, 2 needed; node 1 (host1:1): the connection \
@@ -368,6 +378,7 @@ mod tests {
     fn permanent_failures_that_rule_the_quorum_out_are_not_transient() {
         let refused = || NodeErrorKind::Status(Status::permission_denied("no"));
         let error = incomplete((2, 0, 3), &[(1, refused()), (2, refused()), (3, ConnectionLost)]);
+
         assert!(!error.is_transient());
         assert_eq!(Status::from(error).code(), Code::PermissionDenied);
     }

@@ -1,4 +1,4 @@
-//! Why a quorum rule will have no output.
+//! The reasons why a quorum rule can fail to produce an output.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! The user's own errors. Each travels as a detail of an ordinary status, so rules, retries and older nodes need not know it.
+//! User-defined errors. Each one is sent as a detail in an ordinary status, so rules, retries and older nodes
+//! do not need to know its type.
 
 use std::fmt::Display;
 
@@ -97,10 +98,11 @@ pub trait ServiceError: Display + Sized {
     }
 }
 
-/// The longest encoded detail. The rest of the room in a status is for the detail that states its ambiguity.
+/// The maximum size of an encoded detail. The remaining space in a status is reserved for the detail that
+/// records its ambiguity.
 const MAX_DETAIL: usize = MAX_STATUS - 128;
 
-/// The error as an encoded `Any`, or the reason why it cannot be sent.
+/// Encodes the error as an `Any`, or returns the reason why it cannot be sent.
 fn detail<E: ServiceError>(error: &E) -> Result<Bytes, String> {
     let encoded = E::Codec::encode(error).map_err(|reason| reason.to_string())?;
     let detail = Any::pack(&format!("type.googleapis.com/{}", E::NAME), encoded);
@@ -126,21 +128,21 @@ impl QuorumError {
     }
 }
 
-/// What a handler with the reply `T` can return.
+/// A result type that a handler with reply type `T` can return.
 #[diagnostic::on_unimplemented(
     message = "a handler cannot return `{Self}`",
     label = "not a `Result<{T}, E>` with an error that gorums can send",
     note = "use `gorums::Status` as the error, or implement `gorums::ServiceError` for your error type"
 )]
 pub trait HandlerResult<T> {
-    /// The result as it is sent.
+    /// Converts the result into the form that is sent to the caller.
     fn into_sent(self) -> Result<T, Status>;
 
     /// The inverse of [`into_sent`](Self::into_sent), for a mock that is called through its trait.
     ///
     /// # Panics
     ///
-    /// If the error type cannot hold the status.
+    /// Panics if the error type cannot represent the status.
     fn from_mock(result: Result<T, Status>) -> Self;
 }
 

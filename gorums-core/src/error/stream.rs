@@ -1,4 +1,4 @@
-//! The status with which a server has refused or ended a whole stream.
+//! The status that a server sends when it rejects or ends an entire stream.
 
 use std::error::Error;
 use std::fmt;
@@ -8,16 +8,16 @@ use tonic::Status;
 
 use crate::util::one_line::OneLine;
 
-/// Added to the text of a status that is not about the caller's current metadata.
+/// Appended to a status message if the caller has renewed its metadata since it opened the stream.
 pub(super) const OUTDATED: &str =
     "the node rejected an earlier token; the latest token has not been tried yet";
 
 #[derive(Clone, Debug)]
 pub(crate) struct StreamStatus {
     pub(crate) status: Status,
-    /// It is certain that no request on the stream was handled.
+    /// Whether it is certain that no request on the stream was handled.
     pub(crate) is_refusal: bool,
-    /// The caller has renewed its metadata since it opened the stream.
+    /// Whether the caller has renewed its metadata since it opened the stream.
     is_outdated: bool,
 }
 
@@ -30,7 +30,8 @@ impl StreamStatus {
         self.is_outdated
     }
 
-    /// If `source` is the status of a stream, records whether the caller has renewed its metadata since.
+    /// If `source` is a stream status, records whether the caller has renewed its metadata since it opened
+    /// the stream.
     pub(crate) fn mark_outdated(
         source: Arc<dyn Error + Send + Sync>,
         is_outdated: bool,
@@ -45,6 +46,7 @@ impl StreamStatus {
 impl fmt::Display for StreamStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verb, status) = (if self.is_refusal { "refused" } else { "ended" }, &self.status);
+
         write!(f, "the server {verb} the node stream: {:?}: {}", status.code(), OneLine(status.message()))?;
         if self.is_outdated {
             write!(f, " ({OUTDATED})")?;

@@ -1,4 +1,4 @@
-//! Errors of a member of a symmetric system.
+//! Errors from starting or stopping a member of a symmetric system.
 
 use std::error::Error;
 use std::fmt;
