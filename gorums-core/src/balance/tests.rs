@@ -61,7 +61,7 @@ fn equal_nodes_take_equal_turns() {
 }
 
 #[test]
-fn a_node_that_is_twice_as_slow_gets_an_eighth_of_the_turns() {
+fn node_twice_as_slow_gets_an_eighth_as_many_turns() {
     let mut fixture = Fixture::new(&[MS; 2]);
     fixture.request(0, 10 * MS, Outcome::Replied);
     fixture.request(1, 20 * MS, Outcome::Replied);
@@ -70,7 +70,7 @@ fn a_node_that_is_twice_as_slow_gets_an_eighth_of_the_turns() {
 }
 
 #[test]
-fn distant_nodes_are_only_explored_until_the_near_one_is_slower_than_their_round_trip() {
+fn distant_node_is_avoided_until_near_node_latency_exceeds_its_round_trip() {
     let mut fixture = Fixture::new(&[MS, 80 * MS]);
     fixture.request(0, 70 * MS, Outcome::Replied);
     assert_close(&fixture.count_choices(1)[1..], &[CALLS / 100]);
@@ -82,7 +82,7 @@ fn distant_nodes_are_only_explored_until_the_near_one_is_slower_than_their_round
 }
 
 #[test]
-fn an_outdated_ping_does_not_exclude_a_node_that_replies_quickly() {
+fn outdated_ping_does_not_exclude_fast_node() {
     let mut fixture = Fixture::new(&[MS, 500 * MS]);
     fixture.request(0, 10 * MS, Outcome::Replied);
     fixture.request(1, 10 * MS, Outcome::Replied);
@@ -91,7 +91,7 @@ fn an_outdated_ping_does_not_exclude_a_node_that_replies_quickly() {
 }
 
 #[test]
-fn a_failing_node_is_avoided_until_its_failures_expire() {
+fn failing_node_is_avoided_until_its_failures_expire() {
     let mut fixture = Fixture::new(&[MS; 2]);
     for _ in 0..1_000 {
         fixture.request(0, Duration::ZERO, Outcome::Failed);
@@ -103,7 +103,7 @@ fn a_failing_node_is_avoided_until_its_failures_expire() {
 }
 
 #[test]
-fn nodes_that_are_no_longer_used_are_removed() {
+fn unused_nodes_are_removed() {
     let mut fixture = Fixture::new(&[MS; 100]);
     fixture.count_choices(1);
 
@@ -115,7 +115,7 @@ fn nodes_that_are_no_longer_used_are_removed() {
 }
 
 #[test]
-fn the_budget_allows_one_hedge_per_twenty_replies_and_one_per_minute() {
+fn budget_allows_one_hedge_per_twenty_replies_plus_one_per_minute() {
     let mut fixture = Fixture::new(&[MS]);
     let spend = |fixture: &mut Fixture| {
         (0..CALLS).take_while(|_| fixture.balancer.try_take_hedge(fixture.now)).count()

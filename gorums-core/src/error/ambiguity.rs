@@ -21,19 +21,19 @@ const NO_EFFECT: &str = "NO_EFFECT";
 
 /// Returns whether a request that was answered with this status may have taken effect.
 pub(super) fn may_have_run(status: &Status) -> bool {
-    states_doubt(status) || broken_call::may_have_run(status)
+    declares_ambiguity(status) || broken_call::may_have_run(status)
 }
 
 /// Prepares a status for a caller in another process. Source errors are not sent, so any ambiguity that they
 /// imply is recorded in the status itself.
 pub(crate) fn for_remote_caller(status: &Status) -> Cow<'_, Status> {
-    let has_unstated_doubt = broken_call::may_have_run(status) && !states_doubt(status);
-    if has_unstated_doubt { Cow::Owned(with_doubt(status.clone())) } else { Cow::Borrowed(status) }
+    let needs_marker = broken_call::may_have_run(status) && !declares_ambiguity(status);
+    if needs_marker { Cow::Owned(mark_ambiguous(status.clone())) } else { Cow::Borrowed(status) }
 }
 
 /// Marks a status as ambiguous, keeping its code, its message and the user's details.
-pub(super) fn with_doubt(mut status: Status) -> Status {
-    if states_doubt(&status) {
+pub(super) fn mark_ambiguous(mut status: Status) -> Status {
+    if declares_ambiguity(&status) {
         return status;
     }
 
@@ -47,8 +47,8 @@ pub(super) fn with_doubt(mut status: Status) -> Status {
     marked
 }
 
-fn states_doubt(status: &Status) -> bool {
-    reason(status).map_or_else(|| is_told_by(status.code()), |reason| reason == MAY_HAVE_RUN)
+fn declares_ambiguity(status: &Status) -> bool {
+    reason(status).map_or_else(|| is_ambiguous_code(status.code()), |reason| reason == MAY_HAVE_RUN)
 }
 
 /// Returns the status for a request that was not handled, because its deadline passed before its turn.
@@ -73,7 +73,7 @@ pub(super) fn is_unsent(status: &Status) -> bool {
 /// Returns the status for a failed nested call, marked as ambiguous if `may_have_run` is set.
 pub(crate) fn of_nested_call(code: Code, text: String, may_have_run: bool) -> Status {
     let status = Status::new(code, text);
-    if may_have_run { with_doubt(status) } else { status }
+    if may_have_run { mark_ambiguous(status) } else { status }
 }
 
 fn with_reason(code: Code, text: String, reason: &str) -> Status {
@@ -89,19 +89,20 @@ pub(crate) fn with_detail(code: Code, text: String, type_url: &str, detail: &imp
 /// a second detail that overrides it.
 pub(super) fn with_verdict(code: Code, text: String, detail: Bytes, may_have_run: bool) -> Status {
     let mut details = vec![detail];
-    if may_have_run != is_told_by(code) {
+    if may_have_run != is_ambiguous_code(code) {
         details.push(ErrorInfo::pack(if may_have_run { MAY_HAVE_RUN } else { NO_EFFECT }));
     }
     with_details(code, text, details)
 }
 
 fn with_details(code: Code, text: String, details: Vec<Bytes>) -> Status {
-    let whole = RpcStatus { code: code as i32, message: Bytes::copy_from_slice(text.as_bytes()), details };
-    Status::with_details(code, text, whole.encode_to_vec().into())
+    let rpc_status =
+        RpcStatus { code: code as i32, message: Bytes::copy_from_slice(text.as_bytes()), details };
+    Status::with_details(code, text, rpc_status.encode_to_vec().into())
 }
 
 /// Returns whether this code leaves it unclear whether the request took effect.
-fn is_told_by(code: Code) -> bool {
+fn is_ambiguous_code(code: Code) -> bool {
     matches!(code, Code::Unknown | Code::Internal | Code::DeadlineExceeded | Code::Cancelled | Code::DataLoss)
 }
 
@@ -124,26 +125,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_code_is_kept_and_the_doubt_is_told_beside_it() {
+    fn nested_call_status_keeps_code_and_records_ambiguity() {
         let certain = of_nested_call(Code::Unavailable, "down".to_owned(), false);
-        assert!(!may_have_run(&certain) && certain.details().is_empty());
-        let doubtful = of_nested_call(Code::Unavailable, "lost".to_owned(), true);
-        assert_eq!((doubtful.code(), doubtful.message()), (Code::Unavailable, "lost"));
-        assert!(may_have_run(&doubtful));
-        // On the wire and back.
-        assert!(may_have_run(&RpcStatus::from_status(&doubtful).to_status()));
+        assert!(!may_have_run(&certain));
+        assert!(certain.details().is_empty());
+
+        let ambiguous = of_nested_call(Code::Unavailable, "lost".to_owned(), true);
+        assert_eq!(ambiguous.code(), Code::Unavailable);
+        assert_eq!(ambiguous.message(), "lost");
+        assert!(may_have_run(&ambiguous));
+
+        // The ambiguity survives a round trip through the wire format.
+        assert!(may_have_run(&RpcStatus::from_status(&ambiguous).to_status()));
     }
 
     #[test]
-    fn a_request_that_was_not_handled_has_done_nothing() {
+    fn request_that_expired_before_starting_is_not_ambiguous() {
         let status = RpcStatus::from_status(&never_started("late".to_owned())).to_status();
-        assert!(has_expired(&status) && !may_have_run(&status));
-        let of_handler = Status::deadline_exceeded("late");
-        assert!(!has_expired(&of_handler) && may_have_run(&of_handler));
+        assert!(has_expired(&status));
+        assert!(!may_have_run(&status));
+
+        let from_handler = Status::deadline_exceeded("late");
+        assert!(!has_expired(&from_handler));
+        assert!(may_have_run(&from_handler));
     }
 
     #[test]
-    fn details_arrive_as_they_are() {
+    fn details_survive_round_trip_unchanged() {
         for details in [b"node 3".as_slice(), b"\xff", b""] {
             let status = Status::with_details(Code::Aborted, "", Bytes::from_static(details));
             assert_eq!(RpcStatus::from_status(&status).to_status().details(), details);
@@ -151,12 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn details_of_others_say_nothing_of_it() {
+    fn foreign_or_invalid_details_do_not_imply_ambiguity() {
         let info = ErrorInfo { reason: MAY_HAVE_RUN.to_owned(), domain: "example.com".to_owned() };
         let foreign = Any { type_url: ErrorInfo::TYPE.to_owned(), value: info.encode_to_vec().into() };
         for details in [foreign.encode_to_vec(), b"\xff\xff".to_vec()] {
-            let whole = RpcStatus { code: 14, message: Bytes::new(), details: vec![details.into()] };
-            assert!(!may_have_run(&whole.to_status()));
+            let rpc_status = RpcStatus { code: 14, message: Bytes::new(), details: vec![details.into()] };
+            assert!(!may_have_run(&rpc_status.to_status()));
         }
 
         assert!(!may_have_run(&Status::with_details(Code::Unavailable, "", Bytes::from_static(b"\xff"))));

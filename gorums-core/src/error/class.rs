@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_has_its_class() {
+    fn error_kinds_map_to_expected_classes() {
         use ErrorClass::{Permanent, SteppedDown, Transient};
 
         for (kind, class) in [

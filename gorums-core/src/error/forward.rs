@@ -50,19 +50,20 @@ impl QuorumError {
 }
 
 fn forwarded(status: &Status, may_have_run: bool) -> Status {
-    let (details, metadata) = (without_own_details(status.details()), status.metadata().clone());
+    let details = without_own_details(status.details());
+    let metadata = status.metadata().clone();
     let status = Status::with_details_and_metadata(status.code(), status.message(), details, metadata);
-    if may_have_run { ambiguity::with_doubt(status) } else { status }
+    if may_have_run { ambiguity::mark_ambiguous(status) } else { status }
 }
 
 fn without_own_details(details: &[u8]) -> Bytes {
-    let mut whole = RpcStatus::decode(details).unwrap_or_default();
-    if !whole.details.iter().any(is_own) {
+    let mut rpc_status = RpcStatus::decode(details).unwrap_or_default();
+    if !rpc_status.details.iter().any(is_own) {
         return Bytes::copy_from_slice(details);
     }
 
-    whole.details.retain(|detail| !is_own(detail));
-    whole.tonic_details()
+    rpc_status.details.retain(|detail| !is_own(detail));
+    rpc_status.tonic_details()
 }
 
 fn is_own(detail: &Bytes) -> bool {

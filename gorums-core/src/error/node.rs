@@ -70,7 +70,8 @@ impl NodeError {
 
         // Replacing a reply or an ambiguous error does not undo the request's possible effects.
         if replaced.is_none_or(|replaced| replaced.is_ambiguous() && !self.is_ambiguous()) {
-            (self.0.fault.sent, self.0.fault.handled) = (true, true);
+            self.0.fault.sent = true;
+            self.0.fault.handled = true;
         }
         self
     }
@@ -251,8 +252,8 @@ impl fmt::Display for NodeError {
             write!(f, " ({note})")?;
         }
 
-        let shown = if f.alternate() { &earlier_errors[..] } else { &[] };
-        shown.iter().try_for_each(|error| write!(f, "; earlier, {error:#}"))
+        let listed = if f.alternate() { &earlier_errors[..] } else { &[] };
+        listed.iter().try_for_each(|error| write!(f, "; earlier, {error:#}"))
     }
 }
 
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn says_which_node_what_and_why() {
+    fn message_includes_node_failure_and_cause() {
         let cause: Source = Arc::new(std::io::Error::other("connection refused"));
         let error = error(Fault::unsent(NodeErrorKind::Unavailable, Some(cause)));
 
@@ -331,11 +332,12 @@ mod tests {
         assert_eq!(format!("{error:#}"), with_cause);
 
         let status = Status::from(error);
-        assert_eq!((status.code(), status.message()), (Code::Unavailable, with_cause.as_str()));
+        assert_eq!(status.code(), Code::Unavailable);
+        assert_eq!(status.message(), with_cause.as_str());
     }
 
     #[test]
-    fn what_was_never_sent_is_never_ambiguous() {
+    fn ambiguity_depends_on_kind_and_whether_request_was_sent() {
         assert!(!error(Fault::unsent(NodeErrorKind::DeadlineExceeded, None)).is_ambiguous());
         assert!(error(Fault::sent(NodeErrorKind::DeadlineExceeded, None)).is_ambiguous());
         assert!(error(Fault::sent(NodeErrorKind::ConnectionLost, None)).is_ambiguous());

@@ -49,8 +49,8 @@ impl QuorumErrorKind {
     /// If any node timed out, the call has missed its deadline, regardless of which end noticed. A node's own
     /// deadline does not count, because it is reported as an ordinary status.
     pub(crate) fn given(self, errors: &[NodeError]) -> (Self, NodeErrorKind) {
-        let late = |error: &NodeError| matches!(error.kind(), NodeErrorKind::DeadlineExceeded);
-        if self == Self::DeadlineExceeded || errors.iter().any(late) {
+        let is_timeout = |error: &NodeError| matches!(error.kind(), NodeErrorKind::DeadlineExceeded);
+        if self == Self::DeadlineExceeded || errors.iter().any(is_timeout) {
             (Self::DeadlineExceeded, NodeErrorKind::DeadlineExceeded)
         } else {
             (self, NodeErrorKind::Cancelled)
@@ -170,10 +170,13 @@ impl QuorumError {
     pub fn class(&self) -> ErrorClass {
         let Details { kind, needed, replies, nodes, reason, .. } = &*self.details;
 
-        let (mut open, mut transient, mut stepped_down, mut permanent) = (0, 0, 0, 0);
+        let mut unanswered = 0;
+        let mut transient = 0;
+        let mut stepped_down = 0;
+        let mut permanent = 0;
         for error in nodes {
             match error.class() {
-                _ if matches!(error.kind(), NodeErrorKind::Cancelled) => open += 1,
+                _ if matches!(error.kind(), NodeErrorKind::Cancelled) => unanswered += 1,
                 _ if error.is_left_out() => {}
                 ErrorClass::Transient => transient += 1,
                 ErrorClass::SteppedDown => stepped_down += 1,
@@ -181,9 +184,9 @@ impl QuorumError {
             }
         }
 
-        let possible = replies + open + transient;
-        let told = reason.as_ref().and_then(Reason::class);
-        match (kind, told) {
+        let possible = replies + unanswered + transient;
+        let rule_class = reason.as_ref().and_then(Reason::class);
+        match (kind, rule_class) {
             (QuorumErrorKind::Cancelled, _) => ErrorClass::Permanent,
             (QuorumErrorKind::DeadlineExceeded, _) => ErrorClass::Transient,
             (_, Some(class)) => class,
@@ -334,13 +337,13 @@ mod tests {
     }
 
     #[test]
-    fn a_handler_passes_overload_on() {
+    fn overload_converts_to_resource_exhausted() {
         let error = incomplete((2, 0, 2), &[(1, Overloaded), (2, Overloaded)]);
         assert_eq!(Status::from(error).code(), Code::ResourceExhausted);
     }
 
     #[test]
-    fn names_every_node_in_order() {
+    fn display_lists_nodes_in_id_order() {
         let error = incomplete((2, 1, 3), &[(3, DeadlineExceeded), (1, ConnectionLost)]);
 
         assert_eq!(
@@ -360,24 +363,26 @@ mod tests {
     }
 
     #[test]
-    fn what_some_nodes_have_done_is_ambiguous() {
+    fn error_is_ambiguous_if_any_node_replied() {
         let failed = |replies| incomplete((2, replies, 2), &[(1, Unavailable)]);
         assert_eq!([0, 1].map(|replies| failed(replies).is_ambiguous()), [false, true]);
     }
 
     #[test]
-    fn nodes_that_stepped_down_class_the_quorum() {
+    fn class_is_stepped_down_if_quorum_needs_stepped_down_nodes() {
         let not_leader = || NodeErrorKind::Status(Status::failed_precondition("not the leader"));
         let failures = [(1, not_leader()), (2, not_leader()), (3, QueueFull)];
-        let error = |needed| incomplete((needed, 0, 3), &failures).class();
-        assert_eq!([error(1), error(2)], [ErrorClass::Transient, ErrorClass::SteppedDown]);
-        assert_eq!(error(4), ErrorClass::Permanent);
+        let class = |needed| incomplete((needed, 0, 3), &failures).class();
+
+        assert_eq!(class(1), ErrorClass::Transient);
+        assert_eq!(class(2), ErrorClass::SteppedDown);
+        assert_eq!(class(4), ErrorClass::Permanent);
     }
 
     #[test]
-    fn permanent_failures_that_rule_the_quorum_out_are_not_transient() {
-        let refused = || NodeErrorKind::Status(Status::permission_denied("no"));
-        let error = incomplete((2, 0, 3), &[(1, refused()), (2, refused()), (3, ConnectionLost)]);
+    fn error_is_not_transient_if_permanent_failures_prevent_quorum() {
+        let denied = || NodeErrorKind::Status(Status::permission_denied("no"));
+        let error = incomplete((2, 0, 3), &[(1, denied()), (2, denied()), (3, ConnectionLost)]);
 
         assert!(!error.is_transient());
         assert_eq!(Status::from(error).code(), Code::PermissionDenied);

@@ -45,7 +45,8 @@ impl StreamStatus {
 
 impl fmt::Display for StreamStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (verb, status) = (if self.is_refusal { "refused" } else { "ended" }, &self.status);
+        let verb = if self.is_refusal { "refused" } else { "ended" };
+        let status = &self.status;
 
         write!(f, "the server {verb} the node stream: {:?}: {}", status.code(), OneLine(status.message()))?;
         if self.is_outdated {
