@@ -87,7 +87,7 @@ impl Dispatcher {
         .after(Some(offered))
     }
 
-    /// Delays all requests until `event` is cancelled.
+    /// Delays all requests until the `event` token is cancelled.
     pub(crate) fn after(mut self, event: Option<CancellationToken>) -> Self {
         if let Some(event) = event {
             self.handover.block_until(event);
@@ -112,12 +112,12 @@ impl Dispatcher {
         self.handover.dispatched()
     }
 
-    /// Whether every request received so far has had its turn.
+    /// Returns whether every request received so far has had its turn.
     fn has_dispatched_all(&self) -> bool {
         !self.handover.is_blocked() && self.waiting.is_empty() && self.session.turn() == self.next_turn
     }
 
-    /// Whether the next request may start.
+    /// Returns whether the next request may start.
     fn has_turn(&self) -> bool {
         self.session.turn() == self.next_turn
             && !self.slice.is_spent()
@@ -130,7 +130,7 @@ impl Dispatcher {
         !self.waiting.is_empty() && !self.handover.is_blocked() && self.has_turn()
     }
 
-    /// Whether a new request can bypass the queue.
+    /// Returns whether a new request can bypass the queue.
     fn can_bypass_queue(&self) -> bool {
         self.waiting.is_empty() && !self.handover.is_blocked() && self.has_turn()
     }
@@ -213,6 +213,7 @@ impl Dispatch for Dispatcher {
         } else {
             self.waiting.push(Request::from_message(message, now));
         }
+
         self.charge_waiting();
         is_waiting
     }
@@ -246,6 +247,7 @@ impl Dispatch for Dispatcher {
 
     fn replies_to_come(&self) -> usize {
         let running = self.session.handlers_that_may_reply();
+
         // Delaying replies requires a second thread, which writes them if a handler blocks its worker's thread.
         let has_second_thread =
             || Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
@@ -273,11 +275,12 @@ impl Dispatch for Dispatcher {
 
         self.handover.poll_blockers(cx);
         loop {
-            // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
+            // Clear `starting` before the check, so that a turn that ends after the check wakes this task.
             self.session.set_starting(false);
             if !self.has_startable_request() {
                 break;
             }
+
             self.session.set_starting(true);
             while self.has_turn() {
                 let Some(request) = self.waiting.pop() else { break };
@@ -297,10 +300,12 @@ impl Dispatch for Dispatcher {
                 next_turn: self.next_turn,
             };
             self.sweeper.sweep_if_due(stream, cx);
+
             let delay = self.session.delay_by_limit().or(self.sweeper.delay);
             self.reporter.poll(&self.session, delay, self.waiting.len(), self.next_turn, cx);
+
             if self.slice.is_spent() && !self.waiting.is_empty() {
-                // Wakes this task after the runtime has polled its sockets and timers.
+                // Schedule this task to wake after the runtime has polled its sockets and timers.
                 let _ = pin!(yield_now()).poll(cx);
             }
         }
@@ -331,8 +336,10 @@ impl Dispatch for Dispatcher {
             let methods = self.methods.services.methods();
             let one_way = |method: &str| methods.get(method).is_some_and(Handler::is_one_way);
             self.waiting.drop_behind_last(one_way);
+
             let permit = self.session.peer.permit.clone();
             let mut revoked = pin!(OptionFuture::from(permit.as_ref().map(|permit| permit.revoked().fuse())));
+
             poll_fn(|cx| {
                 if let Poll::Ready(Some(_)) = revoked.as_mut().poll(cx) {
                     self.waiting = TurnQueue::default();

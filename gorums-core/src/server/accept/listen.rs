@@ -55,11 +55,12 @@ impl<S> BoundServer<S> {
         Self { acceptor: Arc::new(acceptor), incoming }
     }
 
-    /// Lets the requests start that wait for the services.
+    /// Installs the server's methods, which unblocks any requests that were waiting for them.
     pub(crate) fn offer(&self, mut methods: Methods) {
         let server = &self.acceptor.server;
         #[cfg(feature = "reflection")]
         self.acceptor.grpc.warn_of_undescribed(&methods);
+
         for start in std::mem::take(&mut methods.on_offer) {
             start(&server.registry);
         }
@@ -98,12 +99,13 @@ where
         Ok(())
     }
 
-    /// The same without a result: a server that is bound cannot fail.
+    /// Like `serve_with_shutdown`, but returns no `Result`, because a bound server cannot fail.
     pub(crate) async fn run_until(self, signal: impl Future<Output = ()>) {
         let Self { acceptor, incoming } = self;
         let server = &*acceptor.server;
         let _aborted = AbortOnDrop(server);
-        // Sets the gauges to 0 when it is dropped, here or with the future.
+
+        // Dropping `metrics` resets the gauges to 0, whether this future completes or is dropped.
         #[cfg(feature = "_metrics")]
         let metrics = server.metrics.as_ref().map(|(name, every)| (gauges::of_server(name), *every));
         let publish = async {
@@ -113,6 +115,7 @@ where
             }
             pending::<Infallible>().await
         };
+
         serve_itself(server);
         tokio::select! {
             biased;
@@ -123,6 +126,7 @@ where
             () = accept(&acceptor, incoming) => {}
             never = publish => match never {},
         }
+
         server.shut_down().await;
     }
 }
@@ -136,7 +140,7 @@ async fn follow_cluster_id(server: &Serving) -> Infallible {
     pending().await
 }
 
-/// Makes a server that is a member of a system one of its own peers.
+/// Registers the local node as one of the server's peers, if the server is a member of a system.
 fn serve_itself(server: &Serving) {
     if let Some(id) = server.registry.own_id() {
         let channel = Channel::local(server.pool.clone(), id, LOCAL.into());
@@ -146,8 +150,8 @@ fn serve_itself(server: &Serving) {
     }
 }
 
-/// Accepts connections until there are no more, and then waits until they have ended. Dropping the future
-/// closes the listener.
+/// Accepts connections until `incoming` ends, and then waits for them to close. Dropping the future closes
+/// the listener.
 async fn accept<S, I>(acceptor: &Arc<Acceptor>, incoming: S)
 where
     S: Stream<Item = io::Result<I>>,
@@ -157,6 +161,7 @@ where
     let slots = Arc::new(Semaphore::new(server.options.max_connections.min(Semaphore::MAX_PERMITS)));
     let mut accepted = 0;
     let mut failures = AcceptFailures::default();
+
     // The semaphore is never closed.
     while let Ok(slot) = slots.clone().acquire_owned().await {
         match incoming.next().await {
@@ -173,10 +178,12 @@ where
             None => break,
         }
     }
+
     server.wait_for_tasks().await;
 }
 
-/// Serves a connection in a task of its own. It is not generic, so that programs do not compile HTTP/2 again after each edit.
+/// Serves a connection in its own task. This function is not generic, so that applications do not recompile
+/// the HTTP/2 code after every edit.
 fn spawn_connection(
     acceptor: &Arc<Acceptor>,
     incoming: Incoming,
@@ -193,7 +200,7 @@ fn spawn_connection(
 
 impl_debug! { BoundServer<S> }
 
-/// Ends everything at once when serving is dropped instead of being shut down.
+/// Aborts all of the server's tasks if the serving future is dropped before a graceful shutdown.
 struct AbortOnDrop<'a>(&'a Shared);
 
 impl Drop for AbortOnDrop<'_> {

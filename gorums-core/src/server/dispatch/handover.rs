@@ -13,7 +13,7 @@ pub(super) struct StreamHandover {
     blockers: Vec<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Cancelled when every request of the stream has had its turn.
     dispatched: CancellationToken,
-    /// No more requests are expected, but `dispatched` has not been cancelled yet.
+    /// Set when no more requests are expected, until `dispatched` is cancelled.
     is_handing_over: bool,
 }
 
@@ -25,7 +25,8 @@ impl StreamHandover {
         }
     }
 
-    /// Forgets the blockers that have been cancelled. The others will wake this task.
+    /// Removes the blockers that have been cancelled. The remaining ones wake this task when they are
+    /// cancelled.
     #[inline]
     pub(super) fn poll_blockers(&mut self, cx: &mut Context<'_>) {
         if self.is_blocked() {
@@ -43,7 +44,7 @@ impl StreamHandover {
         self.dispatched.clone()
     }
 
-    /// Notes that this stream expects no more requests.
+    /// Records that this stream expects no more requests.
     pub(super) fn begin(&mut self) {
         self.is_handing_over = true;
     }

@@ -1,4 +1,4 @@
-//! Applies the limits of a peer to its requests.
+//! Applies a peer's limits to its requests.
 
 use std::sync::Arc;
 
@@ -11,18 +11,18 @@ use crate::server::session::Session;
 
 pub(super) struct Metering {
     permit: Arc<Permit>,
-    /// The memory of the waiting requests, if that is limited.
+    /// The memory charged for waiting requests, if the peer's memory is limited.
     pub(super) waiting: Option<Charge>,
 }
 
 impl Metering {
-    /// `None` if the peer of this session has no limits.
+    /// Creates the metering state for a session. Returns `None` if its peer has no limits.
     pub(super) fn of(session: &Session) -> Option<Box<Self>> {
         let permit = session.peer.permit.clone().filter(|permit| permit.is_metered())?;
         Some(Box::new(Self { waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit }))
     }
 
-    /// Counts a request against the limits of the peer, or fails if it exceeds them.
+    /// Counts a request against the peer's limits, or fails if the request exceeds them.
     pub(super) fn admit(
         &self,
         session: &Session,
@@ -38,6 +38,7 @@ impl Metering {
         } else {
             self.permit.admit_request(size, now)
         };
+
         admitted.inspect_err(|status| {
             if let Some(refused) = refused {
                 refused.record(id);

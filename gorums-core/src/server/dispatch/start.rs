@@ -1,4 +1,4 @@
-//! Starts the handler of a request whose turn has come, or rejects the request if it can no longer run.
+//! Starts a request's handler when it gets the turn, or rejects the request if it can no longer run.
 //!
 //! A handler is polled once in the stream's task. If it has to wait, it continues in a [worker](super::worker).
 
@@ -128,7 +128,7 @@ impl Dispatcher {
         self.session.handler_begins(info.call_type);
         let is_only_attempt = self.session.cancellations.insert(info.id, info.turn);
 
-        // Each call is measured once.
+        // Measure each call only once, even if it has several attempts.
         let load = self.methods.table.as_ref().and_then(|methods| methods.handler(index).load.as_ref());
         let measurement = load
             .filter(|_| is_only_attempt)

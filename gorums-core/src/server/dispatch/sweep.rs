@@ -1,5 +1,5 @@
-//! Looks after the requests that wait for their turn: finds out why they wait for long, makes room for them, and drops them at
-//! their deadlines. One timer serves all of this.
+//! Monitors the requests that are waiting for their turn: diagnoses long waits, makes room for the requests,
+//! and drops them at their deadlines. A single timer drives all three tasks.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -19,10 +19,12 @@ use crate::server::session::Session;
 use crate::server::session::delay::Delay;
 use crate::util::alarm::{Alarm, earlier};
 
-/// A handler that keeps requests waiting for this long after its deadline is taken to hang. It is the default timeout of calls.
+/// A handler that is still blocking requests this long after its deadline is considered hung. This equals the
+/// default call timeout.
 const OVERDUE: Duration = Duration::from_secs(5);
 
-/// Requests are dropped this long after the earliest deadline, and at most this often: each sweep looks at all of them.
+/// A sweep runs this long after the earliest deadline, and at most once per interval, because it scans every
+/// waiting request.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
 const EXPIRED: &str = "the deadline passed before the handler could start";
@@ -31,16 +33,16 @@ const EXPIRED: &str = "the deadline passed before the handler could start";
 pub(super) struct Sweeper {
     timer: Alarm,
     last_sweep: Option<Instant>,
-    /// Sweeps are suspended until the caller reads its replies.
+    /// Whether sweeps are suspended until the caller reads its replies.
     pub(super) awaits_room: bool,
-    /// Why requests wait for their turn, if one has waited for half of its timeout.
+    /// Why requests are waiting for their turn. Set once a request has waited for half of its timeout.
     pub(super) delay: Option<Delay>,
-    /// The turn and the deadline of the last handler that did not finish at once.
+    /// The turn and deadline of the last handler that did not finish on its first poll.
     last_waiting_handler: Option<(u64, Instant)>,
     watches: Watches,
 }
 
-/// The parts of a dispatcher that a sweep works on.
+/// The parts of a dispatcher that a sweep needs.
 pub(super) struct SweepContext<'a> {
     pub(super) session: &'a Session,
     pub(super) waiting: &'a mut TurnQueue,
@@ -51,7 +53,7 @@ pub(super) struct SweepContext<'a> {
 }
 
 impl Sweeper {
-    /// Records that the handler of this request did not finish at once.
+    /// Records that this request's handler did not finish on its first poll.
     pub(super) fn record_waiting_handler(&mut self, request: &Arc<Active>) {
         let info = &request.info;
         self.last_waiting_handler = info.deadline.map(|deadline| (info.turn, deadline));
@@ -60,42 +62,48 @@ impl Sweeper {
         }
     }
 
-    /// Sweeps if that is due. Otherwise, `cx` is woken when it is.
+    /// Runs a sweep if one is due, and arranges for `cx` to be woken for the next one.
     pub(super) fn sweep_if_due(&mut self, mut stream: SweepContext<'_>, cx: &mut Context<'_>) {
         let session = stream.session;
         while let Some(due) = self.next_sweep(session, stream.waiting)
             && self.timer.poll_at(Some(due), cx).is_ready()
         {
             let now = *self.last_sweep.insert(Instant::now());
+
             let is_held_up = stream.waiting.find_long_wait(now) && session.turn() != stream.next_turn;
             let holder = stream.last_handler.filter(|_| is_held_up);
             self.delay =
                 holder.map(|holder| holder.reached_limit().unwrap_or(Delay::Turn { method: holder.name() }));
             self.warn_if_overdue(&stream, now);
+
             if !session.has_room_for_handler() {
                 self.watches.evict(session.handler_limit, now);
             }
+
             let answer = self.expiry_status(&stream);
             stream.drop_expired(&answer, now);
         }
+
         if stream.waiting.is_empty() {
             self.delay = None;
         }
     }
 
     fn next_sweep(&mut self, session: &Session, waiting: &TurnQueue) -> Option<Instant> {
-        // A sweep could not answer a caller that does not read.
+        // A sweep cannot answer expired requests while the caller is not reading its replies.
         self.awaits_room = !waiting.is_empty() && session.is_congested();
         if waiting.is_empty() || self.awaits_room {
             return None;
         }
+
         let eviction = self.watches.next_eviction(session.handler_limit);
         let eviction = eviction.filter(|_| !session.has_room_for_handler());
         let earliest = earlier(waiting.next_check(), earlier(self.overdue_at(session), eviction))?;
         self.last_sweep.map_or(earliest, |last| last.max(earliest)).checked_add(SWEEP_INTERVAL)
     }
 
-    /// When the handler that holds the turn is overdue; `None` if there is none, or the log has shown it already.
+    /// Returns when the handler that holds the turn becomes overdue. Returns `None` if there is no such
+    /// handler, or if it has already been logged.
     fn overdue_at(&self, session: &Session) -> Option<Instant> {
         let (turn, deadline) = self.last_waiting_handler?;
         deadline.checked_add(OVERDUE).filter(|_| session.turn() == turn)
@@ -113,7 +121,7 @@ impl Sweeper {
         }
     }
 
-    /// The answer to a request that expires while it waits.
+    /// Returns the status for a request that expires while it is waiting.
     fn expiry_status(&self, stream: &SweepContext<'_>) -> Status {
         if !stream.session.has_room_for_handler() {
             let limit = stream.session.handler_limit;
@@ -121,6 +129,7 @@ impl Sweeper {
                 "{EXPIRED}, because `max_concurrent_requests` ({limit}) was reached"
             ));
         }
+
         match self.delay {
             Some(limit @ Delay::Limit { .. }) => never_started(format!("{EXPIRED}: {limit}")),
             _ => expired(stream.last_handler),
@@ -129,11 +138,12 @@ impl Sweeper {
 }
 
 impl SweepContext<'_> {
-    /// Drops and answers the waiting requests whose deadlines have passed, so that their sender may send others.
+    /// Drops expired requests and answers them with `status`, so that the caller can send more.
     fn drop_expired(&mut self, answer: &Status, now: Instant) {
         let (session, waiting, mut count) = (self.session, self.waiting.len(), 0_usize);
+
         self.waiting.expire(now, |request| {
-            // The answers to a caller that does not read must not pile up.
+            // Replies must not pile up for a caller that is not reading them.
             let has_room = !session.is_congested();
             if has_room {
                 session.reply_status(request.id, request.content.method(), answer);
@@ -145,6 +155,7 @@ impl SweepContext<'_> {
             }
             has_room
         });
+
         if count > 0 {
             let (peer, reason) = (session.channel.address(), answer.message());
             tracing::debug!(%peer, count, reason, "dropped waiting requests");
@@ -152,7 +163,8 @@ impl SweepContext<'_> {
     }
 }
 
-/// The answer to a request whose deadline has passed after the handler `last` had started.
+/// Returns the status for a request that expired before it could start. `last` is the most recently started
+/// handler.
 #[cold]
 pub(super) fn expired(last: Option<&Handler>) -> Status {
     never_started(match last.map(Handler::name) {

@@ -1,26 +1,29 @@
-//! The time, for a task that runs handlers in place: fresh enough for deadlines, and a limit on how long the task runs.
+//! Tracks time for a task that runs handlers inline. It keeps a clock reading that is recent enough for
+//! deadline checks, and limits how long the task runs without yielding.
 //!
-//! Reading the clock costs a tenth of a quick handler. So it is read after each handler until their method has been quick,
-//! and then less and less often.
+//! Reading the clock costs a tenth as much as a fast handler. The clock is therefore read after every handler
+//! at first, and less and less often once the method has proved to be fast.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// After handlers have run for so long, their replies are written and other tasks run.
+/// Once handlers have run for this long, the task writes their replies and yields to other tasks.
 const SLICE: Duration = Duration::from_millis(5);
-/// The time may be stale by so much.
+/// How stale the clock reading may become. The clock is read less often only while readings are closer
+/// together than this.
 const QUICK: Duration = Duration::from_millis(1);
 const MAX_STRIDE: u32 = 16;
 
 #[derive(Default)]
 pub(crate) struct TimeSlice {
-    /// The last reading of the clock.
+    /// The last clock reading.
     read: Option<Instant>,
     used: Duration,
     is_spent: bool,
-    /// Handlers between two readings, and since the last.
+    /// How many handlers run between two clock readings.
     stride: u32,
+    /// How many handlers have run since the last clock reading.
     handlers: u32,
 }
 
@@ -33,7 +36,7 @@ impl TimeSlice {
         self.is_spent
     }
 
-    /// Whether the last reading of the clock is past this deadline.
+    /// Returns whether the last clock reading is at or past this deadline.
     pub(crate) fn is_past(&self, deadline: Instant) -> bool {
         self.read.is_some_and(|read| read >= deadline)
     }
@@ -43,7 +46,7 @@ impl TimeSlice {
         self.stride = 0;
     }
 
-    /// A handler has run, which started at `after` or later.
+    /// Records that a handler has run. The handler started no earlier than `after`.
     pub(crate) fn ran(&mut self, after: Instant) {
         self.handlers += 1;
         if self.handlers >= self.stride {
@@ -55,6 +58,7 @@ impl TimeSlice {
     fn read_clock(&mut self, after: Instant) {
         let now = Instant::now();
         let took = now - self.read.replace(now).map_or(after, |read| read.max(after));
+
         self.used += took;
         self.is_spent = self.used >= SLICE;
         self.stride = if took < QUICK { (2 * self.stride + 1).min(MAX_STRIDE) } else { 0 };

@@ -1,4 +1,5 @@
-//! The requests of one stream that wait for their turn, in order. Pure.
+//! The FIFO queue of a stream's requests that are waiting for their turn. This module uses no clock and no
+//! I/O.
 
 use std::collections::{HashMap, VecDeque};
 use std::mem;
@@ -12,32 +13,35 @@ use crate::util::alarm::earlier;
 
 /// With this many waiting requests, the queue counts as crowded.
 const CROWD: usize = 1024;
-/// The memory for up to this many requests is kept while none waits. The window of the stream limits how many can wait.
+/// An empty queue keeps its allocation if it has room for at most this many requests. The stream's window
+/// limits how many requests can wait.
 const MAX_KEPT: usize = 4096;
-/// With more requests than this, those that are cancelled are found through an index.
+/// A queue with more requests than this uses an index to find the request to cancel.
 const MAX_SCANNED: usize = 64;
-/// Waiting requests are slices of received data, so they keep other messages in memory. This is how many bytes of other
-/// messages they may keep, beyond a multiple of their own size.
+/// Waiting requests are slices of received buffers, so they keep other messages in memory. This is how many
+/// bytes of other messages they may keep, in addition to a multiple of their own size.
 const MAX_WASTED: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct TurnQueue {
     requests: VecDeque<Request>,
     bytes: usize,
-    /// How many requests have left.
+    /// How many requests have been popped.
     left: u64,
-    /// How many requests came before each one. Built when it is first needed, and kept until the queue is empty or
-    /// tidied up.
+    /// Maps each request's id to the number of requests that came before it. Built on first use, and kept
+    /// until the queue is emptied or compacted.
     index: Option<HashMap<MessageId, u64>>,
-    /// How many requests were cancelled, but still have a place.
+    /// How many cancelled requests still occupy a slot.
     cancelled: usize,
-    /// Bytes that are in memory only because waiting requests are slices of the same received data.
+    /// Bytes that stay in memory only because waiting requests are slices of the same buffers.
     wasted: usize,
-    /// How many requests, from the first on, have memory of their own.
+    /// How many requests at the front of the queue have been copied into their own allocations.
     owned: usize,
-    /// No waiting request expires before this. It may be the deadline of a request that has left.
+    /// No waiting request expires before this time. It may be the deadline of a request that is no longer
+    /// queued.
     earliest_deadline: Option<Instant>,
-    /// When a request that has not been seen to wait for long will first have used half of its timeout.
+    /// The earliest time at which a request will have waited for half of its timeout. Cleared once a long
+    /// wait is detected.
     earliest_half_time: Option<Instant>,
 }
 
@@ -46,38 +50,40 @@ impl TurnQueue {
         self.requests.is_empty()
     }
 
-    /// How many requests wait.
+    /// Returns the number of waiting requests, excluding cancelled ones.
     pub(crate) fn len(&self) -> usize {
         self.requests.len() - self.cancelled
     }
 
-    /// The size of the requests.
+    /// Returns the total size of the waiting requests.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The size of the newest request.
+    /// Returns the size of the newest request.
     pub(crate) fn newest_bytes(&self) -> usize {
         let is_live = |request: &&Request| !matches!(request.content, RequestContent::Cancelled);
         self.requests.iter().rfind(is_live).map_or(0, |request| request.size)
     }
 
-    /// When a request may next expire, or have waited for half of its timeout.
+    /// Returns the next time at which a request may expire or reach half of its timeout.
     pub(crate) fn next_check(&self) -> Option<Instant> {
         earlier(self.earliest_deadline, self.earliest_half_time)
     }
 
-    /// Whether a request has waited for half of its timeout. If so, the others need not be watched for that.
+    /// Returns whether any request has waited for half of its timeout. If so, stops watching the other queued
+    /// requests for that.
     pub(crate) fn find_long_wait(&mut self, now: Instant) -> bool {
         let mut earliest = None;
         for request in &self.requests {
             earliest = earlier(earliest, half_time(request));
         }
+
         self.earliest_half_time = earliest.filter(|earliest| now < *earliest);
         earliest.is_some_and(|earliest| now >= earliest)
     }
 
-    /// Whether further requests should wait elsewhere, if they can.
+    /// Returns whether the queue is crowded, so that further requests should wait elsewhere if they can.
     pub(crate) fn has_too_many_waiting_requests(&self) -> bool {
         self.requests.len() >= CROWD
     }
@@ -86,19 +92,21 @@ impl TurnQueue {
         if let Some(index) = &mut self.index {
             index.insert(request.id, self.left + self.requests.len() as u64);
         }
+
         self.earliest_deadline = earlier(self.earliest_deadline, request.deadline);
         self.earliest_half_time = earlier(self.earliest_half_time, half_time(&request));
         self.bytes += request.size;
         self.requests.push_back(request);
     }
 
-    /// The next request that was not cancelled.
+    /// Removes and returns the next request that has not been cancelled.
     pub(crate) fn pop(&mut self) -> Option<Request> {
         loop {
             let request = self.requests.pop_front()?;
             self.left += 1;
             self.bytes -= request.size;
             self.owned = self.owned.saturating_sub(1);
+
             let cancelled = matches!(request.content, RequestContent::Cancelled);
             self.cancelled -= usize::from(cancelled);
             if let Some(index) = &mut self.index
@@ -106,6 +114,7 @@ impl TurnQueue {
             {
                 index.remove(&request.id);
             }
+
             if self.requests.is_empty() {
                 debug_assert_eq!((self.bytes, self.cancelled), (0, 0), "left over in an empty queue");
                 (self.wasted, self.index) = (0, None);
@@ -113,19 +122,22 @@ impl TurnQueue {
                     self.requests = VecDeque::new();
                 }
             }
+
             if !cancelled {
                 return Some(request);
             }
         }
     }
 
-    /// Forgets a request. `show` sees it first. False if it does not wait here.
+    /// Cancels a waiting request, passing it to `on_cancel` first. Returns `false` if the request is not in
+    /// the queue.
     pub(crate) fn cancel(&mut self, id: MessageId, show: impl FnOnce(&Request)) -> bool {
         let Some(position) = self.position(id) else { return false };
         let request = &mut self.requests[position];
         if matches!(request.content, RequestContent::Cancelled) {
             return false;
         }
+
         show(request);
         let size = vacate(request);
         self.bytes -= size;
@@ -145,16 +157,18 @@ impl TurnQueue {
                 earliest = earlier(earliest, request.deadline);
             }
         }
+
         self.bytes -= freed;
         self.earliest_deadline = earliest;
         self.record_non_request_bytes(freed);
     }
 
-    /// Records received bytes that belong to no waiting request.
+    /// Records received bytes that are not part of any waiting request.
     pub(crate) fn record_non_request_bytes(&mut self, bytes: usize) {
         if self.requests.is_empty() {
             return;
         }
+
         self.wasted += bytes;
         let many = self.cancelled > MAX_SCANNED && 2 * self.cancelled > self.requests.len();
         if many || self.cancelled == self.requests.len() || self.wasted > MAX_WASTED + 4 * self.bytes {
@@ -162,25 +176,29 @@ impl TurnQueue {
         }
     }
 
-    /// Frees memory that is kept for nothing. Each request is copied at most once, and so rarely that this costs
-    /// little.
+    /// Frees wasted memory by removing cancelled requests and copying the others out of their shared buffers.
+    /// This is cheap, because it runs rarely and copies each request at most once.
     fn tidy_up(&mut self) {
         for request in self.requests.iter_mut().skip(self.owned) {
             if let RequestContent::Received(message) = &mut request.content {
                 *message = Bytes::copy_from_slice(message);
             }
         }
+
         self.requests.retain(|request| !matches!(request.content, RequestContent::Cancelled));
+
         (self.owned, self.cancelled, self.wasted, self.index) = (self.requests.len(), 0, 0, None);
         debug_assert_eq!(self.bytes, self.requests.iter().map(|request| request.size).sum::<usize>());
     }
 
-    /// Forgets what is behind the last request of a kind.
+    /// Drops every request after the last one whose method matches `predicate`, or all requests if none
+    /// matches.
     pub(crate) fn drop_behind_last(&mut self, of_kind: impl Fn(&str) -> bool) {
         let is_of_kind = |request: &Request| {
             !matches!(request.content, RequestContent::Cancelled) && of_kind(request.content.method())
         };
         let kept = self.requests.iter().rposition(is_of_kind).map_or(0, |last| last + 1);
+
         for request in self.requests.iter_mut().skip(kept) {
             self.bytes -= vacate(request);
         }
@@ -189,9 +207,11 @@ impl TurnQueue {
 
     fn position(&mut self, id: MessageId) -> Option<usize> {
         if self.index.is_none() && self.requests.len() <= MAX_SCANNED {
-            // The attempts of a call share their id, and all but the last were cancelled.
+            // All attempts of a call share one id, and all but the last have been cancelled, so search from
+            // the back.
             return self.requests.iter().rposition(|request| request.id == id);
         }
+
         let (left, requests) = (self.left, &self.requests);
         let index = self.index.get_or_insert_with(|| {
             let mut index = HashMap::with_capacity(requests.len());
@@ -208,7 +228,7 @@ fn half_time(request: &Request) -> Option<Instant> {
     Some(request.received_at + (request.deadline? - request.received_at) / 2)
 }
 
-/// Drops the content of a request, which keeps its place for now. Returns the bytes that it counted for.
+/// Drops a request's content, but leaves its slot in the queue. Returns the number of bytes freed.
 fn vacate(request: &mut Request) -> usize {
     (request.content, request.deadline) = (RequestContent::Cancelled, None);
     mem::take(&mut request.size)
@@ -251,17 +271,19 @@ mod tests {
         prop::collection::vec(step, 0..600)
     }
 
-    /// Behind a request that does not go, others come and are cancelled.
+    /// The first request stays at the front, while 90% of the requests behind it are cancelled.
     #[test]
     fn what_is_cancelled_keeps_no_place() {
         let mut waiting = TurnQueue::default();
         waiting.push(request(0));
+
         for number in 1..100_000 {
             waiting.push(request(number));
             if number % 10 != 0 {
                 assert!(waiting.cancel(id(number), |_| {}));
             }
         }
+
         assert!(waiting.requests.len() < 25_000, "{} for 10,000", waiting.requests.len());
         assert!((0..10_000).all(|number| waiting.pop().is_some_and(|request| request.id == id(10 * number))));
         assert!(waiting.pop().is_none());
@@ -276,6 +298,7 @@ mod tests {
             waiting.push(Request { content, ..request(number) });
         }
         assert!(!piece.is_unique());
+
         waiting.record_non_request_bytes(2 << 20);
         assert!(piece.is_unique(), "requests of 100 bytes keep a mebibyte");
     }
@@ -287,10 +310,14 @@ mod tests {
         for (number, seconds) in [(1, None), (2, Some(9)), (3, Some(1)), (4, Some(2)), (5, Some(5))] {
             waiting.push(Request { deadline: seconds.map(at), ..request(number) });
         }
+
+        // Requests 3 and 4 have expired, but only request 3 is answered.
         waiting.expire(at(2), |request| request.id == id(3));
         assert_eq!((waiting.bytes(), waiting.earliest_deadline), (1 + 2 + 4 + 5, Some(at(2))));
+
         waiting.expire(at(5), |_| true);
         assert_eq!((waiting.bytes(), waiting.earliest_deadline), (1 + 2, Some(at(9))));
+
         assert_eq!(std::iter::from_fn(|| Some(waiting.pop()?.id)).collect::<Vec<_>>(), [id(1), id(2)]);
     }
 
@@ -300,6 +327,7 @@ mod tests {
             let mut waiting = TurnQueue::default();
             let mut model = VecDeque::new();
             let mut next = 0;
+
             let steps = std::iter::repeat_n(Step::Push, pushed as usize).chain(steps);
             for step in steps {
                 match step {
@@ -316,9 +344,11 @@ mod tests {
                     }
                     Step::Waste(bytes) => waiting.record_non_request_bytes(bytes),
                 }
+
                 prop_assert_eq!(waiting.len(), model.len());
                 prop_assert_eq!(waiting.bytes(), model.iter().map(|number| *number as usize % 7).sum::<usize>());
             }
+
             let rest: Vec<_> = std::iter::from_fn(|| waiting.pop().map(|request| request.id)).collect();
             prop_assert_eq!(rest, model.into_iter().map(id).collect::<Vec<_>>());
             prop_assert!(waiting.is_empty());

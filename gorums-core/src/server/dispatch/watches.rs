@@ -1,6 +1,8 @@
-//! The streaming calls that nothing would ever end: they have no deadline, and their caller cannot cancel, as Go's clients cannot.
+//! Tracks streaming calls that would otherwise never end, because they have no deadline and their caller
+//! cannot cancel them. Go clients, for example, do not support cancellation.
 //!
-//! The caller has usually lost interest in the older ones. They are ended when they keep its other requests from starting.
+//! The caller has usually lost interest in the older calls, so they are evicted when they prevent its other
+//! requests from starting.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -11,10 +13,11 @@ use tonic::Status;
 
 use crate::server::handler::active::Active;
 
-/// A younger call is never ended, so that a burst of short streams only waits at the limit. It is the default timeout of calls.
+/// Calls younger than this are never evicted, so a burst of short streams just waits at the limit. This
+/// equals the default call timeout.
 const MIN_AGE: Duration = Duration::from_secs(5);
 
-/// When each call began, oldest first. Some may have ended.
+/// The tracked calls and their start times, oldest first. Some may have already ended.
 #[derive(Default)]
 pub(crate) struct Watches(VecDeque<(Instant, Weak<Active>)>);
 
@@ -26,12 +29,12 @@ impl Watches {
         self.0.push_back((Instant::now(), Arc::downgrade(request)));
     }
 
-    /// When the oldest call may be ended. Half of `handler_limit` is always left to these calls.
+    /// Returns when the oldest call may be evicted. These calls may always use up to half of `handler_limit`.
     pub(crate) fn next_eviction(&self, handler_limit: usize) -> Option<Instant> {
         self.0.front().filter(|_| self.0.len() > handler_limit / 2).map(|(began, _)| *began + MIN_AGE)
     }
 
-    /// Ends the calls that are due, with an error that names the limit.
+    /// Ends the calls that are due for eviction, with an error that mentions the limit.
     pub(crate) fn evict(&mut self, handler_limit: usize, now: Instant) {
         self.forget_ended();
         while self.next_eviction(handler_limit).is_some_and(|due| now >= due) {

@@ -1,7 +1,9 @@
-//! The tasks in which waiting handlers go on. A stream uses them again, together with the memory of their handlers.
+//! Worker tasks, which run the handlers that did not finish on their first poll. A stream reuses its workers,
+//! along with their handlers' memory.
 //!
-//! A worker runs one handler at a time, so handlers spread over the cores and block no other handler, as if each had a new task.
-//! The dispatcher polls a new handler with the waker of an idle worker. So the worker first runs when the handler can go on.
+//! A worker runs one handler at a time, so handlers spread across cores and do not block each other, as if
+//! each had its own task. The dispatcher polls a new handler with an idle worker's waker, so the worker does
+//! not run until the handler can make progress.
 
 use std::future::poll_fn;
 use std::mem;
@@ -20,12 +22,13 @@ use crate::server::overload::load::Measurement;
 use crate::server::tasks::Counted;
 use crate::util::sync::Mutex;
 
-/// The most idle workers that a stream keeps: as many as the default of `max_concurrent_requests` can need.
+/// The maximum number of idle workers per stream. This is enough for the default `max_concurrent_requests`.
 const MAX_IDLE: usize = 1024;
-/// The same for a peer with limits, which the memory of idle workers does not count against.
+/// The maximum number of idle workers for a peer with limits. It is lower because idle workers' memory does
+/// not count against those limits.
 const MAX_IDLE_WITH_LIMITS: usize = 16;
 
-/// A handler that did not finish at once.
+/// A handler that did not finish on its first poll.
 pub(super) struct Job {
     pub(super) handler: Running,
     pub(super) registration: Registration,
@@ -42,6 +45,7 @@ pub(super) struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.charge = None;
+
         let (session, info) = (&self.request.session, &self.request.info);
         let attempt = session.cancellations.remove(info.id, info.turn);
         if let Some(measurement) = self.measurement.take() {
@@ -58,25 +62,27 @@ pub(super) struct Memory {
     pub(super) handler: HandlerMemory,
 }
 
-/// The workers of one stream. Dropping this ends the idle ones, and the others after their handlers.
+/// One stream's workers. Dropping this stops the idle workers immediately, and the busy ones when their
+/// handlers finish.
 pub(super) struct Workers {
-    /// Idle workers that the dispatcher can use without a lock. The last one is the next.
+    /// Idle workers that the dispatcher can use without taking a lock. The last one is used next.
     ready: Vec<Idle>,
-    /// Absent until a handler has had to wait.
+    /// `None` until a handler has had to wait.
     returned: Option<Arc<Returned>>,
     max_idle: usize,
 }
 
-/// Workers that have become idle since the dispatcher last looked; `None` once it takes no more.
+/// Workers that have become idle since the dispatcher last collected them. `None` once the dispatcher stops
+/// accepting workers.
 type Returned = Mutex<Option<Vec<Idle>>>;
 
-/// A worker without a job, and the memory of its last one.
+/// A worker without a job, and the memory left over from its last job.
 struct Idle {
     worker: Arc<Worker>,
     memory: Memory,
 }
 
-/// The handle by which the dispatcher reaches the task of a worker.
+/// The dispatcher's handle to a worker task.
 struct Worker {
     inbox: Mutex<Inbox>,
     waker: Waker,
@@ -84,7 +90,7 @@ struct Worker {
 
 enum Inbox {
     Empty,
-    /// The worker was woken before its job arrived, and has to be woken again.
+    /// The worker was woken before its job arrived, so it must be woken again.
     Woken,
     Job(Job),
     Closed,
@@ -96,12 +102,13 @@ impl Workers {
         Self { ready: Vec::new(), returned: None, max_idle }
     }
 
-    /// The waker with which the next handler has to be polled; `None` if it would get a new worker, which polls it at once.
+    /// Returns the waker to use when polling the next handler. Returns `None` if that handler would get a new
+    /// worker, which polls it immediately.
     pub(super) fn next_waker(&self) -> Option<&Waker> {
         self.ready.last().map(|idle| &idle.worker.waker)
     }
 
-    /// Takes back the workers that have become idle, if no other is ready. Must not be called between
+    /// Collects the workers that have become idle, unless some are already ready. Must not be called between
     /// [`next_waker`](Self::next_waker) and [`run`](Self::run).
     pub(super) fn collect_idle(&mut self) {
         if let Some(returned) = &self.returned
@@ -112,7 +119,7 @@ impl Workers {
         }
     }
 
-    /// Lets the next worker go on with a handler. Returns memory for the next request.
+    /// Hands a pending handler to the next worker. Returns memory for the next request.
     pub(super) fn run(&mut self, job: Job) -> Memory {
         let memory = if let Some(Idle { worker, memory }) = self.ready.pop() {
             worker.deliver(Inbox::Job(job));
@@ -123,11 +130,12 @@ impl Workers {
             session.tasks.spawn(Counted::Worker, Box::pin(work(job, returned.clone(), self.max_idle)));
             Memory::default()
         };
+
         self.collect_idle();
         memory
     }
 
-    /// Ends the idle workers now, and the busy ones after their handlers.
+    /// Stops the idle workers now, and the busy ones when their handlers finish.
     pub(super) fn shut_down(&mut self) {
         let returned = self.returned.take().and_then(|returned| returned.lock().take());
         for idle in [mem::take(&mut self.ready), returned.unwrap_or_default()] {
@@ -147,42 +155,51 @@ impl Drop for Workers {
 impl Worker {
     fn deliver(&self, content: Inbox) {
         let ends = matches!(content, Inbox::Closed);
+
         let mut inbox = self.inbox.lock();
-        // The task of a closed inbox was aborted. Its job is dropped after the lock is released.
+        // If the inbox is closed, its task was aborted. The undelivered job is then dropped after the lock is
+        // released.
         let before =
             if matches!(*inbox, Inbox::Closed) { content } else { mem::replace(&mut *inbox, content) };
         drop(inbox);
+
         if ends || matches!(before, Inbox::Woken) {
             self.waker.wake_by_ref();
         }
     }
 }
 
-/// The task of a worker.
+/// Runs a worker task, starting with `job`.
 async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
     let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
     let inbox = InboxGuard(Arc::new(Worker { inbox: Mutex::new(Inbox::Empty), waker }));
+
     loop {
-        // In this order, an abort drops the handler while it still counts as running.
+        // Locals are dropped in reverse order, so an abort drops `handler` while `registration` still counts
+        // it as running.
         let Job { registration, mut handler } = job;
+
         let (outbox, mut given) = (&registration.request.session.outbox, GivenWay::default());
         let mut poll_handler = |cx: &mut Context<'_>| match outbox.must_give_way(&mut given) {
             None => run_with_current_request(&registration.request, || handler.poll(cx)).map(Break),
             Some(GiveWay::Yield) => {
-                // Unlike with `yield_now`, another thread can take this task over if a handler blocks this one.
+                // Unlike `yield_now`, waking the task lets another thread steal it if a handler blocks this
+                // thread.
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
             Some(GiveWay::Sleep) => Poll::Ready(Continue(())),
         };
         while poll_fn(&mut poll_handler).await.is_continue() {
-            // Boxed, so that the task has no room for a timer that it rarely needs.
+            // Boxed, so that the task does not reserve space for a timer that it rarely needs.
             Box::pin(outbox.wait_for_overdue_batch()).await;
         }
+
         let request = registration.request.clone();
         drop(registration);
         let mut memory = Memory { request: RequestSlot::default(), handler: HandlerMemory(Some(handler)) };
         memory.request.end(request);
+
         match returned.lock().as_mut().filter(|idle| idle.len() < max_idle) {
             Some(idle) => idle.push(Idle { worker: inbox.0.clone(), memory }),
             None => return,
@@ -196,13 +213,14 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
 struct InboxGuard(Arc<Worker>);
 
 impl InboxGuard {
-    /// Waits until the task is woken and has a job. `None` if the worker is shut down.
+    /// Waits until the task has been woken and has a job. Returns `None` if the worker is shut down.
     fn next_job(&self) -> impl Future<Output = Option<Job>> {
         let mut was_woken = false;
         poll_fn(move |_| {
             if !mem::replace(&mut was_woken, true) {
                 return Poll::Pending;
             }
+
             let mut inbox = self.0.inbox.lock();
             match mem::replace(&mut *inbox, Inbox::Empty) {
                 Inbox::Job(job) => Poll::Ready(Some(job)),
