@@ -208,8 +208,8 @@ impl Dispatch for Dispatcher {
         {
             self.refuse(Request::from_message(message, now), status, cx);
         } else if self.can_bypass_queue() {
-            is_waiting =
-                self.start_handler(ParsedRequest::from_message(message, now, message.deadline(now)), now, cx);
+            let request = ParsedRequest::from_message(message, now, message.deadline(now));
+            is_waiting = self.start_handler(request, now, cx);
         } else {
             self.waiting.push(Request::from_message(message, now));
         }
@@ -220,7 +220,9 @@ impl Dispatch for Dispatcher {
 
     fn cancel(&mut self, id: MessageId) {
         let others = self.waiting.len().saturating_sub(1);
-        if !self.waiting.cancel(id, |request| self.reporter.record_loss(request, Instant::now(), others)) {
+        let was_waiting =
+            self.waiting.cancel(id, |request| self.reporter.record_loss(request, Instant::now(), others));
+        if !was_waiting {
             self.session.cancellations.cancel(id);
         }
     }
@@ -334,8 +336,8 @@ impl Dispatch for Dispatcher {
         Box::pin(async move {
             self.methods.services.offered.cancelled().await;
             let methods = self.methods.services.methods();
-            let one_way = |method: &str| methods.get(method).is_some_and(Handler::is_one_way);
-            self.waiting.drop_behind_last(one_way);
+            let is_one_way = |method: &str| methods.get(method).is_some_and(Handler::is_one_way);
+            self.waiting.truncate_after_last(is_one_way);
 
             let permit = self.session.peer.permit.clone();
             let mut revoked = pin!(OptionFuture::from(permit.as_ref().map(|permit| permit.revoked().fuse())));

@@ -144,7 +144,8 @@ async fn follow_cluster_id(server: &Serving) -> Infallible {
 fn serve_itself(server: &Serving) {
     if let Some(id) = server.registry.own_id() {
         let channel = Channel::local(server.pool.clone(), id, LOCAL.into());
-        let (services, registry) = (server.services.clone(), Some(server.registry.clone()));
+        let services = server.services.clone();
+        let registry = Some(server.registry.clone());
         server.pool.spawn(Offered { services, registry, drain: None }.serve_locally(channel.clone()));
         server.registry.add_local(channel);
     }
@@ -157,7 +158,8 @@ where
     S: Stream<Item = io::Result<I>>,
     I: Into<Incoming>,
 {
-    let (server, mut incoming) = (&acceptor.server, pin!(incoming));
+    let server = &acceptor.server;
+    let mut incoming = pin!(incoming);
     let slots = Arc::new(Semaphore::new(server.options.max_connections.min(Semaphore::MAX_PERMITS)));
     let mut accepted = 0;
     let mut failures = AcceptFailures::default();

@@ -70,8 +70,9 @@ impl Sweeper {
         {
             let now = *self.last_sweep.insert(Instant::now());
 
-            let is_held_up = stream.waiting.find_long_wait(now) && session.turn() != stream.next_turn;
-            let holder = stream.last_handler.filter(|_| is_held_up);
+            let is_blocked_by_handler =
+                stream.waiting.find_long_wait(now) && session.turn() != stream.next_turn;
+            let holder = stream.last_handler.filter(|_| is_blocked_by_handler);
             self.delay =
                 holder.map(|holder| holder.reached_limit().unwrap_or(Delay::Turn { method: holder.name() }));
             self.warn_if_overdue(&stream, now);
@@ -80,8 +81,8 @@ impl Sweeper {
                 self.watches.evict(session.handler_limit, now);
             }
 
-            let answer = self.expiry_status(&stream);
-            stream.drop_expired(&answer, now);
+            let status = self.expiry_status(&stream);
+            stream.drop_expired(&status, now);
         }
 
         if stream.waiting.is_empty() {
@@ -112,7 +113,8 @@ impl Sweeper {
     fn warn_if_overdue(&mut self, stream: &SweepContext<'_>, now: Instant) {
         if self.overdue_at(stream.session).is_some_and(|at| now >= at) {
             self.last_waiting_handler = None;
-            let (peer, method) = (stream.session.channel.address(), stream.last_handler.map(Handler::name));
+            let peer = stream.session.channel.address();
+            let method = stream.last_handler.map(Handler::name);
             tracing::warn!(
                 %peer,
                 method,
@@ -139,14 +141,16 @@ impl Sweeper {
 
 impl SweepContext<'_> {
     /// Drops expired requests and answers them with `status`, so that the caller can send more.
-    fn drop_expired(&mut self, answer: &Status, now: Instant) {
-        let (session, waiting, mut count) = (self.session, self.waiting.len(), 0_usize);
+    fn drop_expired(&mut self, status: &Status, now: Instant) {
+        let session = self.session;
+        let waiting = self.waiting.len();
+        let mut count = 0_usize;
 
         self.waiting.expire(now, |request| {
             // Replies must not pile up for a caller that is not reading them.
             let has_room = !session.is_congested();
             if has_room {
-                session.reply_status(request.id, request.content.method(), answer);
+                session.reply_status(request.id, request.content.method(), status);
                 if session.is_closed() {
                     self.expired_requests.record(request.id);
                 }
@@ -157,7 +161,8 @@ impl SweepContext<'_> {
         });
 
         if count > 0 {
-            let (peer, reason) = (session.channel.address(), answer.message());
+            let peer = session.channel.address();
+            let reason = status.message();
             tracing::debug!(%peer, count, reason, "dropped waiting requests");
         }
     }

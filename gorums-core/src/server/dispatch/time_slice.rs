@@ -18,7 +18,7 @@ const MAX_STRIDE: u32 = 16;
 #[derive(Default)]
 pub(crate) struct TimeSlice {
     /// The last clock reading.
-    read: Option<Instant>,
+    last_reading: Option<Instant>,
     used: Duration,
     is_spent: bool,
     /// How many handlers run between two clock readings.
@@ -29,7 +29,8 @@ pub(crate) struct TimeSlice {
 
 impl TimeSlice {
     pub(crate) fn begin(&mut self) {
-        (self.used, self.is_spent) = (Duration::ZERO, false);
+        self.used = Duration::ZERO;
+        self.is_spent = false;
     }
 
     pub(crate) fn is_spent(&self) -> bool {
@@ -38,7 +39,7 @@ impl TimeSlice {
 
     /// Returns whether the last clock reading is at or past this deadline.
     pub(crate) fn is_past(&self, deadline: Instant) -> bool {
-        self.read.is_some_and(|read| read >= deadline)
+        self.last_reading.is_some_and(|reading| reading >= deadline)
     }
 
     /// Forces a clock read after the next handler, whose method may be slow.
@@ -57,7 +58,8 @@ impl TimeSlice {
     #[inline(never)]
     fn read_clock(&mut self, after: Instant) {
         let now = Instant::now();
-        let took = now - self.read.replace(now).map_or(after, |read| read.max(after));
+        let since = self.last_reading.replace(now).map_or(after, |reading| reading.max(after));
+        let took = now - since;
 
         self.used += took;
         self.is_spent = self.used >= SLICE;

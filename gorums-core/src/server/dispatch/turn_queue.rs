@@ -27,7 +27,7 @@ pub(crate) struct TurnQueue {
     requests: VecDeque<Request>,
     bytes: usize,
     /// How many requests have been popped.
-    left: u64,
+    popped: u64,
     /// Maps each request's id to the number of requests that came before it. Built on first use, and kept
     /// until the queue is emptied or compacted.
     index: Option<HashMap<MessageId, u64>>,
@@ -90,7 +90,7 @@ impl TurnQueue {
 
     pub(crate) fn push(&mut self, request: Request) {
         if let Some(index) = &mut self.index {
-            index.insert(request.id, self.left + self.requests.len() as u64);
+            index.insert(request.id, self.popped + self.requests.len() as u64);
         }
 
         self.earliest_deadline = earlier(self.earliest_deadline, request.deadline);
@@ -103,21 +103,23 @@ impl TurnQueue {
     pub(crate) fn pop(&mut self) -> Option<Request> {
         loop {
             let request = self.requests.pop_front()?;
-            self.left += 1;
+            self.popped += 1;
             self.bytes -= request.size;
             self.owned = self.owned.saturating_sub(1);
 
             let cancelled = matches!(request.content, RequestContent::Cancelled);
             self.cancelled -= usize::from(cancelled);
             if let Some(index) = &mut self.index
-                && index.get(&request.id) == Some(&(self.left - 1))
+                && index.get(&request.id) == Some(&(self.popped - 1))
             {
                 index.remove(&request.id);
             }
 
             if self.requests.is_empty() {
-                debug_assert_eq!((self.bytes, self.cancelled), (0, 0), "left over in an empty queue");
-                (self.wasted, self.index) = (0, None);
+                debug_assert_eq!(self.bytes, 0, "left over in an empty queue");
+                debug_assert_eq!(self.cancelled, 0, "left over in an empty queue");
+                self.wasted = 0;
+                self.index = None;
                 if self.requests.capacity() > MAX_KEPT {
                     self.requests = VecDeque::new();
                 }
@@ -131,14 +133,14 @@ impl TurnQueue {
 
     /// Cancels a waiting request, passing it to `on_cancel` first. Returns `false` if the request is not in
     /// the queue.
-    pub(crate) fn cancel(&mut self, id: MessageId, show: impl FnOnce(&Request)) -> bool {
+    pub(crate) fn cancel(&mut self, id: MessageId, on_cancel: impl FnOnce(&Request)) -> bool {
         let Some(position) = self.position(id) else { return false };
         let request = &mut self.requests[position];
         if matches!(request.content, RequestContent::Cancelled) {
             return false;
         }
 
-        show(request);
+        on_cancel(request);
         let size = vacate(request);
         self.bytes -= size;
         self.cancelled += 1;
@@ -148,7 +150,8 @@ impl TurnQueue {
 
     /// Removes the requests whose deadlines have passed by `now`, except those for which `answer` returns false.
     pub(crate) fn expire(&mut self, now: Instant, mut answer: impl FnMut(&Request) -> bool) {
-        let (mut freed, mut earliest) = (0, None);
+        let mut freed = 0;
+        let mut earliest = None;
         for request in &mut self.requests {
             if request.deadline.is_some_and(|deadline| deadline <= now) && answer(request) {
                 freed += vacate(request);
@@ -170,15 +173,16 @@ impl TurnQueue {
         }
 
         self.wasted += bytes;
-        let many = self.cancelled > MAX_SCANNED && 2 * self.cancelled > self.requests.len();
-        if many || self.cancelled == self.requests.len() || self.wasted > MAX_WASTED + 4 * self.bytes {
-            self.tidy_up();
+        let is_mostly_cancelled = self.cancelled > MAX_SCANNED && 2 * self.cancelled > self.requests.len();
+        let is_all_cancelled = self.cancelled == self.requests.len();
+        if is_mostly_cancelled || is_all_cancelled || self.wasted > MAX_WASTED + 4 * self.bytes {
+            self.compact();
         }
     }
 
     /// Frees wasted memory by removing cancelled requests and copying the others out of their shared buffers.
     /// This is cheap, because it runs rarely and copies each request at most once.
-    fn tidy_up(&mut self) {
+    fn compact(&mut self) {
         for request in self.requests.iter_mut().skip(self.owned) {
             if let RequestContent::Received(message) = &mut request.content {
                 *message = Bytes::copy_from_slice(message);
@@ -187,22 +191,25 @@ impl TurnQueue {
 
         self.requests.retain(|request| !matches!(request.content, RequestContent::Cancelled));
 
-        (self.owned, self.cancelled, self.wasted, self.index) = (self.requests.len(), 0, 0, None);
+        self.owned = self.requests.len();
+        self.cancelled = 0;
+        self.wasted = 0;
+        self.index = None;
         debug_assert_eq!(self.bytes, self.requests.iter().map(|request| request.size).sum::<usize>());
     }
 
     /// Drops every request after the last one whose method matches `predicate`, or all requests if none
     /// matches.
-    pub(crate) fn drop_behind_last(&mut self, of_kind: impl Fn(&str) -> bool) {
-        let is_of_kind = |request: &Request| {
-            !matches!(request.content, RequestContent::Cancelled) && of_kind(request.content.method())
+    pub(crate) fn truncate_after_last(&mut self, predicate: impl Fn(&str) -> bool) {
+        let is_match = |request: &Request| {
+            !matches!(request.content, RequestContent::Cancelled) && predicate(request.content.method())
         };
-        let kept = self.requests.iter().rposition(is_of_kind).map_or(0, |last| last + 1);
+        let kept = self.requests.iter().rposition(is_match).map_or(0, |last| last + 1);
 
         for request in self.requests.iter_mut().skip(kept) {
             self.bytes -= vacate(request);
         }
-        self.tidy_up();
+        self.compact();
     }
 
     fn position(&mut self, id: MessageId) -> Option<usize> {
@@ -212,15 +219,16 @@ impl TurnQueue {
             return self.requests.iter().rposition(|request| request.id == id);
         }
 
-        let (left, requests) = (self.left, &self.requests);
+        let popped = self.popped;
+        let requests = &self.requests;
         let index = self.index.get_or_insert_with(|| {
             let mut index = HashMap::with_capacity(requests.len());
-            for (request, before) in requests.iter().zip(left..) {
+            for (request, before) in requests.iter().zip(popped..) {
                 index.insert(request.id, before);
             }
             index
         });
-        index.get(&id).map(|before| (before - left) as usize)
+        index.get(&id).map(|before| (before - popped) as usize)
     }
 }
 
@@ -230,7 +238,8 @@ fn half_time(request: &Request) -> Option<Instant> {
 
 /// Drops a request's content, but leaves its slot in the queue. Returns the number of bytes freed.
 fn vacate(request: &mut Request) -> usize {
-    (request.content, request.deadline) = (RequestContent::Cancelled, None);
+    request.content = RequestContent::Cancelled;
+    request.deadline = None;
     mem::take(&mut request.size)
 }
 
@@ -267,13 +276,18 @@ mod tests {
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
-        let step = prop_oneof![4 => Just(Step::Push), 3 => Just(Step::Pop), 2 => (0..400_u64).prop_map(Step::Cancel), 1 => (0..1_usize << 19).prop_map(Step::Waste)];
+        let step = prop_oneof![
+            4 => Just(Step::Push),
+            3 => Just(Step::Pop),
+            2 => (0..400_u64).prop_map(Step::Cancel),
+            1 => (0..1_usize << 19).prop_map(Step::Waste),
+        ];
         prop::collection::vec(step, 0..600)
     }
 
     /// The first request stays at the front, while 90% of the requests behind it are cancelled.
     #[test]
-    fn what_is_cancelled_keeps_no_place() {
+    fn cancelled_requests_do_not_accumulate() {
         let mut waiting = TurnQueue::default();
         waiting.push(request(0));
 
@@ -284,13 +298,13 @@ mod tests {
             }
         }
 
-        assert!(waiting.requests.len() < 25_000, "{} for 10,000", waiting.requests.len());
+        assert!(waiting.requests.len() < 25_000, "{} slots for 10,000 requests", waiting.requests.len());
         assert!((0..10_000).all(|number| waiting.pop().is_some_and(|request| request.id == id(10 * number))));
         assert!(waiting.pop().is_none());
     }
 
     #[test]
-    fn what_waits_keeps_nothing_that_came_with_it() {
+    fn compaction_releases_shared_receive_buffer() {
         let piece = Bytes::from([8, 1].repeat(1 << 19));
         let mut waiting = TurnQueue::default();
         for number in 0..10 {
@@ -300,12 +314,13 @@ mod tests {
         assert!(!piece.is_unique());
 
         waiting.record_non_request_bytes(2 << 20);
-        assert!(piece.is_unique(), "requests of 100 bytes keep a mebibyte");
+        assert!(piece.is_unique(), "100 bytes of requests still keep a 1 MiB buffer alive");
     }
 
     #[test]
-    fn expired_requests_leave_from_any_place_once_they_are_answered() {
-        let (mut waiting, start) = (TurnQueue::default(), Instant::now());
+    fn expire_removes_answered_requests_from_any_position() {
+        let mut waiting = TurnQueue::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         for (number, seconds) in [(1, None), (2, Some(9)), (3, Some(1)), (4, Some(2)), (5, Some(5))] {
             waiting.push(Request { deadline: seconds.map(at), ..request(number) });
@@ -313,17 +328,19 @@ mod tests {
 
         // Requests 3 and 4 have expired, but only request 3 is answered.
         waiting.expire(at(2), |request| request.id == id(3));
-        assert_eq!((waiting.bytes(), waiting.earliest_deadline), (1 + 2 + 4 + 5, Some(at(2))));
+        assert_eq!(waiting.bytes(), 1 + 2 + 4 + 5);
+        assert_eq!(waiting.earliest_deadline, Some(at(2)));
 
         waiting.expire(at(5), |_| true);
-        assert_eq!((waiting.bytes(), waiting.earliest_deadline), (1 + 2, Some(at(9))));
+        assert_eq!(waiting.bytes(), 1 + 2);
+        assert_eq!(waiting.earliest_deadline, Some(at(9)));
 
         assert_eq!(std::iter::from_fn(|| Some(waiting.pop()?.id)).collect::<Vec<_>>(), [id(1), id(2)]);
     }
 
     proptest! {
         #[test]
-        fn gives_what_was_not_cancelled_in_order(pushed in 0..300_u64, steps in steps()) {
+        fn pops_uncancelled_requests_in_order(pushed in 0..300_u64, steps in steps()) {
             let mut waiting = TurnQueue::default();
             let mut model = VecDeque::new();
             let mut next = 0;
@@ -338,7 +355,7 @@ mod tests {
                     }
                     Step::Pop => prop_assert_eq!(waiting.pop().map(|request| request.id), model.pop_front().map(id)),
                     Step::Cancel(number) => {
-                        let found = model.iter().position(|&waits| waits == number);
+                        let found = model.iter().position(|&queued| queued == number);
                         prop_assert_eq!(waiting.cancel(id(number), |_| {}), found.is_some());
                         found.and_then(|position| model.remove(position));
                     }

@@ -46,7 +46,8 @@ impl Drop for Registration {
     fn drop(&mut self) {
         self.charge = None;
 
-        let (session, info) = (&self.request.session, &self.request.info);
+        let session = &self.request.session;
+        let info = &self.request.info;
         let attempt = session.cancellations.remove(info.id, info.turn);
         if let Some(measurement) = self.measurement.take() {
             measurement.end(self.request.code(), info.deadline, attempt);
@@ -154,16 +155,16 @@ impl Drop for Workers {
 
 impl Worker {
     fn deliver(&self, content: Inbox) {
-        let ends = matches!(content, Inbox::Closed);
+        let is_closing = matches!(content, Inbox::Closed);
 
         let mut inbox = self.inbox.lock();
         // If the inbox is closed, its task was aborted. The undelivered job is then dropped after the lock is
         // released.
-        let before =
+        let previous =
             if matches!(*inbox, Inbox::Closed) { content } else { mem::replace(&mut *inbox, content) };
         drop(inbox);
 
-        if ends || matches!(before, Inbox::Woken) {
+        if is_closing || matches!(previous, Inbox::Woken) {
             self.waker.wake_by_ref();
         }
     }
@@ -179,7 +180,8 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
         // it as running.
         let Job { registration, mut handler } = job;
 
-        let (outbox, mut given) = (&registration.request.session.outbox, GivenWay::default());
+        let outbox = &registration.request.session.outbox;
+        let mut given = GivenWay::default();
         let mut poll_handler = |cx: &mut Context<'_>| match outbox.must_give_way(&mut given) {
             None => run_with_current_request(&registration.request, || handler.poll(cx)).map(Break),
             Some(GiveWay::Yield) => {
@@ -236,7 +238,7 @@ impl InboxGuard {
 
 impl Drop for InboxGuard {
     fn drop(&mut self) {
-        let left = mem::replace(&mut *self.0.inbox.lock(), Inbox::Closed);
-        drop(left);
+        let leftover = mem::replace(&mut *self.0.inbox.lock(), Inbox::Closed);
+        drop(leftover);
     }
 }
