@@ -88,7 +88,7 @@ impl Node {
         task_factory: Option<ChannelTaskFactory>,
         listing: Option<Arc<Listing>>,
     ) -> Self {
-        let channels = NodeChannels::start(directory, &channel, task_factory.as_ref(), listing);
+        let channels = Box::new(NodeChannels::start(directory, &channel, task_factory.as_ref(), listing));
         drop(task_factory);
         Self::new(Handle { channel, owned_channels: Some(channels), base_node: None, call_options: None })
     }

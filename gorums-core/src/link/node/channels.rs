@@ -31,9 +31,9 @@ impl NodeChannels {
         main_channel: &Arc<Channel>,
         task_factory: Option<&ChannelTaskFactory>,
         listing: Option<Arc<Listing>>,
-    ) -> Box<Self> {
+    ) -> Self {
         let task_factory = task_factory.map(|factory| (Arc::downgrade(factory), runtime::Handle::current()));
-        let channels = Box::new(Self { directory, listing, task_factory, by_order_key: Mutex::default() });
+        let channels = Self { directory, listing, task_factory, by_order_key: Mutex::default() };
 
         channels.spawn_channel_task(main_channel);
         channels

@@ -71,7 +71,7 @@ fn check(cases: &[(&str, &[Step])]) {
                     }
                 }
                 Renew(expected) => {
-                    assert_eq!(renew(&mut state, false, now), expected, "{case}, step {index}")
+                    assert_eq!(renew(&mut state, false, now), expected, "{case}, step {index}");
                 }
                 RenewUnavailable(expected) => {
                     assert_eq!(renew(&mut state, true, now), expected, "{case}, step {index}");
