@@ -16,6 +16,9 @@ mod panics;
 mod register;
 mod repeats;
 mod reports;
+mod restarts;
+mod stalls;
+mod tiers;
 mod workloads;
 
 use std::time::Duration;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use super::nemesis::ServerId;
 use super::script::names;
 
 /// How many undecided seeds a warning names.
@@ -33,8 +34,21 @@ pub(super) struct Coverage {
     pub(super) has_nemesis_without_hosts: bool,
     /// How many operations of workloads have returned before the calm phase. `None` without a workload.
     pub(super) returned_under_faults: Option<usize>,
-    /// How long each outage took to show progress. `None` unless a workload tolerates failures.
-    pub(super) outages: Option<Vec<Duration>>,
+    /// `None` unless a workload tolerates failures.
+    pub(super) outages: Option<OutageCoverage>,
+}
+
+/// What the outages have shown. An outage that ended without progress, because too many hosts failed, does
+/// not count.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OutageCoverage {
+    /// How long each outage took to show progress.
+    pub(super) times_to_progress: Vec<Duration>,
+    /// All hosts except for clients and hosts that have exited.
+    pub(super) servers: BTreeSet<ServerId>,
+    pub(super) taken_out: BTreeSet<ServerId>,
+    /// How often a client made progress after a restart.
+    pub(super) client_restarts: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,22 +104,34 @@ impl Coverage {
         )
     }
 
-    /// One line on whether the runs have tested progress during an outage. `None` without a workload.
-    pub(super) fn describe_outages(&self, longest_fault: Duration) -> Option<String> {
-        let outages = self.outages.as_deref().unwrap_or_default();
-        if let Some(slowest) = outages.iter().max() {
-            let count = outages.len();
-            return Some(format!(
-                "outages: the service made progress in {count} outages, after at most {slowest:.1?}"
-            ));
+    /// The lines on what the outages have tested, and what they have not. Empty without a workload.
+    pub(super) fn describe_outages(&self, longest_fault: Duration) -> Vec<String> {
+        if !self.has_workload() {
+            return Vec::new();
         }
-        let advice = match self.outages {
-            Some(_) => "the nemesis allows no outage, or the tolerated number of nodes had already failed",
-            None => "call `Workload::tolerates` to test it",
+
+        let untested = |advice: &str| {
+            format!(
+                "outages: progress during an outage was not tested, and the longest fault lasted {longest_fault:.1?}; {advice}"
+            )
         };
-        self.has_workload().then(|| {
-            format!("outages: progress during an outage was not tested, and the longest fault lasted {longest_fault:.1?}; {advice}")
-        })
+        let Some(outages) = &self.outages else {
+            return vec![untested("call `Workload::tolerates` to test it")];
+        };
+
+        let count = outages.times_to_progress.len();
+        let progress = match outages.times_to_progress.iter().max() {
+            Some(slowest) => {
+                format!("outages: the service made progress in {count} outages, after at most {slowest:.1?}")
+            }
+            None => {
+                untested("the nemesis allows no outage, or the tolerated number of nodes had already failed")
+            }
+        };
+        [Some(progress), outages.describe_spared(), Some(outages.describe_restarts())]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     pub(super) fn add(&mut self, other: &Self) {
@@ -130,7 +156,7 @@ impl Coverage {
             *self.returned_under_faults.get_or_insert(0) += returned;
         }
         if let Some(outages) = &other.outages {
-            self.outages.get_or_insert_default().extend(outages);
+            self.outages.get_or_insert_default().add(outages);
         }
     }
 
@@ -170,6 +196,31 @@ impl Coverage {
         (count > 0).then(|| {
             format!("the history is undecided in {count} of the seeds ({seeds}), so it may be wrong: {UNDECIDED_ADVICE}")
         })
+    }
+}
+
+impl OutageCoverage {
+    fn describe_spared(&self) -> Option<String> {
+        let spared: Vec<_> = self.servers.difference(&self.taken_out).collect();
+        let advice = "see `Workload::tolerates_among` and `Nemesis::among`";
+        (!spared.is_empty()).then(|| format!("outages: no outage took out {}; {advice}", names(&spared)))
+    }
+
+    fn describe_restarts(&self) -> String {
+        match self.client_restarts {
+            0 => {
+                "outages: no client had to start during an outage; see `Workload::tolerates_client_restarts`"
+                    .to_owned()
+            }
+            count => format!("outages: a restarted client made progress in {count} outages"),
+        }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.times_to_progress.extend(&other.times_to_progress);
+        self.servers.extend(other.servers.iter().cloned());
+        self.taken_out.extend(other.taken_out.iter().cloned());
+        self.client_restarts += other.client_restarts;
     }
 }
 

@@ -238,6 +238,7 @@ impl Host {
             (host.status, host.starts) = (Status::Running, starts + 1);
             host.runtime = Some(stepper.handle().clone());
             host.sockets.power_on();
+            host.unreachable.clear();
         });
         self.command(Command::Start(Box::new(stepper)));
     }
@@ -331,6 +332,8 @@ impl Host {
     }
 
     async fn dial(self, address: Arc<str>) -> io::Result<BoxedIo> {
+        self.with_state(|host| host.unreachable.insert(address.clone()));
+
         let refused =
             |why: &str| io::Error::new(io::ErrorKind::ConnectionRefused, format!("{address}: {why}"));
         let (name, port) = address.rsplit_once(':').ok_or_else(|| refused("write it as host:port"))?;
@@ -354,6 +357,8 @@ impl Host {
         let incoming = Incoming::new(server, Some(SocketAddr::from((own_ip, own_port))));
         self.world.network.deliver(&format!("{peer}:{port}"), incoming).await?;
         self.world.runtime.wait().spawn(async move { link.carry(&mut near, &mut far).await });
+
+        self.with_state(|host| host.unreachable.remove(&address));
         Ok(Box::new(client))
     }
 }

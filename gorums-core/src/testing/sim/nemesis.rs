@@ -12,6 +12,7 @@ mod rotation;
 mod schedule;
 mod scope;
 mod stranding;
+mod tolerance;
 mod trigger;
 
 use std::rc::Rc;
@@ -26,6 +27,9 @@ use self::kind::{ALL_KINDS, CustomFault, Kind};
 pub(super) use self::outage::Outage;
 use self::schedule::Schedule;
 pub(super) use self::schedule::Timeline;
+pub(super) use self::tolerance::ServerId;
+#[cfg(feature = "linearizability")]
+pub(super) use self::tolerance::Tolerance;
 use super::host::Host;
 use super::script::Sim;
 

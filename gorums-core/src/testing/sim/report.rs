@@ -11,8 +11,10 @@ use super::run::Run;
 
 /// Statistics for a sweep in which all seeds have passed.
 ///
-/// Printing it gives the [summary](Self::summary), the [counts](Self::count), and a line saying how many crashes hit unsynced
-/// data, or that no simulated file was used. For a workload, it also says whether progress during an outage was tested.
+/// Printing it gives the [summary](Self::summary), the [counts](Self::count), and a line saying how many
+/// crashes hit unsynced data, or that no simulated file was used. For a workload, it also says whether
+/// progress during an outage was tested, which servers no outage took out, and whether a client restarted
+/// during one.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     fingerprints: BTreeMap<u64, u64>,

@@ -92,6 +92,8 @@ impl Sim {
 
     /// Adds a non-node host, such as a proxy or a service that the nodes use. The run does not wait for it.
     ///
+    /// A workload's outages only hit it if you pass it to `Workload::tolerates_among`.
+    ///
     /// # Panics
     ///
     /// Panics if the name is in use.

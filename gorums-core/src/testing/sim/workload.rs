@@ -3,6 +3,7 @@
 mod client;
 mod outages;
 mod progress;
+mod setup;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -19,7 +20,7 @@ use self::outages::OutagePhase;
 use self::progress::{Progress, ProgressCheck};
 use super::history::{History, Model};
 use super::host::{Host, Result};
-use super::nemesis::Nemesis;
+use super::nemesis::{Nemesis, Tolerance};
 use super::script::{DynAsyncFn, Sim};
 use super::world::Problem;
 
@@ -58,7 +59,7 @@ pub struct Workload<M: Model> {
     clients: usize,
     nemesis: Nemesis,
     recovery_time: Duration,
-    tolerated: usize,
+    tolerance: Tolerance,
 }
 
 /// Makes an operation of one kind from a unique number.
@@ -73,7 +74,7 @@ impl<M: Model> Workload<M> {
             clients: HABITS.len(),
             nemesis: Nemesis::during(DEFAULT_FAULTY_TIME),
             recovery_time: DEFAULT_RECOVERY_TIME,
-            tolerated: 0,
+            tolerance: Tolerance::new(),
         }
     }
 
@@ -106,33 +107,52 @@ impl<M: Model> Workload<M> {
 
     /// Tests that the service keeps working while up to `failed_nodes` nodes are unavailable. The default is 0, which skips this test.
     ///
-    /// This adds three *outages* between the nemesis and the calm phase. An outage crashes nodes, pauses them, isolates them, or
-    /// cuts them off from their peers and one writing client. It lasts until a new operation of each kind has succeeded
-    /// on some client. The nodes then return while the clients are still active. The run fails if progress takes longer
-    /// than [`recovery_time`](Self::recovery_time).
+    /// This adds *outages* between the nemesis and the calm phase. An outage takes nodes out until each kind
+    /// of operation has succeeded without them, and fails the run if that takes longer than
+    /// [`recovery_time`](Self::recovery_time). For the exact rules, see "Fault tolerance" on the guide's
+    /// "Testing your protocol" page.
     ///
-    /// If several clients only read, one of them stays idle until writes succeed during the outage, so that it still sends
-    /// its next read to the old leader.
-    ///
-    /// In every tenth seed, the last outage lasts at least half the recovery time (capped at 5 minutes), and only
-    /// operations started after that point count. This catches a service that works only until a lease expires.
-    ///
-    /// Two of the outages include the node that sends the most messages, which is usually the leader. The third outage's target
-    /// rotates with the seed. All respect the nemesis's [`only`](Nemesis::only), [`without`](Nemesis::without),
-    /// [`among`](Nemesis::among) and [`max_down`](Nemesis::max_down). Its [`lose_disks`](Nemesis::lose_disks) and
-    /// [`skew_clocks`](Nemesis::skew_clocks) apply to the affected nodes.
-    ///
-    /// The following nodes count toward `failed_nodes`, so an outage takes out fewer others, or ends early:
-    ///
-    /// - [twins](Sim::twins);
-    /// - nodes that have exited, or that the script has crashed or paused;
-    /// - nodes that the script has cut off from all their peers, and nodes at either end of any other link that it has cut;
-    /// - restarted nodes that have yet to call [`Host::recovered`], if the test uses that method or `max_down`.
-    ///
-    /// Before each outage, the workload waits until operations succeed. It then gives the nodes 2 s to rejoin, or as long as the
-    /// longest outage so far if that is more.
+    /// To also take out other servers, call [`tolerates_among`](Self::tolerates_among). To test that a client
+    /// can start during an outage, call [`tolerates_client_restarts`](Self::tolerates_client_restarts).
     pub fn tolerates(mut self, failed_nodes: usize) -> Self {
-        self.tolerated = failed_nodes;
+        self.tolerance.set_default_limit(failed_nodes);
+        self
+    }
+
+    /// Adds a *tier*: a group of servers, of which up to `failed_hosts` may be unavailable. Each
+    /// [outage](Self::tolerates) takes out hosts of all tiers at the same time.
+    ///
+    /// The hosts may come from [`Sim::host`] or [`Sim::node`]. A node in a tier no longer counts toward
+    /// [`tolerates`](Self::tolerates), which covers the remaining nodes.
+    ///
+    /// ```
+    /// # use gorums::testing::sim::{Host, Model, Workload};
+    /// # fn example<M: Model>(workload: Workload<M>, coordinators: [Host; 2]) -> Workload<M> {
+    /// // One storage node and one coordinator may fail, and a client may restart meanwhile.
+    /// workload.tolerates(1).tolerates_among(1, &coordinators).tolerates_client_restarts()
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// Panics if `hosts` is empty, or contains a client or a member of another tier.
+    #[track_caller]
+    pub fn tolerates_among<'a>(
+        mut self,
+        failed_hosts: usize,
+        hosts: impl IntoIterator<Item = &'a Host>,
+    ) -> Self {
+        self.tolerance.add_tier(failed_hosts, &Vec::from_iter(hosts));
+        self
+    }
+
+    /// Tests that a client can start while servers are unavailable.
+    ///
+    /// Each [outage](Self::tolerates) then also restarts one client, and lasts until each kind of operation
+    /// has succeeded on that client. In contrast, [`Nemesis::crash_clients`] only applies before the outages,
+    /// so a client can wait for all servers to return.
+    pub fn tolerates_client_restarts(mut self) -> Self {
+        self.tolerance.restarts_client = true;
         self
     }
 
@@ -185,8 +205,10 @@ impl Sim {
     ///
     /// # Panics
     ///
-    /// Panics if there are no nodes, clients or kinds of operation, if the workload [tolerates](Workload::tolerates)
-    /// the failure of all nodes, or if it is the run's second workload.
+    /// Panics if there are no nodes, clients or kinds of operation, if the workload
+    /// [tolerates](Workload::tolerates) the failure of all nodes, or if it is the run's second workload. Also
+    /// panics if [`Nemesis::among`] excludes a whole [tier](Workload::tolerates_among), or if the workload
+    /// [restarts clients](Workload::tolerates_client_restarts) but has no outages.
     ///
     /// # Cancel safety
     ///
@@ -214,11 +236,7 @@ impl Sim {
             kinds > 0,
             "the workload has no operation: add some with `Workload::read` and `Workload::write`"
         );
-        let (tolerated, nodes) = (workload.tolerated, self.hosts()[0].nodes().len());
-        assert!(
-            tolerated == 0 || tolerated < nodes,
-            "no service tolerates {tolerated} failed nodes out of {nodes}: pass less to `Workload::tolerates`, or add nodes with `Sim::node`"
-        );
+        workload.tolerance.assert_testable(self, &workload.nemesis);
         let is_first = self.world.state.lock().coverage.returned_under_faults.replace(0).is_none();
         assert!(is_first, "a run can have only one workload: give the other one a simulation of its own");
         self.trace_details();
@@ -257,12 +275,15 @@ impl Sim {
 
         self.world.announce("the calm phase begins");
         shared.is_calm.set(true);
+        // Errors that the faults caused would crowd out those of the calm phase.
+        shared.progress.borrow_mut().iter_mut().for_each(|progress| progress.errors.keep_only_last());
         let limit = shared.workload.recovery_time;
         // The progress of the clients tells whether they have made it.
         let _ = timeout(limit, join_all(clients.iter().map(Host::finished))).await;
         let progress = shared.progress.borrow();
         let stuck = clients.iter().zip(&*progress).filter(|(_, progress)| !progress.is_done);
-        let lines: Vec<_> = stuck.map(|(host, progress)| format!("\n  {host} {progress}")).collect();
+        let lines: Vec<_> =
+            stuck.map(|(host, progress)| format!("\n  {}", progress.describe(host))).collect();
         if !lines.is_empty() {
             self.world.fail(shared.workload.no_recovery(&lines.concat()));
         }

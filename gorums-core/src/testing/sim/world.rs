@@ -1,7 +1,7 @@
 //! The state of one run, which its script, its hosts and its scheduler share.
 
 use std::any::Any;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{RangeBounds, RangeInclusive};
@@ -72,8 +72,6 @@ pub(super) struct State {
     pub(super) delays_messages: bool,
     /// Set when the nemesis of a workload begins.
     pub(super) timeline: Option<Timeline>,
-    /// Whether any program has called [`Host::recovered`](super::Host::recovered).
-    pub(super) reports_recoveries: bool,
     /// The time from which the run's time limit counts.
     pub(super) time_limit_start: Duration,
     pub(super) coverage: Coverage,
@@ -113,6 +111,10 @@ pub(super) struct HostState {
     pub(super) starts: u32,
     /// It has crashed, and its program has not yet said that it has recovered.
     pub(super) is_recovering: bool,
+    /// Whether its program has ever called [`Host::recovered`](super::Host::recovered).
+    pub(super) reports_recoveries: bool,
+    /// The addresses for which its latest dial has not succeeded.
+    pub(super) unreachable: BTreeSet<Arc<str>>,
     pub(super) runtime: Option<Handle>,
     /// For its next starts.
     pub(super) runtimes: Runtimes,

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::Nemesis;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
@@ -23,19 +22,12 @@ pub(super) async fn wait_for_room(sim: &Sim, max_down: usize, victim: &Host, lim
     timeout(PATIENCE.min(limit), room).await.is_ok()
 }
 
-impl Nemesis {
-    /// Whether `node` has restarted, and has yet to call [`Host::recovered`]. Always false in a test that does not report recoveries.
-    pub(in crate::testing::sim) fn is_recovering(&self, node: &Host) -> bool {
-        let reports_recoveries = self.max_down.is_some() || node.world.state.lock().reports_recoveries;
-        reports_recoveries && node.is_up() && node.with_state(|host| host.is_recovering)
-    }
-}
-
 impl Host {
-    /// Reports that this node has recovered from its last crash. Until then, it counts against
-    /// [`Nemesis::max_down`] and `Workload::tolerates`. Call it at every start, including the first.
+    /// Reports that this host has recovered from its last crash. Until then, it counts as failed in a
+    /// workload's outages and, if it is a node, against [`Nemesis::max_down`](super::Nemesis::max_down). Call
+    /// it at every start, including the first.
     pub fn recovered(&self) {
-        self.world.state.lock().reports_recoveries = true;
+        self.with_state(|host| host.reports_recoveries = true);
         if self.is_up() && self.with_state(|host| std::mem::take(&mut host.is_recovering)) {
             self.world.state.lock().coverage.recoveries += 1;
             self.world.announce(format_args!("{self} has recovered"));

@@ -96,7 +96,7 @@ pub(super) enum Victim {
     Host(Host),
     /// This node. A fault of the network [isolates](Scope::isolating) it.
     Isolated(Host),
-    /// This node. A network fault hits its links to the listed hosts.
+    /// This host. A network fault hits its links to the listed hosts.
     CutOff(Host, Vec<Host>),
 }
 

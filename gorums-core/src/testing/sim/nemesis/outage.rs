@@ -1,4 +1,4 @@
-//! Chooses the nodes that an outage takes out, and the fault that hits each of them.
+//! Chooses the hosts that an outage takes out, and the fault that hits each of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,47 +7,63 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::join_all;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::draw::part_of;
 use super::fault::{Fault, Victim};
 use super::kind::{FaultKind, Kind};
+use super::tolerance::{ServerId, Tier, Tolerance};
 use super::{Nemesis, Target};
-use crate::id::NodeId;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
 use crate::testing::sim::world::{Status, derive_rng};
 
-/// One outage rotates through the nodes from seed to seed. Two hit the busiest node, so that a leader's successor fails too.
+/// One outage rotates through the hosts from seed to seed. Two hit the busiest host, so that a leader's
+/// successor fails too.
 const OUTAGES_PER_RUN: usize = 3;
 /// An extended outage costs more than the rest of a run, so only one seed in this many has one.
 const SEEDS_PER_EXTENDED_OUTAGE: u64 = 10;
 /// One fault takes the host out, and another may skew its clock.
 const FAULTS_PER_HOST: usize = 2;
+/// A restart follows a success, which is often the client's own. This delay lets it interrupt a later
+/// operation.
+const LONGEST_RESTART_DELAY: Duration = Duration::from_millis(400);
 
-/// A period in which some nodes are unavailable, and all other hosts are healthy.
+/// A period in which some servers are unavailable, and all other hosts are healthy.
 pub(in crate::testing::sim) struct Outage<'a> {
     sim: &'a Sim,
     nemesis: &'a Nemesis,
-    tolerated: usize,
+    tolerance: &'a Tolerance,
     is_round_robin: bool,
     /// Whether early progress is ignored, because it may rely on a lease that the service can no longer renew.
     pub(in crate::testing::sim) is_extended: bool,
     /// Reserved in advance, so that shrinking can drop one outage without renumbering the others.
     numbers: Range<usize>,
+    /// Reserved likewise, if a client is to restart.
+    restart_number: Option<usize>,
     rng: Rng,
     victims: Vec<Host>,
     faults: Vec<Fault>,
+    restart: Option<ClientRestart>,
     end: CancellationToken,
 }
 
-/// A way to take a node out.
+struct ClientRestart {
+    client: Host,
+    delay: Duration,
+    /// A numbered fault, so that a failure lists it and shrinking can drop it.
+    crash: Fault,
+}
+
+/// A way to take a host out.
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Down,
     Paused,
     Isolated,
-    /// All clients but one can still reach the node.
+    /// All clients but one can still reach the host.
     CutFromPeers,
 }
 
@@ -70,80 +86,137 @@ impl<'a> Outage<'a> {
     pub(in crate::testing::sim) fn draw_all(
         sim: &'a Sim,
         nemesis: &'a Nemesis,
-        tolerated: usize,
+        tolerance: &'a Tolerance,
     ) -> Vec<Self> {
         let reduction = &sim.world.reduction;
         let ends_early = reduction.window.as_ref().is_some_and(|window| window.end < nemesis.duration);
-        if tolerated == 0 || ends_early {
+        if !tolerance.allows_outages() || ends_early {
             return Vec::new();
         }
         let mut rng = derive_rng(sim.seed(), "outages");
         let round_robin = rng.usize(..OUTAGES_PER_RUN);
-        let reserved = FAULTS_PER_HOST * sim.hosts_where(Host::is_node).len();
+        let reserved = FAULTS_PER_HOST * tolerance.hosts(sim).len();
         let outages = (0..OUTAGES_PER_RUN).map(|index| {
             let mut state = sim.world.state.lock();
             let first = state.faults_drawn + 1;
-            state.faults_drawn += reserved;
+            state.faults_drawn += reserved + usize::from(tolerance.restarts_client);
             Self {
                 sim,
                 nemesis,
-                tolerated,
+                tolerance,
                 is_round_robin: index == round_robin,
                 is_extended: index + 1 == OUTAGES_PER_RUN
                     && sim.seed().is_multiple_of(SEEDS_PER_EXTENDED_OUTAGE),
                 numbers: first..first + reserved,
+                restart_number: tolerance.restarts_client.then_some(first + reserved),
                 rng: rng.fork(),
                 victims: Vec::new(),
                 faults: Vec::new(),
+                restart: None,
                 end: CancellationToken::new(),
             }
         });
         outages.filter(|outage| outage.numbers.clone().any(|number| reduction.allows(number))).collect()
     }
 
-    /// Chooses the victims and their faults, which last for at most `limit`. Returns whether any node can be taken out.
+    /// Chooses the victims and their faults. Returns whether any host can be taken out.
     ///
-    /// `sent` counts each host's recent messages. `writer` is the client that is always cut off from the victims.
+    /// `sent` counts each host's recent messages. `writer` is the client that is always cut off from the
+    /// victims, and that may restart. The faults last for at most `limit`, plus the delay before that
+    /// restart.
     pub(in crate::testing::sim) fn plan(
         &mut self,
         sent: &BTreeMap<HostId, usize>,
         writer: Option<&Host>,
         limit: Duration,
     ) -> bool {
-        let (sim, nemesis) = (self.sim, self.nemesis);
-        let mut nodes = nemesis.victims.clone().unwrap_or_else(|| sim.hosts());
-        nodes.retain(|host| host.is_node() && host.status() == Status::Running);
-        let lap = self.turn() / nodes.len().max(1);
+        if self.exceeds_tolerance() {
+            return false;
+        }
+        let sim = self.sim;
+        let nemesis = self.nemesis;
+
+        self.restart = writer.and_then(|client| self.draw_restart(client));
+        let limit = self.restart.as_ref().map_or(limit, |restart| limit.saturating_add(restart.delay));
+
         let skew = nemesis.kinds.iter().find(|kind| matches!(kind, Kind::Skew(_)));
-        let mut crashes = 0;
-        for (node, number) in
-            self.choose(nodes, sent).into_iter().zip(self.numbers.clone().step_by(FAULTS_PER_HOST))
-        {
-            let may_crash = nemesis.max_down.is_none_or(|max| node.may_go_down(max.saturating_sub(crashes)));
-            let modes = self.modes(may_crash);
+        let numbers = self.numbers.clone().step_by(FAULTS_PER_HOST);
+        let mut node_crashes = 0;
+        for ((host, lap), number) in self.choose_victims(sent).into_iter().zip(numbers) {
+            let max_down = nemesis.max_down.filter(|_| host.is_node());
+            let modes =
+                self.modes(max_down.is_none_or(|max| host.may_go_down(max.saturating_sub(node_crashes))));
             if modes.is_empty() {
                 continue;
             }
-            // Cycling through the modes pairs each node with each mode in fewer seeds than random draws would.
+
+            // Cycling through the modes pairs each host with each mode in fewer seeds than random draws
+            // would.
             let mode =
                 modes[if self.is_round_robin { lap % modes.len() } else { self.rng.usize(..modes.len()) }];
-            crashes += usize::from(mode == Mode::Down);
+            node_crashes += usize::from(mode == Mode::Down && host.is_node());
+
             let is_spared =
-                |host: &Host| mode == Mode::CutFromPeers && host.is_client() && Some(host) != writer;
+                |other: &Host| mode == Mode::CutFromPeers && other.is_client() && Some(other) != writer;
             let victim =
-                Victim::CutOff(node.clone(), sim.hosts_where(|host| *host != node && !is_spared(host)));
+                Victim::CutOff(host.clone(), sim.hosts_where(|other| *other != host && !is_spared(other)));
             let kinds = self.rng.choice(mode.kinds(nemesis)).into_iter().chain(skew.cloned());
             for (kind, number) in kinds.zip(number..) {
-                let target = Target { kind, candidates: vec![node.clone()] };
+                let target = Target { kind, candidates: vec![host.clone()] };
                 let mut fault = Fault::new(&target, victim.clone(), limit, &mut self.rng);
-                (fault.number, fault.early_end) = (number, Some(self.end.clone()));
+                fault.number = number;
+                fault.early_end = Some(self.end.clone());
                 self.faults.push(fault);
             }
+
             if sim.world.reduction.allows(number) {
-                self.victims.push(node);
+                self.victims.push(host);
             }
         }
         !self.victims.is_empty()
+    }
+
+    /// Makes the same draws even if shrinking has dropped the restart, so that the victims stay the same.
+    fn draw_restart(&mut self, client: &Host) -> Option<ClientRestart> {
+        let number = self.restart_number?;
+        let target = Target { kind: Kind::BuiltIn(FaultKind::Crash), candidates: vec![client.clone()] };
+        let mut crash = Fault::new(&target, Victim::Host(client.clone()), Duration::ZERO, &mut self.rng);
+        crash.number = number;
+        let delay = part_of(&mut self.rng, LONGEST_RESTART_DELAY);
+
+        self.sim.world.reduction.allows(number).then(|| ClientRestart {
+            client: client.clone(),
+            delay,
+            crash,
+        })
+    }
+
+    /// Picks the victims of all tiers. Each comes with the number of laps that the rotation has made through
+    /// its tier.
+    fn choose_victims(&mut self, sent: &BTreeMap<HostId, usize>) -> Vec<(Host, usize)> {
+        let tolerance = self.tolerance;
+        let turn = self.turn();
+        let mut victims = Vec::new();
+        let mut combinations = 1_usize;
+
+        for (tier, tolerated) in tolerance.limits() {
+            let mut hosts = tolerance.targets(tier, self.sim, self.nemesis);
+            hosts.retain(|host| host.status() == Status::Running);
+            if tolerated == 0 || hosts.is_empty() {
+                continue;
+            }
+
+            // All tiers rotate with every seed. This one skips a host whenever the earlier tiers have been
+            // through all their combinations, or else tiers of equal size would always fail in the same
+            // pairs.
+            let first = (turn % combinations + turn / combinations) % hosts.len();
+            combinations = combinations.saturating_mul(hosts.len());
+
+            let lap = turn / hosts.len();
+            let chosen = self.choose(hosts, self.faulty_in(tier), tolerated, first, sent);
+            victims.extend(chosen.into_iter().map(|host| (host, lap)));
+        }
+        victims
     }
 
     /// This outage's position in the rotation. Extended outages count separately, because their seeds share a factor.
@@ -152,25 +225,32 @@ impl<'a> Outage<'a> {
         (self.sim.seed() / step) as usize
     }
 
-    /// Picks victims from `nodes`, leaving room for the nodes that are faulty already.
-    fn choose(&mut self, mut nodes: Vec<Host>, sent: &BTreeMap<HostId, usize>) -> Vec<Host> {
-        let mut faulty = self.faulty_nodes();
-        if nodes.is_empty() || faulty.len() > self.tolerated {
-            return Vec::new();
-        }
-        let mut room = self.tolerated - faulty.len();
+    /// Picks victims from one tier's `hosts`, leaving room for those that are `faulty` already. A round-robin
+    /// outage starts at the index `first`.
+    fn choose(
+        &mut self,
+        mut hosts: Vec<Host>,
+        mut faulty: BTreeSet<ServerId>,
+        tolerated: usize,
+        first: usize,
+        sent: &BTreeMap<HostId, usize>,
+    ) -> Vec<Host> {
+        let mut room = tolerated - faulty.len();
         if self.is_round_robin {
-            let first = self.turn() % nodes.len();
-            nodes.rotate_left(first);
+            hosts.rotate_left(first);
         } else {
-            self.rng.shuffle(&mut nodes);
-            nodes.sort_by_key(|node| Reverse(sent.get(&node.id)));
-            self.rng.shuffle(&mut nodes[1..]);
+            self.rng.shuffle(&mut hosts);
+            hosts.sort_by_key(|host| Reverse(sent.get(&host.id)));
+            self.rng.shuffle(&mut hosts[1..]);
             room = self.rng.usize(room.min(1)..=room);
         }
+
         let limit = faulty.len() + room;
-        nodes.retain(|node| faulty.contains(&node.id()) || faulty.len() < limit && faulty.insert(node.id()));
-        nodes
+        hosts.retain(|host| {
+            let id = ServerId::of(host);
+            faulty.contains(&id) || faulty.len() < limit && faulty.insert(id)
+        });
+        hosts
     }
 
     fn modes(&self, may_crash: bool) -> Vec<Mode> {
@@ -182,25 +262,55 @@ impl<'a> Outage<'a> {
         Mode::ALL.into_iter().filter(applies).filter(|mode| !mode.kinds(self.nemesis).is_empty()).collect()
     }
 
-    /// The victims, and all other nodes that count toward the tolerated failures.
-    pub(in crate::testing::sim) fn faulty_nodes(&self) -> BTreeSet<NodeId> {
-        let nodes = self.sim.hosts_where(Host::is_node);
-        let blocked = self.blocked_hosts(&nodes);
-        let is_faulty = |node: &&Host| {
-            self.victims.contains(node)
-                || node.is_twin()
-                || node.status() != Status::Running
-                || self.nemesis.is_recovering(node)
-                || blocked.contains(&node.id)
-        };
-        nodes.iter().filter(is_faulty).map(Host::id).collect()
+    pub(in crate::testing::sim) fn victims(&self) -> impl Iterator<Item = ServerId> {
+        self.victims.iter().map(ServerId::of)
     }
 
-    /// Attributes each link that the script has cut to a node that is cut off from all its peers, or else to both ends.
-    fn blocked_hosts(&self, nodes: &[Host]) -> BTreeSet<HostId> {
+    /// Whether more hosts have failed in any tier than the service tolerates.
+    pub(in crate::testing::sim) fn exceeds_tolerance(&self) -> bool {
+        self.tolerance.limits().any(|(tier, tolerated)| self.faulty_in(tier).len() > tolerated)
+    }
+
+    pub(in crate::testing::sim) fn has_recovering_hosts(&self) -> bool {
+        self.tolerance.hosts(self.sim).iter().any(|host| self.is_recovering(host))
+    }
+
+    /// The victims, and all other hosts that count toward the tolerated failures.
+    pub(in crate::testing::sim) fn faulty_hosts(&self) -> Vec<ServerId> {
+        self.tolerance.limits().flat_map(|(tier, _)| self.faulty_in(tier)).collect()
+    }
+
+    fn faulty_in(&self, tier: Tier) -> BTreeSet<ServerId> {
+        let blocked = self.blocked_hosts();
+        let is_faulty = |host: &&Host| {
+            self.victims.contains(host)
+                || host.is_twin()
+                || host.status() != Status::Running
+                || self.is_recovering(host)
+                || blocked.contains(&host.id)
+        };
+
+        let hosts = self.sim.hosts_where(|host| self.tolerance.tier_of(host) == Some(tier));
+        hosts.iter().filter(is_faulty).map(ServerId::of).collect()
+    }
+
+    fn is_recovering(&self, host: &Host) -> bool {
+        self.tolerance.is_recovering(host, self.sim, self.nemesis)
+    }
+
+    /// Whether `host` is not running, or the script has cut it off.
+    pub(in crate::testing::sim) fn is_disturbed(&self, host: &Host) -> bool {
+        host.status() != Status::Running || self.blocked_hosts().contains(&host.id)
+    }
+
+    /// Attributes each link that the script has cut to a tier's host that is cut off from all nodes, or else
+    /// to both ends.
+    fn blocked_hosts(&self) -> BTreeSet<HostId> {
         let links = self.sim.world.links.lock().blocked(&self.numbers);
+        let servers = self.tolerance.hosts(self.sim);
+        let nodes = self.sim.hosts_where(Host::is_node);
         let is_isolated = |host: HostId| {
-            nodes.iter().any(|node| node.id == host)
+            servers.iter().any(|server| server.id == host)
                 && nodes.iter().all(|node| node.id == host || links.contains(&(host, node.id)))
         };
         let ends = links.iter().flat_map(|&(from, to)| [(from, to), (to, from)]);
@@ -210,6 +320,19 @@ impl<'a> Outage<'a> {
     /// Takes the victims out, and brings them back after [`end`](Self::end).
     pub(in crate::testing::sim) async fn run(&self) {
         join_all(self.faults.iter().map(|fault| fault.clone().run(self.sim, self.nemesis))).await;
+    }
+
+    /// Restarts a client, and returns it before its program runs again. Returns `None` if no restart was
+    /// planned, or if the script's own faults would excuse the client from making progress.
+    pub(in crate::testing::sim) async fn restart_client(&self) -> Option<&Host> {
+        let ClientRestart { client, delay, crash } = self.restart.as_ref()?;
+        sleep(*delay).await;
+        if self.exceeds_tolerance() || self.is_disturbed(client) {
+            return None;
+        }
+
+        crash.clone().run(self.sim, self.nemesis).await;
+        Some(client)
     }
 
     pub(in crate::testing::sim) fn end(&self) {

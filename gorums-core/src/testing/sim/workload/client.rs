@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::progress::{OperationKind, Progress};
+use super::progress::{Errors, OperationKind, Progress};
 use super::{Generator, Shared, Workload};
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::history::{Access, Model, OperationError};
@@ -73,6 +73,7 @@ pub struct Client<M: Model> {
 
 impl<M: Model> Client<M> {
     pub(super) fn new(host: Host, index: usize, shared: Rc<Shared<M>>) -> Self {
+        shared.progress.borrow_mut()[index].start_program(host.world.now());
         shared.last_client_id.set(shared.last_client_id.get() + 1);
         Self { host, id: shared.last_client_id.get(), index, shared }
     }
@@ -82,7 +83,7 @@ impl<M: Model> Client<M> {
         &self.host
     }
 
-    /// A unique client id, starting at 1. After a crash, the client gets a new one.
+    /// A unique client id, starting at 1. After a restart, the client gets a new one.
     pub fn id(&self) -> u32 {
         self.id
     }
@@ -99,6 +100,8 @@ impl<M: Model> Client<M> {
         &self,
         mut execute: impl AsyncFnMut(M::Op) -> std::result::Result<M::Output, E>,
     ) -> Result {
+        self.update(|progress| progress.in_setup_since = None);
+
         let (habit, workload) = (HABITS[self.index % HABITS.len()], &self.shared.workload);
         let kinds = |access| workload.generators(self.index, access);
         let (reads, writes) = (kinds(Access::Read), kinds(Access::Write));
@@ -126,6 +129,10 @@ impl<M: Model> Client<M> {
             pending.retain(|kind| kind.0 == access && failures == 0);
             let drawn = random(..kinds(access).len() as u64) as usize;
             let kind = if pending.is_empty() { (access, drawn) } else { pending[drawn % pending.len()] };
+            // If the check depends on this client alone, its habit must not keep it from a kind until the
+            // time is up.
+            let required = self.shared.check.borrow().required_of(&self.host);
+            let kind = required.filter(|_| failures == 0).unwrap_or(kind);
             let has_succeeded = self.in_turn(self.attempt(kind, &mut execute)).await;
             failures = if has_succeeded { 0 } else { failures + 1 };
             let backs_off = reads.is_empty() && failures >= WRITE_ATTEMPTS;
@@ -187,8 +194,9 @@ impl<M: Model> Client<M> {
         let (history, check) = (&self.shared.history, self.shared.check.borrow().clone());
         let make = &self.shared.workload.generators(self.index, access)[index];
         let op = make(history.len() as u64 + 1);
+        let description = format!("{op:?}");
         self.update(|progress| {
-            progress.operation = Some(format!("{op:?}"));
+            progress.operation = Some(description.clone());
             check.record_start(kind, &self.host, progress);
         });
         let invoked = history.invoke_as(op.clone(), access);
@@ -199,13 +207,15 @@ impl<M: Model> Client<M> {
         let result = execute(op).await;
         invoked.finish(&result);
         activity.lock().writers.remove(&self.host.id);
-        if result.is_ok() {
+        if let Err(error) = &result {
+            let error = error.to_string();
+            self.update(|progress| progress.errors.push(error.clone()));
+            check.record_failure(kind, &self.host, description, error);
+        } else {
             activity.lock().publish(&Action::Returned { is_write });
+            self.update(|progress| progress.errors = Errors::default());
+            check.record_success(kind, &self.host);
         }
-        self.update(|progress| {
-            progress.error = result.as_ref().err().map(ToString::to_string);
-            check.record_end(kind, &self.host, progress);
-        });
         result.is_ok()
     }
 

@@ -1,4 +1,4 @@
-//! The phase of a workload that requires progress while nodes are out.
+//! The phase of a workload that requires progress while servers are out.
 //!
 //! Like the liveness mode of `TigerBeetle`'s VOPR, it keeps enough nodes healthy and does not heal the others, so a stuck service
 //! cannot wait out the fault. An outage ends on progress and not on a timer, so the service's timeouts do not matter.
@@ -15,9 +15,10 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::progress::{OperationKind, ProgressCheck};
 use crate::testing::sim::activity::Action;
+use crate::testing::sim::coverage::OutageCoverage;
 use crate::testing::sim::history::{Access, Model};
 use crate::testing::sim::host::Host;
-use crate::testing::sim::nemesis::Outage;
+use crate::testing::sim::nemesis::{Outage, ServerId};
 use crate::testing::sim::script::{Sim, names};
 use crate::testing::sim::trace::HostId;
 use crate::testing::sim::world::{Problem, Status};
@@ -39,11 +40,18 @@ pub(super) struct OutagePhase<'a, M: Model> {
 impl<M: Model> OutagePhase<'_, M> {
     pub(super) async fn run(&self) -> Result<(), Problem> {
         let workload = &self.shared.workload;
-        self.sim.world.state.lock().coverage.outages = (workload.tolerated > 0).then(Vec::new);
-        let outages = Outage::draw_all(self.sim, &workload.nemesis, workload.tolerated);
+        if workload.tolerance.allows_outages() {
+            let servers = self.sim.hosts_where(|host| !host.is_client() && host.status() != Status::Finished);
+            self.record(|coverage| coverage.servers.extend(servers.iter().map(ServerId::of)));
+        }
+
+        let outages = Outage::draw_all(self.sim, &workload.nemesis, &workload.tolerance);
         if outages.is_empty() {
             return Ok(());
         }
+
+        // A restarted client gets a recovery time of its own.
+        let checks = 1 + u32::from(workload.tolerance.restarts_client);
         let mut rest = SHORTEST_REST;
         for mut outage in outages {
             self.wait_for_recovery(&outage).await?;
@@ -54,7 +62,7 @@ impl<M: Model> OutagePhase<'_, M> {
             } else {
                 Duration::ZERO
             };
-            let limit = workload.recovery_time.saturating_add(extension);
+            let limit = workload.recovery_time.saturating_mul(checks).saturating_add(extension);
             if outage.plan(&sent, writer.map(|index| &self.clients[index]), limit) {
                 let began = self.sim.world.now();
                 self.restart_time_limit(began + extension);
@@ -69,60 +77,77 @@ impl<M: Model> OutagePhase<'_, M> {
         Ok(())
     }
 
-    /// Waits until operations succeed, and no node is recovering. A node that takes too long counts as failed in the next outage.
+    /// Waits until operations succeed, and no host is recovering. A host that takes too long counts as failed
+    /// in the next outage.
     async fn wait_for_recovery(&self, outage: &Outage<'_>) -> Result<(), Problem> {
-        let (workload, check) = (&self.shared.workload, self.start_check());
-        let is_recovering = |host: &Host| host.is_node() && workload.nemesis.is_recovering(host);
-        self.wait_until(&check, || {
-            self.stuck(&check).is_empty() && !self.sim.hosts().iter().any(is_recovering)
-        })
-        .await;
-        if self.stuck(&check).is_empty() || outage.faulty_nodes().len() > workload.tolerated {
+        let check = self.start_check(None);
+        self.wait_until(&check, || self.stuck(&check).is_empty() && !outage.has_recovering_hosts()).await;
+
+        if self.stuck(&check).is_empty() || outage.exceeds_tolerance() {
             return Ok(());
         }
-        Err(workload.no_recovery(&self.describe_stuck(&check)))
+        Err(self.shared.workload.no_recovery(&self.describe_stuck(&check)))
     }
 
     /// Ends the outage once the service has made progress after `extension`. Ends it early if the script causes more failures than
     /// are tolerated.
     async fn require_progress(&self, outage: &Outage<'_>, extension: Duration) -> Result<(), Problem> {
-        let (workload, world) = (&self.shared.workload, &self.sim.world);
-        let has_too_many_failures = || outage.faulty_nodes().len() > workload.tolerated;
+        let world = &self.sim.world;
         let resume_reader = self.idle_one_reader();
         if !extension.is_zero() {
             // Normally, this ends with the timeout.
-            let _ = timeout(extension, self.wait_until(&self.start_check(), has_too_many_failures)).await;
+            let check = self.start_check(None);
+            let _ = timeout(extension, self.wait_until(&check, || outage.exceeds_tolerance())).await;
         }
-        let (check, began) = (self.start_check(), world.now());
+
+        let check = self.start_check(None);
+        let began = world.now();
         let is_over = || {
             let stuck = self.stuck(&check);
             if stuck.iter().all(|(access, _)| *access == Access::Read) {
                 resume_reader.cancel();
             }
-            stuck.is_empty() || has_too_many_failures()
+            stuck.is_empty() || outage.exceeds_tolerance()
         };
         let has_ended = self.wait_until(&check, is_over).await;
         resume_reader.cancel();
         if !has_ended {
-            let nodes: Vec<_> = outage.faulty_nodes().iter().map(|id| format!("node{id}")).collect();
-            let text = format!(
-                "the service made no progress within {:?} during an outage of {}. These operations are stuck:{}\n\
-                 A slower failover needs a longer `Workload::recovery_time`.",
-                workload.recovery_time,
-                names(&nodes),
-                self.describe_stuck(&check),
-            );
-            return Err(Problem::new("no progress", text));
+            return Err(Problem::new("no progress", self.describe_stall("the service", outage, &check)));
         }
+
         if check.pending().is_empty() {
             let took = world.now().saturating_sub(began);
-            world.state.lock().coverage.outages.get_or_insert_default().push(took);
+            self.record(|coverage| {
+                coverage.times_to_progress.push(took);
+                coverage.taken_out.extend(outage.victims());
+            });
         }
-        if !has_too_many_failures() {
+        if !outage.exceeds_tolerance() {
             world.announce("the service has made progress");
+            self.require_progress_after_restart(outage).await?;
             sleep(LINGER).await;
         }
         outage.end();
+        Ok(())
+    }
+
+    /// If the outage restarts a client, waits until each kind of operation has succeeded on that client. The
+    /// other clients are connected already, so their progress would hide that it cannot start.
+    async fn require_progress_after_restart(&self, outage: &Outage<'_>) -> Result<(), Problem> {
+        let Some(client) = outage.restart_client().await else { return Ok(()) };
+
+        let check = self.start_check(Some(client));
+        let is_over =
+            || self.stuck(&check).is_empty() || outage.exceeds_tolerance() || outage.is_disturbed(client);
+        if !self.wait_until(&check, is_over).await {
+            let text = self.describe_stall("a restarted client", outage, &check);
+            return Err(Problem::new("no progress after a restart", text));
+        }
+
+        if check.pending().is_empty() {
+            self.record(|coverage| coverage.client_restarts += 1);
+            self.sim.world.announce(format_args!("{client} is working again"));
+        }
         Ok(())
     }
 
@@ -136,11 +161,17 @@ impl<M: Model> OutagePhase<'_, M> {
         resume
     }
 
-    fn start_check(&self) -> Rc<ProgressCheck> {
+    /// Starts a check of the kinds that one client runs, or else of all kinds on any client.
+    fn start_check(&self, client: Option<&Host>) -> Rc<ProgressCheck> {
         let workload = &self.shared.workload;
+        let writes = match self.clients.iter().position(|host| Some(host) == client) {
+            Some(index) => workload.generators(index, Access::Write),
+            None => &workload.writes,
+        };
         let reads = (0..workload.reads.len()).map(|index| (Access::Read, index));
-        let writes = (0..workload.writes.len()).map(|index| (Access::Write, index));
-        let check = Rc::new(ProgressCheck::new(reads.chain(writes)));
+        let writes = (0..writes.len()).map(|index| (Access::Write, index));
+
+        let check = Rc::new(ProgressCheck::new(reads.chain(writes), client.cloned()));
         self.shared.check.replace(check.clone());
         check
     }
@@ -165,15 +196,29 @@ impl<M: Model> OutagePhase<'_, M> {
             .collect()
     }
 
-    /// One line per stuck kind. If a kind was never attempted, shows what its clients are doing instead.
+    fn describe_stall(&self, subject: &str, outage: &Outage<'_>, check: &ProgressCheck) -> String {
+        format!(
+            "{subject} made no progress within {:?} during an outage of {}. These operations are stuck:{}\n\
+             A slower failover needs a longer `Workload::recovery_time`.",
+            self.shared.workload.recovery_time,
+            names(&outage.faulty_hosts()),
+            self.describe_stuck(check),
+        )
+    }
+
+    /// One entry per stuck kind. If a kind was never attempted, shows what its clients are doing instead.
     fn describe_stuck(&self, check: &ProgressCheck) -> String {
         let progress = self.shared.progress.borrow();
-        let describe_client = |index: usize| format!("\n  {} {}", self.clients[index], progress[index]);
-        let lines = self.stuck(check).into_iter().flat_map(|kind| match check.last_attempt(kind) {
-            Some(attempt) => vec![format!("\n  {attempt}")],
-            None => self.clients_with(kind.0).map(describe_client).collect(),
-        });
-        lines.collect::<BTreeSet<_>>().into_iter().collect()
+        let mut entries = BTreeSet::new();
+        for kind in self.stuck(check) {
+            if let Some(attempts) = check.describe(kind) {
+                entries.insert(attempts);
+            } else {
+                let clients = self.clients_with(kind.0).filter(|index| check.includes(&self.clients[*index]));
+                entries.extend(clients.map(|index| progress[index].describe(&self.clients[index])));
+            }
+        }
+        entries.iter().flat_map(|entry| ["\n  ", entry]).collect()
     }
 
     /// The indexes of the running clients that read, or that write.
@@ -196,6 +241,11 @@ impl<M: Model> OutagePhase<'_, M> {
         // Counting only ends with the timeout.
         let _ = timeout(time, count).await;
         sent
+    }
+
+    /// `change` runs under the world's lock.
+    fn record(&self, change: impl FnOnce(&mut OutageCoverage)) {
+        change(self.sim.world.state.lock().coverage.outages.get_or_insert_default());
     }
 
     /// Keeps several slow failovers from adding up to the run's time limit.
