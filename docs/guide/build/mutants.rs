@@ -7,11 +7,23 @@ use std::path::Path;
 use crate::first_day::blocks;
 
 pub(crate) fn write(file: &Path) -> Result<(), Box<dyn Error>> {
-    let [invariant, _cluster] = blocks("testing.md", "rust")?;
+    let [tiers, invariant, _cluster] = blocks("testing.md", "rust")?;
     let [golden, upgrade] = blocks("testing-upgrades.md", "rust")?;
     let swap = ("term: u64, index: u64", "index: u64, term: u64");
     let changed = "the wire format has changed";
     let tests = [
+        mutant(
+            "write_without_failover",
+            &tiers,
+            &[("raise(mark).failover(&tier)", "raise(mark)")],
+            "no progress",
+        ),
+        mutant(
+            "client_that_needs_both_coordinators",
+            &tiers,
+            &[("clone()).connect_lazy()?", "clone()).connect().await?")],
+            "the program of client",
+        ),
         mutant("lease_without_margin", &invariant, &[(" + 2 * MAX_SKEW", "")], "two lease holders"),
         mutant("swapped_arguments", &golden, &[swap], changed),
         mutant("swapped_arguments_and_call", &golden, &[swap, ("(3, 7)", "(7, 3)")], changed),
