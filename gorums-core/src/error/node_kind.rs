@@ -52,6 +52,8 @@ pub enum NodeErrorKind {
     /// The connection broke after the request was sent. It is unknown whether the request took effect.
     ConnectionLost,
     /// The deadline, or the [`attempt_timeout`](crate::Retry::attempt_timeout), passed before a reply arrived.
+    ///
+    /// If the node was still being dialled, the error's source says so.
     DeadlineExceeded,
     /// The call ended before this node replied: it was cancelled, or the other nodes decided it. The error message says
     /// whether the node was contacted at all.

@@ -79,6 +79,8 @@ struct Liveness {
     last_received_millis: AtomicU64,
     /// Whether the channel should connect even if its queue is empty.
     is_connection_requested: AtomicBool,
+    /// Whether a dial has started since the channel last opened a stream.
+    is_connecting: AtomicBool,
     /// Whether the dialler should skip its back-off and reconnect immediately.
     is_redial_requested: AtomicBool,
     /// Notified when a call needs this channel while it has no stream. The main channel uses the endpoint's

@@ -134,6 +134,7 @@ impl Dialler {
         }
 
         loop {
+            channel.mark_connecting();
             self.redial_state.record_dial_start(Instant::now());
             let postponed_for = self.apply_renewal_decision();
 

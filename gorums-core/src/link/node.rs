@@ -244,7 +244,12 @@ impl Node {
 }
 
 impl Fault {
-    pub(crate) fn into_node_error(self, node: &Node) -> NodeError {
+    /// Converts the fault into an error of `node`. A timeout with no other cause reports an unfinished dial.
+    pub(crate) fn into_node_error(mut self, node: &Node) -> NodeError {
+        if matches!(self.kind, NodeErrorKind::DeadlineExceeded) && self.source.is_none() {
+            self.source = node.channel().connecting_cause(self.sent);
+        }
+
         self.at(node.id(), node.channel().address().clone())
     }
 }

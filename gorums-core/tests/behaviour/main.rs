@@ -69,6 +69,7 @@ mod streaming_calls;
 mod system;
 mod tls;
 mod too_long;
+mod unanswered_dials;
 mod uncancellable;
 mod unix;
 mod unsendable_replies;

@@ -1,6 +1,7 @@
 //! Tracks whether a channel has a stream, and whether it needs one.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -17,9 +18,20 @@ const MAX_SILENCE_WHILE_RESPONSIVE: Duration = Duration::from_millis(50);
 /// The resolution of the `last_received_millis` timestamp, in milliseconds.
 const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 
+/// The source of a timeout that expired while the node was being dialled.
+#[derive(Debug, thiserror::Error)]
+#[error("the connection was not established yet")]
+struct StillConnecting;
+
 impl Channel {
+    /// Records that a dial has started. The channel counts as connecting until it opens a stream.
+    pub(crate) fn mark_connecting(&self) {
+        self.liveness.is_connecting.store(true, Relaxed);
+    }
+
     /// Marks the channel as connected, so that its queue accepts requests again.
     pub(super) fn mark_connected(&self) {
+        self.liveness.is_connecting.store(false, Relaxed);
         self.resume_accepting();
         self.set_connectivity(Connectivity::Up);
 
@@ -65,6 +77,17 @@ impl Channel {
             Connectivity::Down { source, .. } => Some(source.clone()),
             Connectivity::Waiting | Connectivity::Up | Connectivity::Lagging | Connectivity::Closed => None,
         }
+    }
+
+    /// Returns the cause of a request's timeout if the request was waiting for a dial.
+    pub(crate) fn connecting_cause(&self, may_have_been_sent: bool) -> Option<Source> {
+        // A channel stays up while it replaces a retired stream, and that stream may be carrying the request.
+        if may_have_been_sent && self.is_up() {
+            return None;
+        }
+
+        let is_connecting = self.liveness.is_connecting.load(Relaxed);
+        is_connecting.then(|| Arc::new(StillConnecting) as Source)
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -169,8 +192,6 @@ impl Channel {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::link::node::Node;
 

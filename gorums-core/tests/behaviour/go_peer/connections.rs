@@ -26,6 +26,8 @@ struct GoServer {
     max_age: Option<Duration>,
     /// It ends each stream as soon as it is open.
     ends_streams: bool,
+    /// It accepts further connections, but never answers on them.
+    ignores_redials: bool,
     hangs: Arc<Notify>,
     dials: AtomicUsize,
     notes: AtomicUsize,
@@ -44,7 +46,11 @@ impl GoServer {
     }
 
     async fn serve_connection(self: Arc<Self>, io: DuplexStream) {
-        self.dials.fetch_add(1, Relaxed);
+        let earlier_dials = self.dials.fetch_add(1, Relaxed);
+        if self.ignores_redials && earlier_dials > 0 {
+            std::future::pending::<()>().await;
+        }
+
         let io = enforce(io, MIN_TIME, self.hangs.clone());
         let handshake = h2::server::Builder::new().max_frame_size(FRAME as u32).handshake(io);
         let Ok(mut connection) = handshake.await else { return };
@@ -109,6 +115,21 @@ async fn a_silent_server_that_retires_its_connections_loses_no_messages() {
         assert_eq!(server.notes.load(Relaxed), 1_000);
         assert!(server.dials.load(Relaxed) >= 5, "the connections were retired");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeout_after_a_goaway_reports_the_unfinished_redial() {
+    let server = GoServer { max_age: Some(8 * SECOND), ignores_redials: true, ..GoServer::default() };
+    let (_server, nodes) = server.start();
+    nodes.wait_connected().await.unwrap();
+    sleep(8500 * MS).await;
+
+    let error = nodes.nodes()[0].rpc(&ECHO, text("x")).timeout(100 * MS).await.unwrap_err();
+
+    assert_eq!(
+        format!("{error:#}"),
+        "node 1 (go:1): no reply before the deadline: the connection was not established yet"
+    );
 }
 
 #[tokio::test(start_paused = true)]
