@@ -3,7 +3,10 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, lookup_host};
+
+/// Requests the operating system's largest listen backlog. On Windows, gorums cannot raise it afterwards.
+const BACKLOG: u32 = i32::MAX.unsigned_abs();
 
 /// Listens on `host:port`.
 ///
@@ -22,8 +25,24 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
         && parsed.ip() == Ipv6Addr::UNSPECIFIED
         && TcpSocket::new_v6().is_err()
     {
-        return TcpListener::bind((Ipv4Addr::UNSPECIFIED, parsed.port())).await;
+        return listen((Ipv4Addr::UNSPECIFIED, parsed.port()).into());
     }
 
-    TcpListener::bind(address).await
+    let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "could not resolve to any address");
+    for resolved in lookup_host(address).await? {
+        match listen(resolved) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Lets a restarted node bind its port immediately. On Windows, it would allow binding a port in use.
+    #[cfg(not(windows))]
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }

@@ -148,7 +148,7 @@ impl SystemBuilder {
     }
 
     /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free port
-    /// first, or to serve on an inherited listener.
+    /// first, or to serve on an inherited listener. See [`ServerBuilder::with_listener`] for the listen backlog.
     ///
     /// # Errors
     ///

@@ -46,6 +46,7 @@ mod interceptors;
 mod lagging;
 mod lean;
 mod limit_memory;
+mod listening;
 mod local;
 mod many_replies;
 mod membership;

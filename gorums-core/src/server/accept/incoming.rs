@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use futures_util::Stream;
 use socket2::SockRef;
-use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs, lookup_host};
 use tokio::runtime::Handle;
 
 use crate::error::ServerError;
@@ -85,15 +85,35 @@ pub struct TcpIncoming {
 }
 
 impl TcpIncoming {
-    /// Listens on an address. `given` stands for it in the error if it cannot be resolved.
+    /// Listens on the first of the resolved addresses that can be bound. If resolution fails, the error refers to
+    /// the address as `given`.
     pub(crate) async fn bind(address: impl ToSocketAddrs, given: &str) -> Result<Self, ServerError> {
         let found = lookup_host(&address).await.map_err(|error| ServerError::bind(given, error))?;
         let found: Vec<_> = found.collect();
-        let listener = TcpListener::bind(&found[..]).await;
-        listener.and_then(Self::try_from).map_err(|error| {
-            let tried: Vec<_> = found.iter().map(SocketAddr::to_string).collect();
-            ServerError::bind(&tried.join(", "), error)
-        })
+
+        let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "could not resolve to any address");
+        for &address in &found {
+            match Self::listen(address) {
+                Ok(incoming) => return Ok(incoming),
+                Err(error) => last_error = error,
+            }
+        }
+
+        let tried: Vec<_> = found.iter().map(SocketAddr::to_string).collect();
+        Err(ServerError::bind(&tried.join(", "), last_error))
+    }
+
+    /// Like [`TcpListener::bind`], but with the full backlog, which Windows cannot raise afterwards.
+    fn listen(address: SocketAddr) -> io::Result<Self> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        // Lets a restarted node bind its port immediately. On Windows, it would allow binding a port in use.
+        #[cfg(not(windows))]
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+
+        let listener = socket.listen(BACKLOG.unsigned_abs())?;
+        let address = listener.local_addr()?;
+        Ok(Self { listener, address })
     }
 
     /// Takes the connections of a listener that is bound already.
@@ -111,7 +131,7 @@ impl TryFrom<TcpListener> for TcpIncoming {
 
     fn try_from(listener: TcpListener) -> io::Result<Self> {
         let address = listener.local_addr()?;
-        // If this fails, the listener keeps the backlog that it has.
+        // If this fails, or is ignored as on Windows, the listener keeps its current backlog.
         let _ = SockRef::from(&listener).listen(BACKLOG);
         Ok(Self { listener, address })
     }

@@ -43,7 +43,10 @@ impl ServerBuilder {
     }
 
     /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free port
-    /// first, or to serve on an inherited listener. The listen backlog is raised to the operating system's limit.
+    /// first, or to serve on an inherited listener.
+    ///
+    /// The listen backlog is raised to the operating system's limit, except on Windows, where a listener keeps the
+    /// backlog that it was created with. [`bind`](Self::bind) requests the limit on every platform.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
