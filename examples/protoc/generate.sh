@@ -4,5 +4,5 @@ set -eu
 cd "$(dirname "$0")"
 
 mkdir -p src/generated
-protoc-gen-gorums --print-proto > proto/gorums.proto
+protoc-gen-gorums --print-proto proto/gorums.proto
 protoc -I proto --gorums_out=src/generated proto/greeter.proto

@@ -135,11 +135,11 @@ pub use error::{Error, ErrorKind};
 ///
 /// Protobuf files import it with `import "gorums.proto";`. Do not use another path: its options would be defined twice.
 /// `Builder::compile_protos` provides the file, and uses this copy even if there is another one in the include path. If
-/// you use `protoc`, write it to a directory in the include path: `protoc-gen-gorums --print-proto > gorums.proto`.
+/// you use `protoc`, write it to a directory in the include path: `protoc-gen-gorums --print-proto gorums.proto`.
 pub const PROTO: &str = include_str!("../proto/gorums.proto");
 
 /// The text of `google/protobuf/go_features.proto`, which files written for Go may import.
 ///
 /// `Builder::compile_protos` provides the file. Newer versions of `protoc` include it, too. For older ones, write it to
-/// a directory in the include path: `protoc-gen-gorums --print-go-features > google/protobuf/go_features.proto`.
+/// a directory in the include path: `protoc-gen-gorums --print-go-features google/protobuf/go_features.proto`.
 pub const GO_FEATURES: &str = include_str!("../proto/go_features.proto");

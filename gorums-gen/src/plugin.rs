@@ -1,7 +1,7 @@
 //! The front end for `protoc` and `buf`: `protoc-gen-gorums`.
 //!
 //! ```text
-//! protoc-gen-gorums --print-proto > proto/gorums.proto
+//! protoc-gen-gorums --print-proto proto/gorums.proto
 //! protoc --gorums_out=src/generated -I proto storage.proto
 //! ```
 //!

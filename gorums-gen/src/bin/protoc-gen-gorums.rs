@@ -1,8 +1,10 @@
 //! `protoc-gen-gorums` reads a `protoc` request from stdin and writes the response to stdout.
 
 use std::env;
+use std::fs;
 use std::io::{self, IsTerminal, Read, Write};
 use std::panic;
+use std::path::Path;
 use std::process::ExitCode;
 
 use gorums_gen::{GO_FEATURES, PROTO, plugin};
@@ -10,17 +12,17 @@ use gorums_gen::{GO_FEATURES, PROTO, plugin};
 const HELP: &str = "\
 Generates Rust code for the services in .proto files. Run it through protoc or buf:
 
-    protoc-gen-gorums --print-proto > proto/gorums.proto
+    protoc-gen-gorums --print-proto proto/gorums.proto
     protoc --gorums_out=src/generated -I proto proto/storage.proto
     protoc --gorums_out=src/generated --gorums_opt=include_file=mod.rs,bytes=. -I proto proto/*.proto
 
 Pass all files of a package in one run. With buf, set `strategy: all`.
 
 Options:
-    --print-proto        print gorums.proto, the file with the method options
-    --print-go-features  print google/protobuf/go_features.proto, which older versions of protoc lack
-    --version            print the version
-    --help               print this help
+    --print-proto [FILE]        write gorums.proto, which defines the method options, to FILE or stdout
+    --print-go-features [FILE]  the same for google/protobuf/go_features.proto, which older versions of protoc lack
+    --version                   print the version
+    --help                      print this help
 
 Parameters go into --gorums_opt, separated by commas (a comma within a value is written \\,).
 The form --gorums_out=PARAMETERS:DIR also works, but there no value can contain `::`.
@@ -59,8 +61,8 @@ Without the dot, it matches the end of a full name: `Store.Get`. METHOD and SERV
 ";
 
 fn main() -> ExitCode {
-    let arguments: Vec<_> = env::args_os().skip(1).collect();
-    let arguments: Vec<_> = arguments.iter().map(|argument| argument.to_string_lossy()).collect();
+    let raw_arguments: Vec<_> = env::args_os().skip(1).collect();
+    let arguments: Vec<_> = raw_arguments.iter().map(|argument| argument.to_string_lossy()).collect();
     let arguments: Vec<_> = arguments.iter().map(AsRef::as_ref).collect();
 
     let result = match arguments.as_slice() {
@@ -68,6 +70,9 @@ fn main() -> ExitCode {
         [] => run_plugin(),
         ["--print-proto"] => print(PROTO.as_bytes()),
         ["--print-go-features"] => print(GO_FEATURES.as_bytes()),
+        // These forms work in any shell, whereas Windows PowerShell's `>` converts the output to UTF-16.
+        ["--print-proto", file] if !file.starts_with('-') => write_file(&raw_arguments[1], PROTO),
+        ["--print-go-features", file] if !file.starts_with('-') => write_file(&raw_arguments[1], GO_FEATURES),
         ["--version" | "-V"] => print(VERSION.as_bytes()),
         ["--help" | "-h"] => print(HELP.as_bytes()),
         [argument, ..] => Ok(usage(&format!("`{argument}` is not an option"))),
@@ -105,6 +110,14 @@ fn print(bytes: &[u8]) -> io::Result<ExitCode> {
     stdout.write_all(bytes)?;
     stdout.flush()?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn write_file(path: impl AsRef<Path>, text: &str) -> io::Result<ExitCode> {
+    let path = path.as_ref();
+    match fs::write(path, text) {
+        Ok(()) => Ok(ExitCode::SUCCESS),
+        Err(error) => Err(io::Error::other(format!("cannot write {}: {error}", path.display()))),
+    }
 }
 
 fn usage(problem: &str) -> ExitCode {

@@ -339,6 +339,36 @@ fn the_program_explains_itself() {
     );
 }
 
+#[test]
+fn print_options_write_to_the_given_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("written.proto");
+
+    for (option, expected) in
+        [("--print-proto", gorums_gen::PROTO), ("--print-go-features", gorums_gen::GO_FEATURES)]
+    {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_protoc-gen-gorums"));
+        let output = command.arg(option).arg(&path).output().unwrap();
+
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(output.stdout, b"");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), expected);
+    }
+}
+
+#[test]
+fn print_proto_names_the_file_that_it_cannot_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("missing").join("gorums.proto");
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_protoc-gen-gorums"));
+    let output = command.arg("--print-proto").arg(&path).output().unwrap();
+
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(message.contains(&format!("cannot write {}: ", path.display())), "{message}");
+}
+
 proptest! {
     #[test]
     fn any_bytes_get_an_answer(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
