@@ -1,11 +1,9 @@
 //! What a member knows of itself: its latest token, and whether others can reach its address.
 
-use gorums_core::{CallType, Configuration, MetadataMap, Method, Node, System};
+use gorums_core::{CallType, Configuration, MetadataMap, Method, Node};
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tracing::Level;
 
-use crate::common::log::Log;
 use crate::common::{OnNode, SECOND, answering};
 
 /// Replies with the token of the connection, as the handler sees it before and after a pause of so many seconds.
@@ -69,6 +67,11 @@ async fn the_last_token_stays_when_its_source_has_ended() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_name_that_resolves_to_loopback_is_warned_of_once() {
+    use gorums_core::System;
+    use tracing::Level;
+
+    use crate::common::log::Log;
+
     // The resolver turns this into 127.0.0.1 without a query. To Rust, it is a name.
     const NAME: &str = "127.1:0";
     let (log, _guard) = Log::capture(Level::WARN);

@@ -87,7 +87,9 @@ fn keys_are_not_shown() {
     let issued = ca.issue(&["one"]);
     let secret = issued.key.lines().nth(1).unwrap();
     let damaged = issued.key.replacen(&secret[..4], "!!!!", 1);
-    let spoiled = issued.key.replace("-----BEGIN PRIVATE KEY-----\n", "-----BEGIN PRIVATE KEY");
+    // On Windows, rcgen ends lines with CRLF.
+    let lf_key = issued.key.replace("\r\n", "\n");
+    let spoiled = lf_key.replace("-----BEGIN PRIVATE KEY-----\n", "-----BEGIN PRIVATE KEY");
     for key in [&damaged, &spoiled] {
         let error = server_error(&issued.certificate, key);
         assert!(!format!("{error} {error:?}").contains(&secret[8..24]), "{error:?}");
