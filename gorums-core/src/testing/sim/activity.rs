@@ -1,4 +1,4 @@
-//! Tells the script and the nemesis what hosts do, at the moment when they do it.
+//! Notifies the script and the nemesis of host activity as it happens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use super::script::Sim;
 use super::trace::{HostId, Message};
 use super::world::World;
 
-/// The topic of all work on disks. No method has this name.
+/// The topic for all disk activity. It cannot collide with a method name.
 pub(super) const STORAGE: &str = "(storage)";
-/// A topic is rare if the most frequent method has so many times more actions.
+/// A topic is rare if the busiest method has at least this many times as many actions.
 const RARITY: u64 = 4;
 
 /// Something that a host has just done.
@@ -20,16 +20,16 @@ const RARITY: u64 = 4;
 pub(super) enum Action {
     Sent(Arc<Message>),
     Received(Arc<Message>),
-    /// It has finished blocking jobs, or has changed or synced a file.
+    /// The host finished its blocking jobs, or changed or synced a file.
     Stored(HostId),
-    /// An operation of a workload has succeeded.
+    /// A workload operation succeeded.
     Returned {
         is_write: bool,
     },
 }
 
 impl Action {
-    /// The method and the variant of a message, or [`STORAGE`].
+    /// Returns the method and variant for a message, or [`STORAGE`] for disk activity.
     pub(super) fn topic(&self) -> Option<&str> {
         match self {
             Self::Sent(message) | Self::Received(message) => Some(message.topic()),
@@ -39,23 +39,24 @@ impl Action {
     }
 }
 
-/// Passes actions on to subscribers, and keeps statistics of them.
+/// Forwards actions to subscribers, and keeps statistics about them.
 #[derive(Default)]
 pub(super) struct Activity {
     subscribers: Vec<UnboundedSender<Action>>,
     /// The number of actions so far, by topic.
     pub(super) topics: BTreeMap<String, u64>,
-    /// The hosts that have exchanged messages, the lower one first.
+    /// The pairs of hosts that have exchanged messages, with the lower id first.
     pairs: BTreeSet<(HostId, HostId)>,
     /// The hosts that are clients.
     pub(super) clients: BTreeSet<HostId>,
-    /// Whether any two other hosts have exchanged messages.
+    /// Whether any two non-client hosts have exchanged messages.
     have_nodes_talked: bool,
-    /// Whether a host has replied to one that is no client. Otherwise, nodes send one another only one-way messages, if any.
+    /// Whether any non-client host has been sent a reply. If not, any messages between nodes are one-way.
     pub(super) have_nodes_replied: bool,
-    /// The clients of a workload that are busy with a write.
+    /// The workload clients that have a write in progress.
     pub(super) writers: BTreeSet<HostId>,
-    /// How many rotations run now. They wait for writes, so the writers of a workload hurry.
+    /// The number of running rotations. Rotations wait for writes, so a workload's writers speed up while
+    /// this is nonzero.
     pub(super) rotations: usize,
 }
 
@@ -68,6 +69,7 @@ impl Activity {
                 self.topics.insert(topic.to_owned(), 1);
             }
         }
+
         if let Action::Sent(message) = action
             && let Some((from, to)) = message.from.zip(message.to)
         {
@@ -76,6 +78,7 @@ impl Activity {
             }
             self.have_nodes_replied |= message.is_reply && !self.clients.contains(&to);
         }
+
         self.subscribers.retain(|subscriber| subscriber.send(action.clone()).is_ok());
     }
 
@@ -85,13 +88,13 @@ impl Activity {
         Subscription(receiver)
     }
 
-    /// Whether a topic that has occurred is [rare](RARITY).
+    /// Returns whether `topic` is [rare](RARITY). The topic must have occurred at least once.
     pub(super) fn is_rare(&self, topic: &str) -> bool {
         self.topics.iter().any(|(name, other)| name != STORAGE && *other >= self.topics[topic] * RARITY)
     }
 }
 
-/// The actions since it was made.
+/// Receives every action published after the subscription was created.
 pub(super) struct Subscription(UnboundedReceiver<Action>);
 
 impl Subscription {
@@ -107,7 +110,7 @@ impl Subscription {
 }
 
 impl World {
-    /// Whether any two hosts that are no clients have exchanged messages.
+    /// Returns whether any two non-client hosts have exchanged messages.
     pub(super) fn nodes_talk(&self) -> bool {
         self.activity.lock().have_nodes_talked
     }
@@ -127,7 +130,7 @@ pub struct MessageInfo {
     pub to: Host,
     /// The full method name, such as `storage.Storage.Write`.
     pub method: String,
-    /// Whether it is a reply.
+    /// Whether the message is a reply.
     pub is_reply: bool,
 }
 
@@ -161,13 +164,13 @@ impl Sim {
             .await
     }
 
-    /// Waits for the first action from now on for which `select` returns a value.
+    /// Waits for the next action for which `select` returns a value.
     pub(super) async fn next_action<T>(&self, select: impl FnMut(&Action) -> Option<T>) -> T {
         let mut actions = self.world.activity.lock().subscribe();
         actions.next(select).await
     }
 
-    /// `None` unless the action concerns a message between two hosts.
+    /// Returns the action's message, or `None` if the action is not a message between two hosts.
     pub(super) fn message_of(&self, action: &Action) -> Option<MessageInfo> {
         let (Action::Sent(message) | Action::Received(message)) = action else { return None };
         let [from, to] = [message.from?, message.to?].map(|id| Host::new(&self.world, id));

@@ -1,4 +1,4 @@
-//! The wall clock of a host.
+//! A host's simulated wall clock.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,11 +18,11 @@ pub struct Clock {
     host: Host,
 }
 
-/// The error of a clock.
+/// A clock's deviation from the true time.
 #[derive(Default)]
 pub(super) struct Skew {
     since: Duration,
-    /// The offset at the time `since`.
+    /// The offset in microseconds, as of `since`.
     micros: i128,
     drift_ppm: i32,
 }
@@ -35,7 +35,7 @@ impl Skew {
 }
 
 impl Host {
-    /// This host's wall clock.
+    /// Returns this host's wall clock.
     pub fn clock(&self) -> Clock {
         Clock { host: self.clone() }
     }

@@ -1,4 +1,4 @@
-//! The coverage of a sweep, and the signs that it has tested nothing.
+//! Tracks what a sweep has covered, and detects sweeps that tested nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,39 +7,40 @@ use std::time::Duration;
 use super::nemesis::ServerId;
 use super::script::names;
 
-/// How many undecided seeds a warning names.
+/// The maximum number of undecided seeds listed in a warning.
 const SHOWN_SEEDS: usize = 10;
 pub(super) const UNDECIDED_ADVICE: &str =
     "implement `Model::may_return`, use fewer clients, or spread the operations over more keys";
 
-/// The totals of one run, or of many.
+/// Coverage totals for one or more runs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Coverage {
     /// How often each named state was reached.
     pub(super) counts: BTreeMap<String, u64>,
     pub(super) faults: usize,
-    /// The faults that an event has set off.
+    /// The number of faults that were triggered by an event.
     pub(super) triggered: usize,
     pub(super) crashes: usize,
-    /// The crashes of nodes under a budget of faults.
+    /// The number of node crashes that were subject to a `max_down` budget.
     pub(super) budgeted_crashes: usize,
-    /// How often a host has said that it has recovered from a crash.
+    /// The number of times a host reported recovering from a crash.
     pub(super) recoveries: usize,
     pub(super) disks: DiskCoverage,
-    /// By the kind of operation.
+    /// The outcomes for each kind of operation.
     pub(super) operations: BTreeMap<String, Outcomes>,
-    /// The seeds whose history the check could not decide.
+    /// The seeds for which the history check was undecided.
     pub(super) undecided: BTreeSet<u64>,
     pub(super) has_history: bool,
     pub(super) has_nemesis_without_hosts: bool,
-    /// How many operations of workloads have returned before the calm phase. `None` without a workload.
+    /// The number of workload operations that returned while the nemesis was running. `None` if there is no
+    /// workload.
     pub(super) returned_under_faults: Option<usize>,
     /// `None` unless a workload tolerates failures.
     pub(super) outages: Option<OutageCoverage>,
 }
 
-/// What the outages have shown. An outage that ended without progress, because too many hosts failed, does
-/// not count.
+/// What the outages have tested. An outage that ended without progress because too many hosts failed is not
+/// counted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OutageCoverage {
     /// How long each outage took to show progress.
@@ -47,7 +48,7 @@ pub(super) struct OutageCoverage {
     /// All hosts except for clients and hosts that have exited.
     pub(super) servers: BTreeSet<ServerId>,
     pub(super) taken_out: BTreeSet<ServerId>,
-    /// How often a client made progress after a restart.
+    /// The number of times a client made progress after a restart.
     pub(super) client_restarts: usize,
 }
 
@@ -57,40 +58,42 @@ pub(super) struct Outcomes {
     pub(super) returned: usize,
 }
 
-/// Counts the crashes that met unsynced data, and their effects on the files, for the report of a run.
+/// Counts the crashes that hit unsynced data, and their effects on the files, for a run's report.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DiskCoverage {
-    /// A simulated file was changed or synced.
+    /// Whether any simulated file was changed or synced.
     pub(super) has_files: bool,
-    /// The crashes at which a file had unsynced changes.
+    /// The number of crashes during which a file had unsynced changes.
     unsynced_crashes: usize,
-    /// The crashes that came before a queued blocking job.
+    /// The number of crashes that happened before a queued blocking job could run.
     crashes_before_jobs: usize,
-    /// How many files have lost all unsynced changes in a crash, some of them, or none.
+    /// The number of files that lost all, some or none of their unsynced changes in a crash, respectively.
     pub(super) lost: usize,
     pub(super) torn: usize,
     pub(super) intact: usize,
-    /// How many files have kept their unsynced changes in the page cache.
+    /// The number of files whose unsynced changes stayed in the page cache.
     pub(super) cached: usize,
-    /// How often a stalled disk has held up a sync or a blocking job.
+    /// The number of times a stalled disk delayed a sync or a blocking job.
     pub(super) stalls: usize,
 }
 
 impl Coverage {
-    /// Counts a crash. `unsynced_before` is the number of [unsynced files](DiskCoverage::unsynced_files) before it.
+    /// Counts a crash. `unsynced_before` is the number of [unsynced files](DiskCoverage::unsynced_files)
+    /// before the crash.
     pub(super) fn record_crash(&mut self, unsynced_before: usize, has_late_jobs: bool) {
         self.crashes += 1;
         self.disks.unsynced_crashes += usize::from(self.disks.unsynced_files() > unsynced_before);
         self.disks.crashes_before_jobs += usize::from(has_late_jobs);
     }
 
-    /// One line on what the runs have tested of the disks, and what they have not.
+    /// Returns one line describing which disk failures the runs did and did not test.
     pub(super) fn describe_disks(&self, are_realistic: bool) -> String {
         let DiskCoverage { unsynced_crashes, crashes_before_jobs, lost, torn, cached, stalls, .. } =
             self.disks;
         if !self.disks.has_files {
             return "disks: no simulated file was used, so a missing sync would go unnoticed".to_owned();
         }
+
         let rest = if are_realistic {
             format!(
                 ", {cached} left in the page cache); {crashes_before_jobs} came before a blocking job; {stalls} syncs stalled"
@@ -104,7 +107,8 @@ impl Coverage {
         )
     }
 
-    /// The lines on what the outages have tested, and what they have not. Empty without a workload.
+    /// Returns lines describing what the outages did and did not test. The list is empty if there is no
+    /// workload.
     pub(super) fn describe_outages(&self, longest_fault: Duration) -> Vec<String> {
         if !self.has_workload() {
             return Vec::new();
@@ -138,20 +142,24 @@ impl Coverage {
         for (name, count) in &other.counts {
             *self.counts.entry(name.clone()).or_default() += count;
         }
+
         self.faults += other.faults;
         self.triggered += other.triggered;
         self.crashes += other.crashes;
         self.budgeted_crashes += other.budgeted_crashes;
         self.recoveries += other.recoveries;
         self.disks.add(&other.disks);
+
         for (kind, outcomes) in &other.operations {
             let own = self.operations.entry(kind.clone()).or_default();
             own.started += outcomes.started;
             own.returned += outcomes.returned;
         }
+
         self.undecided.extend(&other.undecided);
         self.has_history |= other.has_history;
         self.has_nemesis_without_hosts |= other.has_nemesis_without_hosts;
+
         if let Some(returned) = other.returned_under_faults {
             *self.returned_under_faults.get_or_insert(0) += returned;
         }
@@ -164,7 +172,7 @@ impl Coverage {
         self.returned_under_faults.is_some()
     }
 
-    /// The reasons to believe that the runs have tested nothing.
+    /// Returns the reasons to suspect that the runs tested nothing.
     pub(super) fn gaps(&self) -> Vec<&'static str> {
         let mut gaps = Vec::new();
         if self.has_nemesis_without_hosts {
@@ -182,7 +190,7 @@ impl Coverage {
         gaps
     }
 
-    /// The gaps, and lesser doubts.
+    /// Returns the coverage gaps, followed by less serious warnings.
     pub(super) fn warnings(&self) -> Vec<String> {
         let failing = self.operations.iter().filter(|(_, outcomes)| outcomes.returned == 0);
         let failing = failing
@@ -225,7 +233,7 @@ impl OutageCoverage {
 }
 
 impl DiskCoverage {
-    /// How often a crash has found a file with unsynced changes.
+    /// Returns the number of times a crash hit a file with unsynced changes.
     pub(super) fn unsynced_files(&self) -> usize {
         self.lost + self.torn + self.intact + self.cached
     }

@@ -1,4 +1,4 @@
-//! Draws a trace as a sequence diagram: one HTML page without scripts, which needs no network.
+//! Renders a trace as a sequence diagram, in a self-contained HTML page with no scripts.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
@@ -8,21 +8,21 @@ use super::payload::shortened;
 use super::trace::{Event, EventKind, HostId, Message, OperationId, Trace};
 use crate::util::one_line::OneLine;
 
-/// The events up to the failure that the page shows at once.
+/// The number of events leading up to the failure that the page shows by default.
 const RECENT_EVENTS: usize = 160;
-/// The events before those, which the page shows on request. Browsers get slow with more.
+/// The number of earlier events in the page's collapsed section. Browsers become slow with more.
 const EARLIER_EVENTS: usize = 6_000;
-/// In pixels.
+/// The column width. All dimensions are in pixels.
 const COLUMN: usize = 130;
 const MARGIN: usize = 90;
 const ROW: usize = 17;
 /// An arrival has no label, so it needs less room than other events.
 const ARRIVAL_ROW: usize = 6;
-/// How far from its receiver the arrow of a message ends that has not arrived.
+/// The gap between the receiver and the arrow of a message that has not arrived.
 const SHORT_OF_HOST: usize = 50;
-/// Room for the labels at the last host.
+/// The width reserved for the labels in the last host's column.
 const LAST_LABELS: usize = 800;
-/// In characters. The tooltip of an arrow has more of its message.
+/// The maximum label length, in characters. An arrow's tooltip shows more of the message.
 const MAX_LABEL: usize = 100;
 
 const STYLE: &str = "
@@ -42,14 +42,17 @@ rect.culprit { fill: #f99; stroke: #c22 } text.culprit { font-weight: bold; fill
 rect.fault { fill: #ffe9b8 } text.fault { stroke: none; fill: #7a4b00 } text.note { font-style: italic }
 ";
 
-/// The page for a trace. If an operation is the `culprit`, it is marked, and the diagram ends with it.
+/// Renders the page for a trace. If there is a `culprit` operation, it is highlighted and the diagram ends
+/// with it.
 pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<OperationId>) -> String {
     let events: Vec<&Event> = trace.events.iter().collect();
     let end = culprit.and_then(|id| trace.return_of(id)).map_or(events.len(), |index| index + 1);
     let recent = end.saturating_sub(RECENT_EVENTS);
     let earlier = recent.saturating_sub(EARLIER_EVENTS);
+
     let width = MARGIN + trace.hosts.len().saturating_sub(1) * COLUMN + LAST_LABELS;
     let draw = |from: usize, to: usize| Drawing::new(trace, width, culprit).draw(&events[from..to]);
+
     let (title, summary) = (escape(title), summary.lines().map(escape).collect::<Vec<_>>().join("\n"));
     let mut page = format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
@@ -59,6 +62,7 @@ pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<Op
          A reply has the number of its request. Bars are operations.</p>\n{}",
         header(trace, width)
     );
+
     if earlier < recent {
         let (count, drawing) = (recent - earlier, draw(earlier, recent));
         page = format!("{page}<details><summary>{count} earlier events</summary>{drawing}</details>\n");
@@ -66,7 +70,7 @@ pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<Op
     page + &draw(recent, end) + "</html>\n"
 }
 
-/// The names of the hosts, and the arrowheads for all drawings of the page.
+/// Renders the host names, and defines the arrowheads used by all drawings on the page.
 fn header(trace: &Trace, width: usize) -> String {
     let mut svg = format!("<svg class=\"hosts\" width=\"{width}\" height=\"24\">");
     for (id, colour) in [("request", "#1f5fbf"), ("reply", "#2a7d46")] {
@@ -77,6 +81,7 @@ fn header(trace: &Trace, width: usize) -> String {
              refY=\"4\" orient=\"auto\"><path d=\"M0 0L9 4L0 8z\" fill=\"{colour}\"/></marker>"
         );
     }
+
     for (index, name) in trace.hosts.iter().enumerate() {
         let (x, name) = (column(Some(HostId(index))), escape(name));
         let _ = write!(svg, "<text x=\"{x}\" y=\"16\" text-anchor=\"middle\">{name}</text>");
@@ -84,15 +89,15 @@ fn header(trace: &Trace, width: usize) -> String {
     svg + "</svg>\n"
 }
 
-/// One SVG picture of consecutive events.
+/// One SVG image, showing a range of consecutive events.
 struct Drawing<'a> {
     trace: &'a Trace,
     width: usize,
     culprit: Option<OperationId>,
     y: usize,
-    /// The row in which each message was sent, until it arrives.
+    /// The row at which each in-flight message was sent.
     in_flight: HashMap<*const Message, usize>,
-    /// The column and the first row of each operation, until it ends.
+    /// The column and starting row of each unfinished operation.
     open: BTreeMap<OperationId, (usize, usize)>,
     /// The layers, from back to front.
     bars: String,
@@ -116,6 +121,8 @@ impl<'a> Drawing<'a> {
             }
             self.event(event);
         }
+
+        // Draw the messages and operations that are still unfinished at the bottom of the image.
         self.y += ROW;
         for event in events {
             if let EventKind::Sent(message) = &event.kind
@@ -127,6 +134,7 @@ impl<'a> Drawing<'a> {
         for (id, (x, top)) in std::mem::take(&mut self.open) {
             self.bar(id, x, top);
         }
+
         let Self { width, y: height, bars, arrows, labels, .. } = self;
         let mut svg = format!("<svg width=\"{width}\" height=\"{height}\">");
         for x in (0..self.trace.hosts.len()).map(|index| column(Some(HostId(index)))) {
@@ -137,6 +145,7 @@ impl<'a> Drawing<'a> {
 
     fn event(&mut self, event: &Event) {
         let (x, y) = (column(event.host), self.y);
+
         match &event.kind {
             EventKind::Sent(message) => {
                 let label = shortened(&message.label(self.trace), MAX_LABEL);
@@ -146,7 +155,7 @@ impl<'a> Drawing<'a> {
                 self.in_flight.insert(Arc::as_ptr(message), y);
             }
             EventKind::Received(message) => {
-                // A message that was sent before this picture comes in from its top.
+                // A message sent before this image starts enters from the top edge.
                 let from = self.in_flight.remove(&Arc::as_ptr(message)).unwrap_or(0);
                 self.arrow(message, (column(message.from), from), (x, y));
             }
@@ -171,7 +180,8 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    /// Draws a message that has not arrived within this picture. It stops short of its receiver: at the bottom, or with a cross if it is lost.
+    /// Draws a message that does not arrive within this image. The arrow stops short of the receiver, either
+    /// at the bottom edge or, if the message was lost, at a cross.
     fn unfinished_arrow(&mut self, message: &Message, top: usize) {
         let from = column(message.from);
         let to = column(message.to);
@@ -179,6 +189,7 @@ impl<'a> Drawing<'a> {
         if !message.is_lost() {
             return self.arrow(message, (from, top), (end, self.y));
         }
+
         let y = top + ROW / 2;
         self.arrow(message, (from, top), (end, y));
         let _ = writeln!(self.arrows, "<text class=\"lost\" x=\"{}\" y=\"{}\">✕</text>", end - 4, y + 4);
@@ -220,12 +231,12 @@ fn class_of(message: &Message) -> &'static str {
     }
 }
 
-/// The horizontal position of a host. The script stands at the left margin.
+/// Returns the horizontal position of a host. The script is placed in the left margin.
 fn column(host: Option<HostId>) -> usize {
     host.map_or(MARGIN - 30, |host| MARGIN + host.0 * COLUMN)
 }
 
-/// Keeps text on one line, and from being read as markup.
+/// Escapes line breaks and HTML special characters.
 fn escape(text: &str) -> String {
     let text = OneLine(text).to_string();
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")

@@ -1,4 +1,4 @@
-//! The disk of a host: its files, the time of its syncs, and what a crash does to them.
+//! A host's simulated disk: its files, its sync latency, and the effects of a crash.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,41 +12,44 @@ use super::host::{Crash, Host};
 use super::trace::{EventKind, HostId};
 use super::world::{Command, World, derive_rng};
 
-/// From a fast SSD to a hard disk, in milliseconds. A sync may take longer than a round trip.
+/// The duration of a sync in milliseconds, ranging from a fast SSD to a hard disk. A sync may take longer
+/// than a round trip.
 const SYNC_TIME: RangeInclusive<u64> = 1..=15;
 
 #[derive(Default)]
 pub(super) struct Disk {
     files: BTreeMap<String, File>,
-    /// No sync ends before this time, and no blocking job runs.
+    /// Until this time, no sync completes and no blocking job runs.
     pub(super) stalled_until: Duration,
-    /// Blocking jobs wait for their time to run.
+    /// Whether any blocking jobs are being delayed.
     pub(super) has_late_jobs: bool,
     trap: Option<Trap>,
 }
 
-/// Describes the unsynced data for which a fault waits.
+/// Describes the unsynced data that a fault waits for.
 #[derive(Clone, Copy)]
 pub(super) struct Unsynced {
-    /// Only one file counts, by this index modulo the number of files. A file that is seldom written then gets its share of faults.
+    /// If set, only the file with this index (modulo the number of files) is considered. This gives rarely
+    /// written files their share of faults.
     pub(super) file: Option<usize>,
     pub(super) has_changes: fn(&File) -> bool,
 }
 
-/// A crash that waits for a call of [`File::sync_blocking`]. The nemesis gets no turn there, so the call itself causes the crash.
+/// A crash that is triggered by a call to [`File::sync_blocking`]. The nemesis cannot run during that call,
+/// so the call itself crashes the host.
 pub(super) struct Trap {
     pub(super) unsynced: Unsynced,
-    /// How many matching calls pass first.
+    /// The number of matching calls to skip before crashing.
     pub(super) skips: usize,
     pub(super) max_down: Option<usize>,
     pub(super) crash: Crash,
-    /// Draws the damage.
+    /// The seed that determines the damage to the files.
     pub(super) seed: u64,
     /// Cancelled when the host has crashed.
     pub(super) sprung: CancellationToken,
 }
 
-/// Removes the trap of a host when it is dropped.
+/// Removes a host's trap when dropped.
 pub(super) struct TrapGuard(Host);
 
 impl Drop for TrapGuard {
@@ -56,19 +59,19 @@ impl Drop for TrapGuard {
 }
 
 impl Disk {
-    /// Whether a loss of power now could take data.
+    /// Returns whether a power loss at this moment could lose data.
     pub(super) fn is_unsynced(&self) -> bool {
         self.has_late_jobs || self.files.values().any(File::has_unsynced_changes)
     }
 
-    /// The files that have such data.
+    /// Returns the files whose changes match `unsynced`.
     pub(super) fn files_with(&self, unsynced: Unsynced) -> impl Iterator<Item = &File> {
         let is_chosen = move |index| unsynced.file.is_none_or(|file| file % self.files.len() == index);
         let chosen = self.files.values().enumerate().filter(move |(index, _)| is_chosen(*index));
         chosen.map(|(_, file)| file).filter(move |file| (unsynced.has_changes)(file))
     }
 
-    /// Counts a call of [`File::sync_blocking`], and returns the trap if the call has set it off.
+    /// Counts a call to [`File::sync_blocking`], and returns the trap if this call triggers it.
     fn take_trap(&mut self, synced: &File) -> Option<Trap> {
         self.files_with(self.trap.as_ref()?.unsynced).find(|file| file.is_same(synced))?;
         self.trap.take_if(|trap| {
@@ -92,20 +95,24 @@ impl Host {
         self.with_state(|host| host.disk.files.values().for_each(File::erase));
     }
 
-    /// Closes all files. Unless only the process ends on a realistic disk, it also loses or tears their unsynced changes.
+    /// Closes all files, and loses or tears their unsynced changes. On a realistic disk, a process crash
+    /// leaves those changes in the page cache instead.
     ///
-    /// Each file draws its damage from `seed` and its name, so that leaving out one fault does not change the damage of another.
+    /// Each file's damage is derived from `seed` and the file name, so that removing one fault does not
+    /// change the damage done by another.
     pub(super) fn crash_files(&self, crash: Crash, seed: u64) {
         for (name, file) in self.with_state(|host| host.disk.files.clone()) {
             let is_unsynced = file.has_unsynced_changes();
             if is_unsynced {
                 self.world.announce(format_args!("{self} has not synced the file {name:?}"));
             }
+
             if crash != Crash::Process || !self.world.has_realistic_disks {
                 let damage = file.crash_in(&self.world, || derive_rng(seed, &name));
                 self.world.record_damage(Some(self.id), &format!("the file {name:?}"), damage);
                 continue;
             }
+
             file.close();
             if is_unsynced {
                 self.world.state.lock().coverage.disks.cached += 1;
@@ -120,11 +127,12 @@ impl Host {
         TrapGuard(self.clone())
     }
 
-    /// Crashes the host if a [`Trap`] waits for this sync.
+    /// Crashes the host if this sync triggers its [`Trap`].
     pub(super) fn spring_trap(&self, synced: &File) {
         let Some(max_down) = self.with_state(|host| host.disk.trap.as_ref().map(|trap| trap.max_down)) else {
             return;
         };
+
         if self.is_up()
             && max_down.is_none_or(|max_down| self.may_go_down(max_down))
             && let Some(trap) = self.with_state(|host| host.disk.take_trap(synced))
@@ -137,7 +145,7 @@ impl Host {
 }
 
 impl World {
-    /// The host whose code runs now, unless that host is being shut down.
+    /// Returns the host whose code is currently running, unless that host is being shut down.
     pub(super) fn running_host(self: &Arc<Self>) -> Option<Host> {
         let trace = self.trace.lock();
         let id = trace.running.filter(|_| !trace.is_muted)?;
@@ -145,10 +153,12 @@ impl World {
         Some(Host::new(self, id))
     }
 
-    /// Counts the damage to a file, and describes it in the trace. As a log line, it leaves the fingerprint as it is.
+    /// Counts the damage to a file, and describes it in the trace. The description is a log line, so it does
+    /// not affect the fingerprint.
     pub(super) fn record_damage(&self, host: Option<HostId>, file: &str, damage: Option<Damage>) {
         let Some(damage) = damage else { return };
         self.trace.lock().push_at(host, EventKind::Log(format!("{file} {damage}")));
+
         let disks = &mut self.state.lock().coverage.disks;
         match (damage.is_harmless(), damage.is_torn) {
             (true, _) => disks.intact += 1,
@@ -161,7 +171,8 @@ impl World {
         Duration::from_millis(self.draw(|rng| rng.u64(SYNC_TIME)))
     }
 
-    /// How much longer the disk of this host stalls. It is asked when a sync is due, and counts that sync as stalled.
+    /// Returns the remaining stall time of the host's disk. Called when a sync is due; if the disk is
+    /// stalled, counts that sync as stalled.
     pub(super) fn stall_sync(&self, host: HostId) -> Option<Duration> {
         let (now, mut state) = (self.now(), self.state.lock());
         let left = state.hosts[host.0].disk.stalled_until.checked_sub(now).filter(|left| !left.is_zero())?;
@@ -170,7 +181,7 @@ impl World {
     }
 }
 
-/// Waits as long as a sync of the running host takes. Returns at once outside of a simulation.
+/// Waits for the duration of a sync on the running host. Returns immediately outside a simulation.
 pub(super) async fn wait_for_sync() {
     let mut wait = World::current().map(|world| world.draw_sync_time());
     while let Some(time) = wait {
@@ -180,6 +191,7 @@ pub(super) async fn wait_for_sync() {
             world.state.lock().commands.extend(host.map(|host| (host, Command::AwaitSync(end))));
             host
         });
+
         tokio::time::sleep(time).await;
         wait = World::current().zip(host).and_then(|(world, host)| world.stall_sync(host));
     }

@@ -1,4 +1,4 @@
-//! What a failed simulation tells its user.
+//! The report that a failed simulation shows to the user.
 
 use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use super::shrink::{Shrunk, shrink};
 use super::trace::Trace;
 use super::world::{FaultRecord, Problem};
 
-/// How many common lines are shown before the place where two traces part.
+/// The number of matching lines shown before the point where two traces diverge.
 const CONTEXT_LINES: usize = 5;
 
 /// A simulation failure. Printing it shows the seed, the reason, the faults that matter, a command to reproduce the
@@ -27,16 +27,18 @@ struct Details {
     command: Option<String>,
     trace: Trace,
     diagram: Option<PathBuf>,
-    /// All of the above, as it is printed.
+    /// The full report, which includes the fields above.
     printed: String,
 }
 
 impl Failure {
-    /// Repeats a failed run to see whether its seed can be trusted, and then shrinks it, unless it is a shrunk run already.
+    /// Reruns a failed run to check that it is reproducible, and then shrinks it unless it was already
+    /// shrunk.
     pub(super) fn of_run(runner: &Runner, run: Run, shrinks: bool) -> Self {
         if run.problem.as_ref().is_some_and(|problem| problem.kind == Problem::TOO_SLOW) {
             return Self::new(run, "");
         }
+
         let again = runner.run(run.seed, run.reduction.clone());
         if again.trace.fingerprint() != run.trace.fingerprint() {
             let remark =
@@ -46,8 +48,10 @@ impl Failure {
         if !shrinks || run.reduction != Reduction::default() {
             return Self::new(run, "");
         }
+
         let drawn = run.faults.len();
         let Shrunk { run, attempts, has_given_up } = shrink(runner, run, test_name().as_deref());
+
         let mut remark = match drawn - run.faults.len() {
             0 => String::new(),
             others => format!("It also fails without the other {others} faults of the seed.\n"),
@@ -59,17 +63,18 @@ impl Failure {
                 remark.push_str("A crash has torn a file. Such failures shrink better with `Simulation::realistic_disks`.\n");
             }
         }
+
         Self::new(run, &remark)
     }
 
-    /// Two runs of one seed have different traces.
+    /// Creates the failure for two runs of the same seed that produced different traces.
     pub(super) fn of_divergence(mut run: Run, again: &Run) -> Self {
         let text = format!("the seed does not repeat exactly. {}", divergence(&run.trace, &again.trace));
         run.problem = Some(Problem::new("divergence", text));
         Self::new(run, "")
     }
 
-    /// No single seed is at fault.
+    /// Creates a failure of the sweep as a whole, which no single seed caused.
     pub(super) fn of_sweep(reason: String) -> Self {
         Self(Box::new(Details { printed: reason.clone(), reason, ..Details::default() }))
     }
@@ -78,11 +83,13 @@ impl Failure {
         let (seed, test) = (run.seed, test_name());
         let reason = run.problem.as_ref().map(|problem| problem.text.clone()).unwrap_or_default();
         let faults = fault_lines(&run);
+
         let mut command = format!("GORUMS_SEED={seed} ");
         if run.reduction != Reduction::default() {
             command = format!("{command}GORUMS_FAULTS={} ", run.reduction);
         }
         command.push_str(&super::program::command().unwrap_or_else(|| cargo_command(test.as_deref())));
+
         let (files, diagram) = save(&run, test.as_deref());
         let mut printed = format!("seed {seed} failed after {:.3?}: {reason}\n\n", run.trace.now);
         printed.push_str(if faults.is_empty() { "The nemesis caused no fault.\n" } else { "Faults:\n" });
@@ -90,7 +97,9 @@ impl Failure {
             // Writing to a string cannot fail.
             let _ = writeln!(printed, "  {fault}");
         }
+
         let printed = format!("{printed}{remark}\nrepeat:  {command}\n{files}");
+
         let (seed, command) = (Some(seed), Some(command));
         Self(Box::new(Details { seed, reason, faults, command, trace: run.trace, diagram, printed }))
     }
@@ -127,7 +136,7 @@ impl Failure {
     }
 }
 
-/// The same as `Display`, so that `unwrap` prints something readable.
+/// Delegates to `Display`, so that `unwrap` prints a readable report.
 impl fmt::Debug for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -143,17 +152,19 @@ fn fault_lines(run: &Run) -> Vec<String> {
     faults.into_iter().map(line).collect()
 }
 
-/// Shows the first line in which the traces of two runs differ.
+/// Describes the first line at which the traces of two runs differ.
 fn divergence(first: &Trace, second: &Trace) -> String {
     let common = first.common_events(second);
     let context: Vec<_> =
         (common.saturating_sub(CONTEXT_LINES)..common).filter_map(|at| first.line_at(at)).collect();
     let context = context.join("\n          ");
+
     let [first, mut second] =
         [first, second].map(|trace| trace.line_at(common).unwrap_or_else(|| "(the end)".into()));
     if first == second {
         second.push_str(" (differs in bytes that are not shown)");
     }
+
     format!(
         "Two runs part at line {} of their traces:\n  both:   {context}\n  first:  {first}\n  second: {second}\n\
          Look for a `select!` without `biased;`, a `watch` channel with several receivers, a `HashMap`, a thread, a real \
@@ -162,29 +173,31 @@ fn divergence(first: &Trace, second: &Trace) -> String {
     )
 }
 
-/// The name of the current test, which the test harness gives to its thread.
+/// Returns the name of the current test, which the test harness uses as the thread name.
 pub(super) fn test_name() -> Option<String> {
     std::thread::current().name().filter(|name| *name != "main").map(str::to_owned)
 }
 
-/// The command that runs the current test, as far as Cargo's environment tells.
+/// Returns the command that runs the current test, inferred from Cargo's environment variables.
 fn cargo_command(test: Option<&str>) -> String {
     let flags = if cfg!(tokio_unstable) { "RUSTFLAGS=\"--cfg tokio_unstable\" " } else { "" };
     let is_release = build_folder().is_some_and(|folder| folder.ends_with("release"));
     let mut command = format!("{flags}cargo test{}", if is_release { " --release" } else { "" });
+
     if let Ok(package) = std::env::var("CARGO_PKG_NAME") {
         command = format!("{command} -p {package}");
     }
     if let Some(target) = integration_test() {
         command = format!("{command} --test {target}");
     }
+
     match test {
         Some(test) => format!("{command} -- --include-ignored --nocapture --exact {test}"),
         None => command,
     }
 }
 
-/// The name of the running test program, if it was built from the folder `tests`.
+/// Returns the name of the running test binary, if it was built from the `tests` directory.
 fn integration_test() -> Option<String> {
     let program = std::env::current_exe().ok()?;
     let (name, _hash) = program.file_stem()?.to_str()?.rsplit_once('-')?;
@@ -192,27 +205,31 @@ fn integration_test() -> Option<String> {
     (source.with_extension("rs").exists() || source.join("main.rs").exists()).then(|| name.to_owned())
 }
 
-/// The folder of Cargo's profile, such as `target/debug`, if this is a test that Cargo has built.
+/// Returns the Cargo profile directory, such as `target/debug`, if this is a test built by Cargo.
 fn build_folder() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     Some(program.parent().filter(|folder| folder.ends_with("deps"))?.parent()?.to_owned())
 }
 
-/// Writes the diagram and the trace of a run to the folder `simulations` in Cargo's build directory. Returns a text that says where
-/// they are or why that has failed, and the path of the diagram if both were written.
+/// Writes a run's diagram and trace to the `simulations` directory in Cargo's build directory.
+///
+/// Returns a message with their paths or the write error, and the diagram's path if both files were written.
 pub(super) fn save(run: &Run, test: Option<&str>) -> (String, Option<PathBuf>) {
     let folder = build_folder().unwrap_or_else(std::env::temp_dir).join("simulations");
     let test = test.unwrap_or("simulation");
-    // The fingerprint tells the simulations of one test apart.
+
+    // The fingerprint distinguishes several simulations in the same test.
     let stem = test.replace(|c: char| !c.is_alphanumeric(), "_");
     let name = format!("{stem}-{}-{:04x}", run.seed, run.trace.fingerprint() as u16);
     let (diagram, trace) = (folder.join(format!("{name}.html")), folder.join(format!("{name}.txt")));
+
     let mut summary = run.problem.as_ref().map_or("The run has passed.", |problem| &problem.text).to_owned();
     if !run.faults.is_empty() {
         summary = format!("{summary}\n\nFaults:\n  {}", fault_lines(run).join("\n  "));
     }
     let culprit = run.problem.as_ref().and_then(|problem| problem.operation);
     let page = diagram::page(&run.trace, &format!("{test}, seed {}", run.seed), &summary, culprit);
+
     let written = std::fs::create_dir_all(&folder)
         .and_then(|()| std::fs::write(&diagram, page))
         .and_then(|()| std::fs::write(&trace, run.trace.to_string()));

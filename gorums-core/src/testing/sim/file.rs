@@ -1,4 +1,4 @@
-//! Files in memory that lose or tear unsynced writes in a crash.
+//! In-memory files that lose or tear unsynced writes in a crash.
 
 mod image;
 mod tearing;
@@ -16,7 +16,7 @@ use super::activity::Action;
 use super::disk::wait_for_sync;
 use super::world::World;
 
-/// Turns a wrong offset into an error, before it exhausts the memory.
+/// The maximum file size. It turns a bad offset into an error instead of exhausting memory.
 const MAX_LEN: usize = 1 << 30;
 
 /// A file on a host's simulated disk, opened with [`Host::file`](super::Host::file). Clones share the same handle.
@@ -37,10 +37,10 @@ pub struct File {
 struct Content {
     visible: Image,
     durable: Image,
-    /// Leads from `durable` to `visible`.
+    /// The changes that turn `durable` into `visible`.
     unsynced: Vec<Change>,
     synced_changes: usize,
-    /// How many changes there had been, synced or not, when a crash last left some of them in the page cache.
+    /// The total number of changes, synced or not, as of the last crash that preserved the page cache.
     inherited_changes: usize,
     generation: u64,
 }
@@ -61,7 +61,7 @@ impl File {
         Self { content: self.content.clone(), generation: self.content.lock().generation }
     }
 
-    /// The length in bytes.
+    /// Returns the length in bytes.
     pub fn size(&self) -> io::Result<u64> {
         Ok(self.open()?.visible.len as u64)
     }
@@ -80,6 +80,7 @@ impl File {
         if end > content.visible.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         content.visible.read(offset as usize, buffer);
         Ok(())
     }
@@ -139,7 +140,8 @@ impl File {
         world.record_damage(running, "a file", damage);
     }
 
-    /// Does the same as [`crash`](Self::crash). Realistic disks draw the damage from `own_rng`, and others from the running host.
+    /// Like [`crash`](Self::crash), but returns the damage. Realistic disks draw it from `own_rng`; other
+    /// disks use the running host's generator.
     pub(super) fn crash_in(&self, world: &World, own_rng: impl FnOnce() -> Rng) -> Option<Damage> {
         self.lose_page_cache(if world.has_realistic_disks {
             Tearing::Realistic(own_rng())
@@ -152,13 +154,14 @@ impl File {
         let content = &mut *self.content.lock();
         let unsynced = std::mem::take(&mut content.unsynced);
         let damage = (!unsynced.is_empty()).then(|| tearing.apply(&unsynced, &mut content.durable));
+
         content.visible.clone_from(&content.durable);
         content.inherited_changes = 0;
         content.generation += 1;
         damage
     }
 
-    /// Closes all handles, as the end of a process does. The unsynced changes stay in the page cache.
+    /// Closes all handles, as a process exit does. Unsynced changes stay in the page cache.
     pub(super) fn close(&self) {
         let content = &mut *self.content.lock();
         content.inherited_changes = content.synced_changes + content.unsynced.len();
@@ -179,18 +182,18 @@ impl File {
         !self.content.lock().unsynced.is_empty()
     }
 
-    /// Whether changes of an earlier process are still not synced.
+    /// Returns whether changes made by an earlier process are still unsynced.
     pub(super) fn has_inherited_changes(&self) -> bool {
         let content = self.content.lock();
         content.inherited_changes > content.synced_changes
     }
 
-    /// Whether a loss of power could keep one part of the unsynced changes, and lose another.
+    /// Returns whether a power loss could keep some of the unsynced changes and lose others.
     pub(super) fn can_tear(&self) -> bool {
         tearing::can_tear(&self.content.lock().unsynced)
     }
 
-    /// Syncs until so many changes are durable in all. A sync that began later may have done that already.
+    /// Makes the file's first `changes` changes durable. A sync that started later may already have done so.
     fn sync_first(&self, changes: usize) -> io::Result<()> {
         let mut content = self.open()?;
         let Content { durable, unsynced, synced_changes, .. } = &mut *content;
@@ -198,12 +201,13 @@ impl File {
             change.apply(durable);
             *synced_changes += 1;
         }
+
         drop(content);
         publish_work();
         Ok(())
     }
 
-    /// How many changes there have been, synced or not.
+    /// Returns the total number of changes so far, synced or not.
     fn changes(&self) -> io::Result<usize> {
         self.open().map(|content| content.synced_changes + content.unsynced.len())
     }
@@ -212,6 +216,7 @@ impl File {
         let mut content = self.open()?;
         change.apply(&mut content.visible);
         content.unsynced.push(change);
+
         drop(content);
         publish_work();
         Ok(())
@@ -240,7 +245,8 @@ fn end_of(offset: u64, len: usize) -> io::Result<usize> {
     })
 }
 
-/// Notes that a file is in use, and lets the nemesis strike while the running host works on its disk.
+/// Records that files are in use, and publishes the running host's disk activity so that the nemesis can
+/// react to it.
 fn publish_work() {
     let Some(world) = World::current() else { return };
     world.state.lock().coverage.disks.has_files = true;

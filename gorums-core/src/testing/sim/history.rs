@@ -1,4 +1,4 @@
-//! Records what clients asked and what they were told.
+//! Records clients' operations and their results.
 
 mod check;
 mod explain;
@@ -57,7 +57,7 @@ pub struct History<M: Model>(Arc<Mutex<Entries<M>>>);
 #[derive(Default)]
 struct Entries<M: Model> {
     operations: Vec<Record<M>>,
-    /// Counts starts and ends, which gives each its place in the order of all.
+    /// Counts starts and ends, which gives each one a position in a total order.
     events: i64,
 }
 
@@ -70,11 +70,13 @@ impl Sim {
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
         let (checked, world) = (history.clone(), self.world.clone());
+
         self.check_at_end(move || {
             count(OPERATIONS_STARTED, checked.len() as u64);
             count(OPERATIONS_RETURNED, checked.returned() as u64);
             let coverage = checked.coverage();
             world.state.lock().coverage.add(&coverage);
+
             let NotLinearizable { text, operation, is_undecided } = checked.check().err()?;
             if is_undecided {
                 world.state.lock().coverage.undecided.insert(world.seed);
@@ -125,6 +127,7 @@ impl<M: Model> History<M> {
                 end: None,
             }
         });
+
         let mut entries = self.0.lock();
         entries.events += 1;
         let record = Record { op, start: entries.events, end: End::Unknown, access, client, traced };
@@ -178,7 +181,8 @@ impl<M: Model> History<M> {
     }
 }
 
-/// The first name of a type or a variant in the `Debug` of an operation: `Put` for `(3, Put("x"))`.
+/// Returns the first type or variant name in an operation's `Debug` output, such as `Put` for
+/// `(3, Put("x"))`.
 fn kind_of(op: &impl Debug) -> String {
     let text = format!("{op:?}");
     let outside_of_strings = text.split('"').step_by(2);
@@ -195,6 +199,7 @@ impl<M: Model> Display for Record<M> {
         } else {
             write!(f, "events {start} to {}: ", end.place().map_or("…".to_owned(), |end| end.to_string()))?;
         }
+
         match end {
             End::Returned(_, output) => write!(f, "{op:?} → {output:?}"),
             End::NoEffect => write!(f, "{op:?} failed"),
@@ -243,6 +248,7 @@ impl<M: Model> Operation<M> {
         let end = end(entries.events);
         let record = &mut entries.operations[self.index];
         record.end = end;
+
         if let Some((world, traced)) = World::current().zip(record.traced.as_mut()) {
             let event = EventKind::Returned(traced.id, format!("{:?} {outcome}", record.op));
             let mut trace = world.trace.lock();

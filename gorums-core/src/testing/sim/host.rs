@@ -20,9 +20,9 @@ use crate::system::{BoundSystem, System, SystemBuilder};
 use crate::testing::Listener;
 use crate::transport::{BoxedIo, Connector};
 
-/// The port of [`Host::address`].
+/// The port used in [`Host::address`].
 const PORT: u16 = 9_000;
-/// How often a host tries again to open a connection over a link that lets nothing through, as TCP does.
+/// The interval at which a host retries a connection over a blocked link, as TCP does.
 const CONNECT_RETRY: Duration = Duration::from_millis(200);
 
 /// The result of a host's program. An error fails the run.
@@ -40,12 +40,12 @@ pub struct Host {
     role: Role,
 }
 
-/// The ways in which a host goes down.
+/// The ways in which a host can go down.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Crash {
-    /// Peers notice it at once. A realistic disk keeps its page cache.
+    /// Only the process dies. Peers notice immediately, and a realistic disk keeps its page cache.
     Process,
-    /// Peers notice it at once, and the page cache is lost.
+    /// The whole machine crashes. Peers notice immediately, and the page cache is lost.
     Machine,
     PowerLoss,
 }
@@ -193,28 +193,33 @@ impl Host {
         self.go_down(Crash::PowerLoss, self.damage_seed());
     }
 
-    /// Draws the damage to the files in a crash that no nemesis has caused.
+    /// Returns the seed for the file damage in a crash that the nemesis did not cause.
     fn damage_seed(&self) -> u64 {
         derive_seed(self.world.seed, ("damage", self.name(), self.starts()))
     }
 
-    /// Does nothing if the host is down. `seed` draws the damage to its files.
+    /// Crashes the host, using `seed` to determine the damage to its files. Does nothing if the host is
+    /// already down.
     pub(super) fn go_down(&self, crash: Crash, seed: u64) {
         if !self.is_up() {
             return;
         }
+
         self.world.announce(format_args!("{self} {crash}"));
         self.with_state(|host| host.is_recovering = true);
         let (mut hooks, has_late_jobs) =
             self.with_state(|host| (take(&mut host.crash_hooks), take(&mut host.disk.has_late_jobs)));
+
         let unsynced_before = self.world.state.lock().coverage.disks.unsynced_files();
         if has_late_jobs {
             self.world.announce(format_args!("{self} has not run its blocking jobs"));
         } else if !self.world.runs_crashed_host() {
             hooks.drain(..).for_each(|hook| hook());
         }
+
         self.crash_files(crash, seed);
         self.world.state.lock().coverage.record_crash(unsynced_before, has_late_jobs);
+
         match crash {
             Crash::Process | Crash::Machine => self.world.links.lock().reset(self.id),
             Crash::PowerLoss => self.with_state(|host| host.sockets.power_off()),
@@ -227,19 +232,23 @@ impl Host {
         if self.is_up() {
             return;
         }
+
         let starts = self.starts();
         if starts > 0 {
             self.world.announce(format_args!("{self} starts again"));
         }
+
         let mut stepper =
             self.with_state(|host| host.runtimes.take(starts, |start| self.build_runtime(start)));
         stepper.jump_to(self.world.now());
+
         self.with_state(|host| {
             (host.status, host.starts) = (Status::Running, starts + 1);
             host.runtime = Some(stepper.handle().clone());
             host.sockets.power_on();
             host.unreachable.clear();
         });
+
         self.command(Command::Start(Box::new(stepper)));
     }
 
@@ -293,7 +302,8 @@ impl Host {
         }
     }
 
-    /// Ends the host after its program has returned. As when a process exits, its tasks end, and what it has sent arrives.
+    /// Stops the host after its program has returned. As with a process exit, its tasks end, but bytes
+    /// already sent still arrive.
     pub(super) fn finish(&self) {
         self.stop(Status::Finished, Command::Stop);
         self.world.host_finished.notify_waiters();
@@ -301,8 +311,9 @@ impl Host {
 
     /// Waits for an event from outside the host, or returns `None` after `limit`. The event must not depend on the host's timers.
     ///
-    /// Meanwhile the scheduler saves the short steps that keep timers exact, which cost more than all else for an idle host.
-    /// The host still notices messages at once, but the timers of its other tasks may be up to 128 ms late.
+    /// In the meantime, the scheduler skips the short steps that keep timers exact, which are the main cost
+    /// of an idle host. The host still notices messages immediately, but its other tasks' timers may fire up
+    /// to 128 ms late.
     pub(super) async fn doze<T>(&self, limit: Duration, event: impl Future<Output = T>) -> Option<T> {
         self.command(Command::Doze(self.world.now() + limit));
         let output = tokio::time::timeout(limit, event).await.ok();
@@ -337,6 +348,7 @@ impl Host {
         let refused =
             |why: &str| io::Error::new(io::ErrorKind::ConnectionRefused, format!("{address}: {why}"));
         let (name, port) = address.rsplit_once(':').ok_or_else(|| refused("write it as host:port"))?;
+
         let (peer, link) = loop {
             let peer = self.world.links.lock().resolve(self.id, name);
             let peer = peer.ok_or_else(|| refused("the simulation has no such host in reach"))?;
@@ -347,12 +359,15 @@ impl Host {
             }
             tokio::time::sleep(CONNECT_RETRY).await;
         };
+
         if !self.is_up() || !peer.is_up() {
             return Err(refused("the host is down"));
         }
+
         let (own_port, (client, mut near)) =
             self.with_state(|host| (host.sockets.next_port(), host.sockets.open()));
         let (server, mut far) = peer.with_state(|host| host.sockets.open());
+
         let own_ip = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + self.id.0 as u32);
         let incoming = Incoming::new(server, Some(SocketAddr::from((own_ip, own_port))));
         self.world.network.deliver(&format!("{peer}:{port}"), incoming).await?;
@@ -383,7 +398,7 @@ impl fmt::Display for Host {
     }
 }
 
-/// Continues a sentence that begins with the name of the host.
+/// Formats the rest of a sentence whose subject is the host.
 impl fmt::Display for Crash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

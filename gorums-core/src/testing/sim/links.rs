@@ -1,4 +1,4 @@
-//! The links between hosts: which host a name leads to, and which faults are in effect.
+//! The links between hosts: name resolution, and the network faults currently in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -9,11 +9,11 @@ use fastrand::Rng;
 use super::trace::HostId;
 use crate::testing::{Direction, Faults, Traffic};
 
-/// Who has disturbed a link, and will end that.
+/// The source of a link disturbance, which is also responsible for ending it.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Cause {
     Script,
-    /// The nemesis, with the fault of this number.
+    /// The nemesis fault with this number.
     Fault(usize),
 }
 
@@ -21,7 +21,7 @@ pub(super) enum Cause {
 #[derive(Clone, Copy)]
 pub(super) enum Disturbance {
     Traffic(Traffic),
-    /// Some writes take up to this much longer.
+    /// Delays some writes by up to this duration.
     Jitter(Duration),
 }
 
@@ -34,9 +34,11 @@ impl From<Traffic> for Disturbance {
 pub(super) struct Links {
     latency: RangeInclusive<Duration>,
     seed: u64,
-    /// By both ends, the lower one first. [`Direction::ToServer`] is towards the higher one.
+    /// The link for each pair of hosts, keyed with the lower id first. [`Direction::ToServer`] points towards
+    /// the higher id.
     faults: BTreeMap<(HostId, HostId), Faults>,
-    /// By sender and receiver. Disturbances that overlap are [combined](combine).
+    /// The active disturbances, keyed by sender and receiver. Overlapping disturbances are
+    /// [combined](combine).
     disturbances: BTreeMap<(HostId, HostId), Vec<(Cause, Disturbance)>>,
     names: BTreeMap<String, HostId>,
     twins: Vec<Twins>,
@@ -45,7 +47,7 @@ pub(super) struct Links {
 /// The two copies of a node.
 struct Twins {
     copies: [HostId; 2],
-    /// The only copy that each other host can talk to.
+    /// Maps each other host to the one copy that it can talk to.
     chosen: BTreeMap<HostId, HostId>,
 }
 
@@ -55,7 +57,8 @@ impl Links {
         Self { latency, seed, faults, disturbances, names, twins }
     }
 
-    /// The link between two hosts. [`Direction::ToServer`] is from the first to the second.
+    /// Returns the link between two hosts, oriented so that [`Direction::ToServer`] points from `from` to
+    /// `to`.
     pub(super) fn between(&mut self, from: HostId, to: HostId) -> Faults {
         let ends = (from.min(to), from.max(to));
         let seed = self.seed_for(ends);
@@ -63,12 +66,13 @@ impl Links {
         if from <= to { faults.clone() } else { faults.reversed() }
     }
 
-    /// Whether two hosts have a connection now.
+    /// Returns whether the two hosts currently have a connection.
     pub(super) fn are_connected(&self, one: HostId, other: HostId) -> bool {
         self.faults.get(&(one.min(other), one.max(other))).is_some_and(|faults| faults.connections() > 0)
     }
 
-    /// The sender and receiver of every link that lets no traffic through, ignoring the faults with the given numbers.
+    /// Returns the sender and receiver of every link that blocks all traffic, ignoring the faults whose
+    /// numbers are in `ignored`.
     pub(super) fn blocked(&self, ignored: &Range<usize>) -> BTreeSet<(HostId, HostId)> {
         let blocks = |(cause, how): &(Cause, Disturbance)| {
             matches!(how, Disturbance::Traffic(Traffic::Drop | Traffic::Hold | Traffic::StopReading))
@@ -78,13 +82,13 @@ impl Links {
         blocked.map(|(ends, _)| *ends).collect()
     }
 
-    /// Breaks all connections of a host.
+    /// Breaks all of a host's connections.
     pub(super) fn reset(&self, host: HostId) {
         let own = self.faults.iter().filter(|((low, high), _)| *low == host || *high == host);
         own.for_each(|(_, faults)| faults.reset());
     }
 
-    /// Disturbs what one host sends to another, in place of an earlier disturbance with the same cause.
+    /// Disturbs the traffic from one host to another, replacing any earlier disturbance with the same cause.
     pub(super) fn disturb(&mut self, from: HostId, to: HostId, how: impl Into<Disturbance>, cause: Cause) {
         let disturbances = self.disturbances.entry((from, to)).or_default();
         disturbances.retain(|(other, _)| *other != cause);
@@ -114,12 +118,13 @@ impl Links {
                 Disturbance::Jitter(longest) => jitter = jitter.max(longest),
             }
         }
+
         let link = self.between(from, to);
         link.set(Direction::ToServer, worst);
         link.set_jitter(jitter);
     }
 
-    /// Lets new connections to this name lead to this host.
+    /// Routes new connections for `name` to `host`.
     pub(super) fn set_name(&mut self, name: &str, host: HostId) {
         self.names.insert(name.to_owned(), host);
     }
@@ -132,14 +137,14 @@ impl Links {
         self.twins.iter().map(|twins| twins.copies).collect()
     }
 
-    /// The host that `caller` reaches under this name. `None` if there is none, or if the caller is a twin and that host talks
-    /// to the other copy.
+    /// Resolves `name` to the host that `caller` reaches. Returns `None` if the name is unknown, or if the
+    /// caller is a twin and that host talks to the other copy.
     pub(super) fn resolve(&mut self, caller: HostId, name: &str) -> Option<HostId> {
         let target = self.copy_for(caller, *self.names.get(name)?);
         (self.copy_for(target, caller) == caller).then_some(target)
     }
 
-    /// The copy of `host` that `peer` talks to. That is `host` itself, unless it has a twin.
+    /// Returns the copy of `host` that `peer` talks to. This is `host` itself, unless it has a twin.
     pub(super) fn copy_for(&mut self, peer: HostId, host: HostId) -> HostId {
         let mut rng = Rng::with_seed(self.seed_for((peer, peer)));
         let Some(twins) = self.twins.iter_mut().find(|twins| twins.copies.contains(&host)) else {
@@ -148,7 +153,8 @@ impl Links {
         if twins.copies.contains(&peer) {
             return peer;
         }
-        // The second peer gets the other copy than the first, so that both copies have somebody to talk to.
+
+        // The first two peers get different copies, so that each copy has at least one peer.
         let drawn = match twins.chosen.first_key_value() {
             Some((_, first)) if twins.chosen.len() == 1 => usize::from(*first == twins.copies[0]),
             _ => rng.usize(0..2),
@@ -156,12 +162,13 @@ impl Links {
         *twins.chosen.entry(peer).or_insert(twins.copies[drawn])
     }
 
-    /// Lets `peer` talk to this copy of a node from now on, and breaks its connections with the other copy. False if the
-    /// host has no twin.
+    /// Makes `peer` talk to this copy of a node from now on, and breaks its connections to the other copy.
+    /// Returns `false` if `copy` has no twin.
     pub(super) fn choose_copy(&mut self, peer: HostId, copy: HostId) -> bool {
         let Some(twins) = self.twins.iter_mut().find(|twins| twins.copies.contains(&copy)) else {
             return false;
         };
+
         twins.chosen.insert(peer, copy);
         let other = twins.copies[usize::from(copy == twins.copies[0])];
         self.between(peer, other).reset();
@@ -173,7 +180,8 @@ impl Links {
     }
 }
 
-/// Two disturbances at once. One that stops the traffic wins; otherwise the longer delay and the lower rate both apply.
+/// Combines two simultaneous disturbances. One that blocks traffic takes precedence; otherwise, the longer
+/// delay and the lower rate both apply.
 fn combine(one: Traffic, other: Traffic) -> Traffic {
     let delay_and_rate = |traffic| match traffic {
         Traffic::Delay(delay) => (delay, u64::MAX),
@@ -181,6 +189,7 @@ fn combine(one: Traffic, other: Traffic) -> Traffic {
         Traffic::Link { delay, bits_per_second } => (delay, bits_per_second),
         Traffic::Forward | Traffic::Hold | Traffic::Drop | Traffic::StopReading => (Duration::ZERO, u64::MAX),
     };
+
     match (one, other) {
         (Traffic::Forward, only) | (only, Traffic::Forward) => only,
         (Traffic::Drop, _) | (_, Traffic::Drop) => Traffic::Drop,
@@ -201,6 +210,8 @@ mod tests {
     #[test]
     fn a_narrow_link_keeps_its_delay_and_a_cut_beats_both() {
         let (short, long) = (Duration::from_millis(5), Duration::from_secs(1));
+
+        // The longer delay and the lower rate both apply.
         let both = combine(Traffic::Delay(long), Traffic::Link { delay: short, bits_per_second: 9_000 });
         assert_eq!(both, Traffic::Link { delay: long, bits_per_second: 9_000 });
         assert_eq!(
@@ -208,6 +219,8 @@ mod tests {
             Traffic::Link { delay: long, bits_per_second: 8_000 }
         );
         assert_eq!(combine(Traffic::Delay(long), Traffic::Delay(short)), Traffic::Delay(long));
+
+        // Blocking traffic overrides slowing it, and dropping overrides holding.
         assert_eq!(combine(Traffic::Hold, both), Traffic::Hold);
         assert_eq!(combine(Traffic::Hold, Traffic::Drop), Traffic::Drop);
     }

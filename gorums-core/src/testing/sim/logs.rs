@@ -1,4 +1,4 @@
-//! Gives the lines of `tracing` a host and a virtual time.
+//! Tags `tracing` output with the running host and the virtual time.
 
 use std::fmt::{Debug, Write};
 use std::sync::LazyLock;
@@ -12,7 +12,7 @@ use tracing::{Dispatch, Event, Metadata, Subscriber, span};
 use super::trace::EventKind;
 use super::world::World;
 
-/// Lower levels would bury the messages, and slow down each seed.
+/// More verbose levels would drown out the messages in the trace, and slow down every run.
 const LEVEL: LevelFilter = LevelFilter::INFO;
 
 /// Returns the seed, virtual time and running host, such as `seed 7 1.250 node2`. Use it as your log subscriber's
@@ -23,9 +23,10 @@ pub fn stamp() -> String {
     format!("seed {} {:.3} {}", world.seed, trace.now.as_secs_f64(), trace.running_name())
 }
 
-/// Sends the events of this thread to the trace, unless the test has a subscriber of its own.
+/// Sends this thread's events to the trace, unless the test has installed its own subscriber.
 pub(super) fn capture() -> Option<DefaultGuard> {
-    // While there is only one subscriber, `tracing` disables a log line for good if a thread without it gets there first.
+    // With only one subscriber, `tracing` permanently disables a callsite that is first reached by a thread
+    // without that subscriber. Registering two prevents this.
     static SUBSCRIBERS: LazyLock<[Dispatch; 2]> =
         LazyLock::new(|| [Dispatch::new(TraceWriter), Dispatch::new(TraceWriter)]);
     dispatcher::get_default(Dispatch::is::<NoSubscriber>).then(|| dispatcher::set_default(&SUBSCRIBERS[0]))
@@ -45,6 +46,7 @@ impl Subscriber for TraceWriter {
 
     fn event(&self, event: &Event<'_>) {
         let Some(world) = World::current() else { return };
+
         let mut line = event.metadata().level().to_string();
         event.record(&mut |field: &Field, value: &dyn Debug| {
             // Writing to a string cannot fail.
@@ -53,6 +55,7 @@ impl Subscriber for TraceWriter {
                 name => write!(line, " {name}={value:?}"),
             };
         });
+
         world.trace.lock().push(EventKind::Log(line));
     }
 

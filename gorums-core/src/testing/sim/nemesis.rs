@@ -1,4 +1,4 @@
-//! Draws a schedule of faults from the seed.
+//! Generates a schedule of faults from the seed, and injects them.
 
 mod blackout;
 mod budget;
@@ -33,7 +33,8 @@ pub(super) use self::tolerance::Tolerance;
 use super::host::Host;
 use super::script::Sim;
 
-/// How often a crash loses the disk, with [`Nemesis::lose_disks`]. The others test a recovery with the disk.
+/// With [`Nemesis::lose_disks`], the share of crashes that also lose the disk. The rest test recovery with
+/// the disk intact.
 const LOST_DISK_SHARE: f64 = 0.5;
 
 /// Describes the faults that [`Sim::nemesis`] generates from the seed.
@@ -57,16 +58,17 @@ pub struct Nemesis {
     victims: Option<Vec<Host>>,
     crashes_clients: bool,
     prefers_bursts: bool,
-    /// Set if it runs beside a workload. It then learns when operations succeed, and shrinking may shorten its time.
+    /// The number of clients, if the nemesis runs as part of a workload. It is then notified of successful
+    /// operations, and shrinking may shorten its duration.
     workload_clients: Option<usize>,
     max_down: Option<usize>,
     lost_disk_share: f64,
     aim: Option<Aim>,
-    /// The virtual time by which all faults have ended. Set when the nemesis begins.
+    /// The virtual time by which all faults must end. Set when the nemesis starts.
     end: Duration,
 }
 
-/// Returns the host that many faults should hit now.
+/// Returns the host that most faults should currently target.
 type Aim = Rc<dyn Fn() -> Option<Host>>;
 
 /// A kind of fault, with the hosts that it may hit.
@@ -77,7 +79,7 @@ struct Target {
 }
 
 impl Target {
-    /// `None` if the nemesis may not cause this kind.
+    /// Returns the target for `kind`, or `None` if the nemesis may not inject that kind.
     fn find(targets: &[Self], kind: FaultKind) -> Option<&Self> {
         targets.iter().find(|target| target.kind.is(kind))
     }
@@ -202,7 +204,7 @@ impl Nemesis {
         Self { workload_clients: Some(clients), ..self.mostly_bursts() }
     }
 
-    /// The hosts that a kind of fault may hit.
+    /// Returns the hosts that this kind of fault may hit.
     fn candidates(&self, sim: &Sim, kind: &Kind) -> Vec<Host> {
         let twins = sim.world.links.lock().twins();
         let mut hosts = self.victims.clone().unwrap_or_else(|| sim.hosts());
@@ -234,7 +236,7 @@ impl Sim {
         self.boxed_faults(nemesis).await;
     }
 
-    /// The box keeps each crate that awaits the faults from compiling them again.
+    /// Boxes the future, so that it is not recompiled in every crate that awaits it.
     fn boxed_faults(&self, nemesis: Nemesis) -> LocalBoxFuture<'_, ()> {
         Box::pin(self.cause_faults(nemesis))
     }
@@ -242,20 +244,24 @@ impl Sim {
     async fn cause_faults(&self, nemesis: Nemesis) {
         let (hosts, now) = (self.hosts(), self.world.now());
         self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
+
         let mut schedule = nemesis.draw(self);
         let mut skipped = Duration::ZERO;
         if let Some(clients) = nemesis.workload_clients {
             let window = self.world.reduction.window.clone().unwrap_or(Duration::ZERO..nemesis.duration);
             skipped = self.world.reduction.window.as_ref().map_or(skipped, |window| schedule.cut(window));
+
             let mut state = self.world.state.lock();
             state.timeline = Some(Timeline { began: now, skipped, window, clients });
             state.delays_messages =
                 nemesis.victims.is_none() && nemesis.kinds.iter().any(|kind| kind.is(FaultKind::Jitter));
         }
+
         let nemesis =
             &Nemesis { end: now.saturating_add(nemesis.duration.saturating_sub(skipped)), ..nemesis };
         let Schedule { timed, bursts, gaps, time } = schedule;
         self.world.state.lock().has_gaps = gaps.is_some();
+
         let timed = timed.into_iter().map(|(start, fault)| async move {
             sleep(start).await;
             fault.run(self, nemesis).await;
@@ -263,9 +269,10 @@ impl Sim {
         let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis));
         let gaps = OptionFuture::from(gaps.map(|gaps| gaps.run(self, nemesis, time.clone())));
         join4(join_all(timed), join_all(bursts), gaps, sleep(time.end)).await;
+
         self.world.state.lock().delays_messages &= nemesis.workload_clients.is_none();
         for host in hosts {
-            // A script with a plain nemesis may expect its next call to succeed. A workload tries again.
+            // A script with a plain nemesis may expect its next call to succeed, whereas a workload retries.
             host.with_state(|host| host.sockets.reset_orphans(nemesis.prefers_bursts));
         }
     }

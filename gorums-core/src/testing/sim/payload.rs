@@ -1,4 +1,4 @@
-//! Turns the start of an encoded message into a line for people.
+//! Formats the start of an encoded message as a human-readable line.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use prost::encoding::decode_varint;
 use super::trace::Message;
 use crate::probe::Printer;
 
-/// A longer payload is cut off, so that the trace stays readable.
+/// Longer payloads are truncated, to keep the trace readable.
 const MAX_CHARACTERS: usize = 400;
-/// Bytes that are nested deeper are not tried as a message.
+/// Bytes nested more deeply than this are not parsed as a message.
 const MAX_DEPTH: usize = 4;
 
-/// The numbers of the fields of [`Envelope`](crate::wire::Envelope), and of its status.
+/// The field numbers of [`Envelope`](crate::wire::Envelope) and its status.
 mod field {
     pub(super) const METHOD: u64 = 2;
     pub(super) const STATUS: u64 = 3;
@@ -21,17 +21,17 @@ mod field {
     pub(super) const STATUS_MESSAGE: u64 = 2;
 }
 
-/// Knows how to print the messages of the methods that the hosts of a run serve.
+/// The printers for the messages of every method served in a run.
 #[derive(Clone, Default)]
 pub(super) struct Printers {
-    /// For the requests, and for the replies.
+    /// Each method's request printer and reply printer, in that order.
     pub(super) by_method: BTreeMap<&'static str, [Printer; 2]>,
-    /// Protobuf messages are printed by their `Debug` too.
+    /// Whether protobuf messages are also printed using `Debug`.
     pub(super) prefers_debug: bool,
 }
 
 impl Printers {
-    /// The content of a message, with a space before it.
+    /// Formats a message's content, with a leading space.
     pub(super) fn describe(&self, message: &Message) -> String {
         let printers = self.by_method.get(&*message.method);
         let mut printer =
@@ -41,7 +41,7 @@ impl Printers {
     }
 }
 
-/// The full name of the method of the message that starts with `head`.
+/// Returns the full method name of the message that starts with `head`.
 pub(super) fn method(mut head: &[u8]) -> String {
     while let Some(field) = next_field(&mut head) {
         if let (field::METHOD, Value::Bytes(name, _)) = field {
@@ -51,7 +51,7 @@ pub(super) fn method(mut head: &[u8]) -> String {
     String::new()
 }
 
-/// The payload of the message that starts with `head`. `None` if it is cut off.
+/// Returns the payload of the message that starts with `head`, or `None` if the payload is truncated.
 pub(super) fn whole_payload(mut head: &[u8]) -> Option<&[u8]> {
     while !head.is_empty() {
         match next_field(&mut head)? {
@@ -63,7 +63,7 @@ pub(super) fn whole_payload(mut head: &[u8]) -> Option<&[u8]> {
     Some(&[])
 }
 
-/// The content of a message of `len` bytes, of which `head` is the start.
+/// Formats the content of a `len`-byte message that starts with `head`.
 fn describe(head: &[u8], len: usize, printer: &Printer) -> String {
     let mut body = String::new();
     for (number, value) in fields(head).0 {
@@ -77,6 +77,7 @@ fn describe(head: &[u8], len: usize, printer: &Printer) -> String {
             _ => {}
         }
     }
+
     let body = shortened(&body, MAX_CHARACTERS);
     if len > head.len() { format!("{body} [{len} bytes]") } else { body }
 }
@@ -98,20 +99,22 @@ fn status(bytes: &[u8]) -> String {
             _ => {}
         }
     }
+
     if code == tonic::Code::Ok { "(end of stream)".to_owned() } else { format!("{code:?}{text}") }
 }
 
-/// Shows a payload as `protoc --decode_raw` would, or else as escaped bytes.
+/// Formats a payload as `protoc --decode_raw` would, falling back to escaped bytes.
 fn message(bytes: &[u8], is_whole: bool) -> String {
     nested(bytes, is_whole, 0).unwrap_or_else(|| escaped(bytes))
 }
 
-/// `None` if the bytes are no protobuf message.
+/// Formats the bytes as a protobuf message, or returns `None` if they are not one.
 fn nested(bytes: &[u8], is_whole: bool, depth: usize) -> Option<String> {
     let (fields, ends_cleanly) = fields(bytes);
     if depth > MAX_DEPTH || (is_whole && !ends_cleanly) || (fields.is_empty() && !bytes.is_empty()) {
         return None;
     }
+
     let show = |(number, value)| match value {
         Value::Number(value) => format!("{number}: {value}"),
         Value::Bytes(bytes, is_whole) => {
@@ -133,17 +136,19 @@ fn escaped(bytes: &[u8]) -> String {
 #[derive(Clone, Copy)]
 enum Value<'a> {
     Number(u64),
-    /// With whether all of them are there.
+    /// A length-delimited value, and whether it is complete.
     Bytes(&'a [u8], bool),
 }
 
-/// The protobuf fields at the start of these bytes, and whether they take up exactly all of them.
+/// Parses the protobuf fields at the start of `bytes`. Also returns whether the fields span exactly the whole
+/// input.
 fn fields(mut bytes: &[u8]) -> (Vec<(u64, Value<'_>)>, bool) {
     let mut fields = Vec::new();
     while !bytes.is_empty() {
         let Some(field) = next_field(&mut bytes) else { return (fields, false) };
         fields.push(field);
     }
+
     let is_cut_off = matches!(fields.last(), Some((_, Value::Bytes(_, false))));
     (fields, !is_cut_off)
 }
@@ -156,6 +161,7 @@ fn next_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
         let value = bytes.split_off(..len)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte));
         Some(Value::Number(value))
     };
+
     let value = match WireType::try_from(key & 7).ok()? {
         WireType::SixtyFourBit => fixed(8)?,
         WireType::ThirtyTwoBit => fixed(4)?,

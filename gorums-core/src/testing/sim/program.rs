@@ -1,14 +1,15 @@
-//! The command that runs the current program again, if it is no test.
+//! Builds the command that reruns the current program, for simulations that run outside a test.
 
 use std::env;
 use std::path::Path;
 
-/// Cargo ends the names of test programs with a hash of so many digits.
+/// The number of hex digits in the hash that Cargo appends to a test binary's name.
 const HASH_DIGITS: usize = 16;
-/// The name of the program of a doctest.
+/// The name of a doctest binary.
 const DOCTEST: &str = "rust_out";
 
-/// The shell command with all arguments, through `cargo run` if Cargo has started the program. `None` in a test.
+/// Returns the shell command with all its arguments, using `cargo run` if Cargo started the program. Returns
+/// `None` in a test.
 pub(super) fn command() -> Option<String> {
     let program = env::current_exe().ok()?;
     let name = program.file_stem()?.to_string_lossy();
@@ -16,6 +17,7 @@ pub(super) fn command() -> Option<String> {
     if name == DOCTEST || name.rsplit_once('-').is_some_and(|(_, suffix)| is_hash(suffix)) {
         return None;
     }
+
     let arguments: Vec<_> =
         env::args_os().skip(1).map(|argument| quoted(&argument.to_string_lossy())).collect();
     let start = match cargo_run(&program, &name) {
@@ -32,17 +34,19 @@ fn cargo_run(program: &Path, name: &str) -> Option<String> {
     if is_example {
         folder = folder.parent()?;
     }
+
     let profile = match folder.file_name()?.to_str()? {
         "debug" => String::new(),
         "release" => " --release".to_owned(),
         other => format!(" --profile {other}"),
     };
+
     let flags = if cfg!(tokio_unstable) { "RUSTFLAGS=\"--cfg tokio_unstable\" " } else { "" };
     let kind = if is_example { "example" } else { "bin" };
     Some(format!("{flags}cargo run{profile} -p {package} --{kind} {name}"))
 }
 
-/// Makes a text one word for a POSIX shell.
+/// Quotes `text` as a single word for a POSIX shell.
 fn quoted(text: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_=./:,+@".contains(character);
     if !text.is_empty() && text.chars().all(is_plain) {

@@ -1,4 +1,4 @@
-//! The parts of a seed that shrinking has kept, and their text in `GORUMS_FAULTS`.
+//! The parts of a run that remain after shrinking, and their text format in `GORUMS_FAULTS`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use super::world::derive_seed;
 
-/// The default leaves a seed as it is.
+/// Restricts a run to some of its faults, time and clients. The default value leaves the run unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Reduction {
-    /// The numbers of the faults that the nemesis may cause; `None` for all.
+    /// The numbers of the faults that the nemesis may inject, or `None` to allow all of them.
     pub(super) faults: Option<BTreeSet<usize>>,
-    /// The part of its schedule of faults that a workload runs; `None` for all.
+    /// The time range of the fault schedule that a workload runs, or `None` for the whole schedule.
     pub(super) window: Option<Range<Duration>>,
-    /// The clients of a workload that do nothing, counted from 1.
+    /// The workload clients that stay idle, numbered from 1.
     pub(super) idle_clients: BTreeSet<usize>,
-    /// Each value draws other latencies, and other random numbers on the hosts. The script and the faults stay the same.
+    /// Each value produces different latencies and different random numbers on the hosts. The script and the
+    /// faults stay the same.
     pub(super) timing: u64,
 }
 
@@ -26,7 +27,7 @@ impl Reduction {
         self.faults.as_ref().is_none_or(|faults| faults.contains(&fault))
     }
 
-    /// The seed for latencies, and for the random numbers of hosts.
+    /// Returns the seed for latencies and for the hosts' random numbers.
     pub(super) fn timing_seed(&self, seed: u64) -> u64 {
         if self.timing == 0 { seed } else { derive_seed(seed, self.timing) }
     }
@@ -49,18 +50,20 @@ impl Reduction {
     }
 }
 
-/// Such as `2,5,ms=300..900,idle=4,timing=7`.
+/// Uses the `GORUMS_FAULTS` syntax, for example `2,5,ms=300..900,idle=4,timing=7`.
 impl fmt::Display for Reduction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut words: Vec<_> = self.faults.iter().flatten().map(ToString::to_string).collect();
         if words.is_empty() && self.faults.is_some() {
             words.push("none".to_owned());
         }
+
         if let Some(Range { start, end }) = &self.window {
             words.push(format!("ms={}..{}", start.as_millis(), end.as_millis()));
         }
         words.extend(self.idle_clients.iter().map(|client| format!("idle={client}")));
         words.extend((self.timing > 0).then(|| format!("timing={}", self.timing)));
+
         f.write_str(&words.join(","))
     }
 }
@@ -88,9 +91,11 @@ mod tests {
         let faults = |text: &str| text.parse::<Reduction>().map(|reduction| reduction.faults);
         assert_eq!(faults("2, 5"), Ok(Some([2, 5].into())));
         assert_eq!(faults("none"), Ok(Some([].into())));
+
         for wrong in ["2;5", "ms=3", "time=1", "idle=x"] {
             assert!(faults(wrong).unwrap_err().contains(wrong));
         }
+
         for text in ["2,5,ms=300..900,idle=1,idle=4,timing=7", "none,idle=2", "ms=0..20"] {
             assert_eq!(text.parse::<Reduction>().unwrap().to_string(), text);
         }

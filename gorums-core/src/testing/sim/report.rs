@@ -1,4 +1,4 @@
-//! The summary and the warnings of a sweep that has passed.
+//! The summary and warnings for a successful sweep.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,6 +31,7 @@ impl Report {
         self.coverage.add(&run.coverage);
         self.fingerprints.insert(run.seed, run.trace.fingerprint());
         self.virtual_time += run.trace.now;
+
         for fault in run.faults.values() {
             if !matches!(fault.kind, Some(FaultKind::Jitter | FaultKind::Reorder)) {
                 self.longest_fault = self.longest_fault.max(fault.end.saturating_sub(fault.start));
@@ -38,23 +39,24 @@ impl Report {
         }
     }
 
-    /// The lines on outages and disks.
+    /// Returns the lines that describe outage and disk coverage.
     fn details(&self) -> impl Iterator<Item = String> {
         let disks = self.coverage.describe_disks(self.has_realistic_disks);
         self.coverage.describe_outages(self.longest_fault).into_iter().chain([disks])
     }
 
-    /// Prints the summary, the details, and the warnings. The test harness hides `eprintln!` in a test that passes, so warnings and the summary of
-    /// a workload go to the standard error stream directly.
+    /// Prints the summary, details and warnings. The test harness hides `eprintln!` output from passing
+    /// tests, so a report with warnings or a workload is written directly to stderr.
     pub(super) fn print(&self, test: &str) {
         let warnings: Vec<_> =
             self.warnings().iter().map(|warning| format!("{test}: warning: {warning}\n")).collect();
         let details: Vec<_> = self.details().map(|line| format!("{test}: {line}\n")).collect();
         let lines = format!("{test}: {}\n{}{}", self.summary(), details.concat(), warnings.concat());
+
         if warnings.is_empty() && !self.coverage.has_workload() {
             eprint!("{lines}");
         } else {
-            // A closed stream is no reason to fail the test.
+            // A closed stderr should not fail the test.
             let _ = std::io::stderr().write_all(lines.as_bytes());
         }
     }

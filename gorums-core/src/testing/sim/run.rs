@@ -1,4 +1,4 @@
-//! Runs a script once, on a thread of its own.
+//! Runs a script once, on a dedicated thread.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -19,10 +19,10 @@ use super::trace::Trace;
 use super::world::{FaultRecord, Problem, World, derive_seed};
 use crate::server::handler::replier::panic_text;
 
-/// The futures of unoptimized builds are large, and all hosts share one stack.
+/// The stack must be large, because all hosts share it and unoptimized builds have large futures.
 const STACK_SIZE: usize = 32 << 20;
-/// A run is given up if its virtual time stands still for at least this long in real time. It is generous, because the check of a
-/// history counts too, and the machine may be busy.
+/// A run is abandoned if its virtual time does not advance for this long in real time. The limit is generous,
+/// because it also covers the history check, and the machine may be busy.
 const STALL_LIMIT: Duration = Duration::from_secs(90);
 
 type Script = Arc<dyn Fn(Sim) -> LocalBoxFuture<'static, ()> + Send + Sync>;
@@ -36,15 +36,15 @@ pub(super) struct Runner {
     pub(super) has_realistic_disks: bool,
 }
 
-/// What is left of a run.
+/// The results of a finished run.
 pub(super) struct Run {
     pub(super) seed: u64,
     pub(super) reduction: Reduction,
     pub(super) trace: Trace,
     pub(super) problem: Option<Problem>,
-    /// The faults that the nemesis has caused, by their numbers.
+    /// The faults that the nemesis injected, by fault number.
     pub(super) faults: BTreeMap<usize, FaultRecord>,
-    /// `None` without a workload.
+    /// `None` if the run had no workload.
     pub(super) timeline: Option<Timeline>,
     pub(super) coverage: Coverage,
 }
@@ -65,11 +65,12 @@ impl Runner {
         Self { script, latency, time_limit, has_realistic_disks }
     }
 
-    /// Runs the script for a seed, or for the part of it that shrinking has kept.
+    /// Runs the script for `seed`, restricted to the parts that `reduction` keeps.
     ///
-    /// Each run gets a new thread, so that no thread-local state of an earlier run can change its course.
+    /// Each run gets a new thread, so that thread-local state from an earlier run cannot affect it.
     pub(super) fn run(&self, seed: u64, reduction: Reduction) -> Run {
         let world = Arc::new(World::new(seed, self.latency.clone(), reduction, self.has_realistic_disks));
+
         let (done, ended) = sync_channel::<()>(0);
         let (runner, shared) = (self.clone(), world.clone());
         let work = move || {
@@ -78,15 +79,17 @@ impl Runner {
         };
         let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_SIZE);
         thread.spawn(work).unwrap_or_else(|error| panic!("no thread for the simulation: {error}"));
+
         let mut last_seen = None;
         while ended.recv_timeout(STALL_LIMIT) == Err(RecvTimeoutError::Timeout) {
             let now = Some(world.now());
             if std::mem::replace(&mut last_seen, now) == now {
-                // The thread cannot be stopped. It ends with the process.
+                // A thread cannot be killed, so the stalled one runs until the process exits.
                 world.fail(stalled(&world));
                 break;
             }
         }
+
         let (trace, state) = (world.trace.lock().clone(), world.state.lock());
         Run {
             seed,
@@ -104,16 +107,19 @@ impl Runner {
         let stepper = Stepper::new(seed, move || World::set_current(for_jobs.upgrade()));
         world.runtime.get_or_init(|| stepper.handle().clone());
         World::set_current(Some(world.clone()));
+
         let sim = Sim::new(world.clone());
         let mut scheduler = Scheduler::new(sim.clone(), stepper, (self.script)(sim), &self.latency);
-        // A `Drop` of the user's may panic when its host ends. The panic hook fails the run.
+
+        // A user's `Drop` impl may panic when its host stops. The panic hook then fails the run.
         let _ = catch_unwind(AssertUnwindSafe(|| scheduler.run(self.time_limit)));
         let _ = catch_unwind(AssertUnwindSafe(|| scheduler.shut_down()));
+
         World::set_current(None);
     }
 }
 
-/// How many runs go on at once.
+/// Returns the number of runs to execute in parallel.
 pub(super) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
@@ -127,7 +133,8 @@ fn stalled(world: &World) -> Problem {
     )
 }
 
-/// Lets a panic on a thread of a simulation fail its run. Tokio and the server would catch it, and nobody would know.
+/// Makes a panic on a simulation thread fail its run. Otherwise, Tokio or the server would catch the panic
+/// and it would go unnoticed.
 fn install_panic_hook() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
@@ -136,7 +143,8 @@ fn install_panic_hook() {
             Some(world) if world.has_failed() || world.runs_crashed_host() => {}
             Some(world) => {
                 world.fail(describe(&world, panic));
-                // A sweep would print each run of its shrinking, but whoever repeats one seed may want the backtrace.
+                // A sweep would print a panic for every shrinking attempt, but a user who reruns one seed may
+                // want the backtrace.
                 if std::env::var_os("GORUMS_SEED").is_some() {
                     previous(panic);
                 }
@@ -148,7 +156,7 @@ fn install_panic_hook() {
 
 fn describe(world: &World, panic: &PanicHookInfo<'_>) -> Problem {
     let place = panic.location().map(ToString::to_string).unwrap_or_default();
-    // The code that panics may hold the lock.
+    // The panicking code may be holding the lock.
     let host = world.trace.try_lock().map(|trace| trace.running_name().to_owned()).unwrap_or_default();
     let text = format!("{host} panicked at {place}:\n{}", panic_text(panic.payload()));
     Problem::new(place, text)

@@ -1,4 +1,4 @@
-//! Lets the hosts of one run take turns, and moves their clocks together.
+//! Runs the hosts of a simulation one at a time, and advances their clocks together.
 
 use std::mem::take;
 use std::ops::RangeInclusive;
@@ -22,23 +22,25 @@ const SHORTEST_STEP: Duration = Duration::from_millis(1);
 const LONGEST_STEP: Duration = Duration::from_millis(32);
 /// How late the timers of a [dozing](Host::doze) client may be. A node dozes for only one step at a time.
 const LONGEST_LAG: Duration = Duration::from_millis(128);
-/// The steps of a host grow to this part of the time for which it has heard nothing.
+/// A host's step grows to the time since it last received anything, divided by this number.
 const STEPS_PER_QUIET_PERIOD: u32 = 16;
 const LONG_STEPS_PER_QUIET_PERIOD: u32 = 4;
 
 pub(super) struct Scheduler {
     sim: Sim,
-    /// Runs the script and the links. Its clock is the time of the simulation.
+    /// Runs the script and the links. Its clock defines the simulation's time.
     script: Process,
-    /// By the index of the host; `None` while it is down.
+    /// The hosts, indexed by id. An entry is `None` while its host is down.
     hosts: Vec<Option<Process>>,
     now: Duration,
-    /// The step of a busy host. It adds less to the time of a message than its latency varies anyway.
+    /// The step size for a busy host. The delay that it adds to a message is smaller than the normal
+    /// variation in latency.
     base_step: Duration,
-    /// Whether only the clients of a workload make calls. Messages then drive the nodes, which may [doze](Host::doze) between them.
+    /// Whether only a workload's clients make calls. The nodes are then driven by messages, and may
+    /// [doze](Host::doze) between them.
     nodes_only_answer: bool,
-    /// Whether the nodes of a workload call one another, while its nemesis may delay any message anyway. Such nodes cannot doze,
-    /// and their steps would take a third of the real time.
+    /// Whether a workload's nodes call one another while its nemesis may delay any message anyway. These
+    /// nodes cannot doze, and short steps would take a third of the real time.
     has_long_steps: bool,
 }
 
@@ -48,13 +50,13 @@ struct Process {
     main: Main,
     is_client: bool,
     is_paused: bool,
-    /// Until this time, it [dozes](Host::doze), and its clock may lag behind.
+    /// Until this time, the process [dozes](Host::doze) and its clock may lag behind.
     dozes_until: Duration,
-    /// Until this time, it waits for its disk, and the scheduler does not let it doze.
+    /// Until this time, the process is waiting for its disk and is not allowed to doze.
     syncs_until: Duration,
-    /// When its blocking jobs run, if realistic disks hold some back.
+    /// When the blocking jobs will run, if a realistic disk is delaying any.
     jobs_due: Option<Duration>,
-    /// When another runtime last woke it, as each message does.
+    /// When another runtime last woke this process. Every incoming message does so.
     last_woken: Duration,
     /// The state of `fastrand`'s global generator, from which gorums draws its jitter.
     jitter_seed: u64,
@@ -74,6 +76,7 @@ impl Scheduler {
             finishing.check_histories();
         };
         let script = Process::new(&sim.world, stepper, main, derive_seed(sim.seed(), "jitter"));
+
         let base_step = latency.end().saturating_sub(*latency.start()) / 2;
         Self {
             sim,
@@ -93,6 +96,7 @@ impl Scheduler {
             if self.has_ended() {
                 return;
             }
+
             if self.now.saturating_sub(self.sim.world.state.lock().time_limit_start) >= time_limit {
                 return self.sim.world.fail(self.out_of_time(time_limit));
             }
@@ -103,6 +107,7 @@ impl Scheduler {
     /// Runs everything that can run at the current time.
     fn run_due_hosts(&mut self) {
         self.run_script();
+
         let mut has_run = !self.has_ended();
         while take(&mut has_run) {
             for index in 0..self.hosts.len() {
@@ -123,7 +128,7 @@ impl Scheduler {
         self.script.main.is_none() || self.sim.world.has_failed()
     }
 
-    /// Runs the script and the links, and carries out what they or a host have asked for.
+    /// Runs the script and the links, and executes all pending commands.
     fn run_script(&mut self) {
         loop {
             if self.script.stepper.has_due_tasks() || self.script.stepper.is_woken() {
@@ -154,18 +159,23 @@ impl Scheduler {
 
     fn stop(&mut self, id: HostId, has_crashed: bool, hooks: Vec<CrashHook>) {
         let (world, Some(mut host)) = (&self.sim.world, self.hosts[id.0].take()) else { return };
-        // Tokio drops the tasks in an order that no seed controls, so what they do then is not traced.
+
+        // Tokio drops tasks in an order that the seed does not control, so their destructors must not be
+        // traced.
         world.trace.lock().is_muted = true;
         world.trace.lock().running = Some(id);
         world.state.lock().hosts[id.0].disk.has_late_jobs = false;
+
         // Tokio cannot drop a queued job without running it.
         world.set_runs_crashed_host(has_crashed);
         host.stepper.run_blocking_jobs();
         world.set_runs_crashed_host(false);
+
         for hook in hooks {
             hook();
         }
         host.stepper.shut_down(host.main);
+
         world.trace.lock().is_muted = false;
         world.host_finished.notify_waiters();
     }
@@ -174,9 +184,10 @@ impl Scheduler {
         let (host, program) = (Host::new(&self.sim.world, id), self.sim.program(id));
         let (starts, is_client) = (host.starts(), host.is_client());
         let jitter_seed = derive_seed(self.sim.seed(), ("jitter", host.name(), starts));
+
         let main = async move {
             match program(host.clone()).await {
-                // A program that has crashed or restarted its own host has not finished.
+                // A program that crashed or restarted its own host does not count as finished.
                 _ if !host.is_up() || host.starts() != starts => {}
                 Ok(()) => host.finish(),
                 Err(error) => {
@@ -185,6 +196,7 @@ impl Scheduler {
                 }
             }
         };
+
         if self.hosts.len() <= id.0 {
             self.hosts.resize_with(id.0 + 1, || None);
         }
@@ -192,19 +204,21 @@ impl Scheduler {
             Some(Process { is_client, ..Process::new(&self.sim.world, stepper, main, jitter_seed) });
     }
 
-    /// Moves the time on to the next timer of any runtime.
+    /// Advances the time to the next timer of any runtime.
     ///
-    /// Tokio does not tell when the next timer is due, but a clock can be moved until one is. That cannot be undone, so a
-    /// host's clock may end up ahead of the others. The host then waits until they catch up, and so do the messages that
-    /// reach it meanwhile. Short steps keep that delay small, and long ones make quiet periods cheap.
+    /// Tokio does not expose when the next timer is due, but a clock can be advanced until one fires. That
+    /// cannot be undone, so a host's clock may end up ahead of the others. The host then waits for the others
+    /// to catch up, and so do any messages that reach it in the meantime. Short steps keep that delay small,
+    /// and long steps make quiet periods cheap.
     fn advance(&mut self) {
         let mut next = end_of_step(self.now, LONGEST_STEP);
-        // This is slow to find out, and seldom changes.
+        // These flags are expensive to compute and rarely change, so only refresh them once per longest step.
         if self.now + LONGEST_STEP == next {
             let (nodes_talk, state) = (self.sim.world.nodes_talk(), self.sim.world.state.lock());
             self.nodes_only_answer = state.coverage.has_workload() && !nodes_talk;
             self.has_long_steps = state.delays_messages && nodes_talk;
         }
+
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
             if host.jobs_due.is_some() {
                 // Tokio does not move its clock to the next timer while a blocking job is queued.
@@ -212,6 +226,7 @@ impl Scheduler {
                 next = next.min(host.stepper.clock());
                 continue;
             }
+
             if self.nodes_only_answer
                 && !host.is_client
                 && host.stepper.clock() == self.now
@@ -223,6 +238,7 @@ impl Scheduler {
                 next = next.min(host.dozes_until);
                 continue;
             }
+
             if host.stepper.clock() <= self.now {
                 let quiet = self.now.saturating_sub(host.last_woken);
                 let step = if self.has_long_steps {
@@ -234,6 +250,7 @@ impl Scheduler {
             }
             next = next.min(host.stepper.clock());
         }
+
         self.script.stepper.advance_to_next_timer(next);
         self.now = self.script.stepper.clock();
         self.sim.world.trace.lock().now = self.now;
@@ -256,7 +273,9 @@ impl Scheduler {
             stepper.shut_down(main);
         }
         self.sim.clear();
-        // Hooks and commands hold runtimes and handles of hosts, and those hold the world.
+
+        // Break the reference cycles: hooks and commands hold runtimes and host handles, which in turn hold
+        // the world.
         let mut state = self.sim.world.state.lock();
         let hosts =
             state.hosts.iter_mut().map(|host| (take(&mut host.crash_hooks), take(&mut host.runtimes)));
@@ -275,7 +294,7 @@ impl Process {
     ) -> Self {
         let (world, last_woken) = (world.clone(), stepper.clock());
         let main = AssertUnwindSafe(main).catch_unwind().map(move |ended| {
-            // The panic hook has usually failed the run already, with the place of the panic.
+            // Usually, the panic hook has already failed the run, and included the panic's location.
             if let Err(panic) = ended
                 && !world.runs_crashed_host()
             {
@@ -283,6 +302,7 @@ impl Process {
                 world.fail(Problem::new("panic", format!("panicked: {text}")));
             }
         });
+
         Self {
             stepper,
             main: Some(main.boxed_local()),
@@ -296,16 +316,19 @@ impl Process {
         }
     }
 
-    /// Returns whether the host has tasks to run now. If it dozes and has to wake up, its clock catches up first.
+    /// Returns whether the host has tasks to run now. If a dozing host must wake up, first brings its clock
+    /// up to date.
     fn prepare_to_run(&mut self, now: Duration) -> bool {
         let clock = self.stepper.clock();
         if self.is_paused || clock > now {
             return false;
         }
+
         let is_woken = self.stepper.is_woken();
         if is_woken {
             self.last_woken = now;
         }
+
         if clock < now && (is_woken || now >= self.dozes_until || now >= clock + LONGEST_LAG) {
             self.stepper.jump_to(now);
         }
@@ -316,8 +339,9 @@ impl Process {
         world.trace.lock().running = host;
         fastrand::seed(self.jitter_seed);
         self.stepper.run_until_idle(&mut self.main);
+
         match host {
-            // The script gets a turn before the tasks go on, so that the host can crash between two jobs.
+            // The script runs before the tasks continue, so that the host can crash between two jobs.
             Some(host) => {
                 if self.are_jobs_due(world, host) && self.stepper.run_blocking_jobs() {
                     world.activity.lock().publish(&Action::Stored(host));
@@ -329,20 +353,24 @@ impl Process {
                 }
             }
         }
+
         world.set_runs_crashed_host(false);
         self.jitter_seed = fastrand::get_seed();
     }
 
-    /// With realistic disks, blocking jobs wait as long as a sync takes, because most of them work on the disk.
+    /// Returns whether the blocking jobs may run now. With realistic disks, they are delayed for the duration
+    /// of a sync, because most of them do disk I/O.
     fn are_jobs_due(&mut self, world: &World, host: HostId) -> bool {
         if !world.has_realistic_disks || !self.stepper.has_blocking_jobs() {
             return true;
         }
+
         let is_killed =
             |(id, command): &(HostId, Command)| *id == host && matches!(command, Command::Kill(_));
         if world.state.lock().commands.iter().any(is_killed) {
             return false;
         }
+
         let now = world.now();
         self.jobs_due = match self.jobs_due {
             None => Some(now + world.draw_sync_time()),
@@ -354,7 +382,8 @@ impl Process {
     }
 }
 
-/// Ends a step of at most this length at a multiple of a power of two, so that the steps of all hosts end together.
+/// Returns the end of a step no longer than `step`. Steps end on multiples of a power of two, so that they
+/// line up across hosts.
 fn end_of_step(now: Duration, step: Duration) -> Duration {
     let step = 1 << step.clamp(SHORTEST_STEP, LONGEST_STEP).subsec_millis().ilog2();
     Duration::from_millis((now.as_millis() as u64 / step + 1) * step)

@@ -1,4 +1,4 @@
-//! What the script of a simulation can do.
+//! The API that a simulation's script uses to add hosts and control the network.
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -14,7 +14,7 @@ use super::world::{HostState, Problem, Role, World};
 use crate::id::{AsNodeId, NodeId};
 use crate::testing::Traffic;
 
-/// Starts the program of a host.
+/// A function that starts a host's program.
 pub(super) type Program = Rc<dyn Fn(Host) -> LocalBoxFuture<'static, Result>>;
 
 /// The script's handle to a simulation run.
@@ -28,10 +28,10 @@ pub struct Sim {
     local: Rc<RefCell<Local>>,
 }
 
-/// The parts of a run that stay on its thread.
+/// The parts of a run that never leave its thread.
 #[derive(Default)]
 struct Local {
-    /// By the index of the host.
+    /// The hosts' programs, indexed by host id.
     programs: Vec<Program>,
     final_checks: Vec<Box<dyn FnOnce() -> Option<Problem>>>,
     log_capture: Option<tracing::dispatcher::DefaultGuard>,
@@ -74,6 +74,7 @@ impl Sim {
     #[track_caller]
     pub fn twins(&self, id: impl AsNodeId, program: impl AsyncFn(Host) -> Result + 'static) -> [Host; 2] {
         let (id, program) = (node_id(id), shared(Box::new(program)));
+
         let first = self.add(&format!("node{id}"), Role::Node(id), program.clone());
         let second = self.add(&format!("node{id}-twin"), Role::Twin(id), program);
         self.world.links.lock().add_twins([first.id, second.id]);
@@ -106,11 +107,13 @@ impl Sim {
     fn add(&self, name: &str, role: Role, program: Program) -> Host {
         let is_taken = self.hosts().iter().any(|host| host.name() == name);
         assert!(!is_taken, "the simulation already has a host called {name}: give each its own name or id");
+
         let id = self.world.trace.lock().add_host(name);
         self.local.borrow_mut().programs.push(program);
         self.world.activity.lock().clients.extend((role == Role::Client).then_some(id));
         self.world.links.lock().set_name(name, id);
         self.world.state.lock().hosts.push(HostState { name: name.into(), role, ..HostState::default() });
+
         let host = Host::new(&self.world, id);
         host.start();
         host
@@ -162,6 +165,7 @@ impl Sim {
     ) {
         let (first, second): (Vec<_>, Vec<_>) = (first.into_iter().collect(), second.into_iter().collect());
         self.world.announce(format_args!("{} cut off from {}", names(&first), names(&second)));
+
         let mut links = self.world.links.lock();
         for (one, other) in first.iter().flat_map(|one| second.iter().map(move |other| (one.id, other.id))) {
             links.disturb(one, other, Traffic::Drop, Cause::Script);
@@ -208,7 +212,7 @@ impl Sim {
         }
     }
 
-    /// A copy of the trace so far.
+    /// Returns a copy of the trace so far.
     pub fn trace(&self) -> Trace {
         self.world.trace.lock().clone()
     }
@@ -217,12 +221,12 @@ impl Sim {
         self.local.borrow().programs[host.0].clone()
     }
 
-    /// Has `check` called at the end of the run.
+    /// Registers `check` to run at the end of the run.
     pub(super) fn check_at_end(&self, check: impl FnOnce() -> Option<Problem> + 'static) {
         self.local.borrow_mut().final_checks.push(Box::new(check));
     }
 
-    /// Fails the run if a history is wrong.
+    /// Checks all histories, and fails the run if one is not linearizable.
     pub(super) fn check_histories(&self) {
         let checks = std::mem::take(&mut self.local.borrow_mut().final_checks);
         if let Some(problem) = checks.into_iter().find_map(|check| check()) {
@@ -230,7 +234,7 @@ impl Sim {
         }
     }
 
-    /// Drops the programs. They may hold clones of this handle, which would keep them alive for ever.
+    /// Drops the programs. They may hold clones of this handle, which would form a reference cycle.
     pub(super) fn clear(&self) {
         drop(self.local.take());
     }
@@ -238,7 +242,7 @@ impl Sim {
 
 impl_debug! { Sim, |sim| seed = sim.seed(), hosts = sim.hosts() }
 
-/// The names of hosts, with commas between them.
+/// Joins the host names with commas.
 pub(super) fn names(hosts: &[impl Display]) -> String {
     hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
@@ -257,7 +261,8 @@ fn shared(program: Box<dyn DynAsyncFn<Host, Result>>) -> Program {
     })
 }
 
-/// An `AsyncFn` as a trait object, so that the code around it is not compiled again for each closure.
+/// An `AsyncFn` that can be used as a trait object, so that the surrounding code is not recompiled for each
+/// closure.
 pub(super) trait DynAsyncFn<Argument, Output> {
     fn start(&self, argument: Argument) -> LocalBoxFuture<'_, Output>;
 }

@@ -1,7 +1,8 @@
-//! Finds the few faults, the few clients and the short time that a failure needs.
+//! Shrinks a failing run to the few faults, few clients and short time span that the failure needs.
 //!
-//! Leaving out an early fault changes the timing of all that follows, so the failure often vanishes although that fault did not
-//! matter. Each reduction is therefore tried with several timings. That is affordable once the run is short, so time goes first.
+//! Removing an early fault changes the timing of everything after it, so the failure often disappears even if
+//! that fault was irrelevant. Each reduction is therefore tried with several timings. This is only affordable
+//! for a short run, so the time span is reduced first.
 
 mod attempts;
 
@@ -16,28 +17,32 @@ use super::reduction::Reduction;
 use super::run::{Run, Runner};
 use super::world::FaultRecord;
 
-/// A reader can follow so many faults, so fewer are not worth a long search.
+/// This many faults are easy to follow, so removing more is not worth a long search.
 const FEW_FAULTS: usize = 4;
-/// The search ends after so many rounds without progress: with few faults, and with more.
+/// With at most [`FEW_FAULTS`] faults left, the search ends after this many rounds without progress.
 const PATIENCE: (u32, u32) = (2, 12);
-/// Without a workload, each attempt takes the whole time, so new timings are not worth it.
+/// Without a workload, every attempt runs for the full duration, so new timings are not worth trying.
 const PATIENCE_WITHOUT_WORKLOAD: u32 = 1;
-/// The lengths of the windows before the failure that are tried, in milliseconds: from one round to several elections.
+/// The window lengths to try before the failure, in milliseconds. They range from one round to several
+/// elections.
 const WINDOWS_MS: [u64; 8] = [200, 400, 700, 1_100, 1_600, 2_300, 3_300, 4_800];
-/// The faults are split into at most so many groups. With many faults, trying each alone would use up the budget.
+/// The maximum number of groups that the faults are split into. With many faults, trying each one separately
+/// would exhaust the budget.
 const MAX_GROUPS: usize = 16;
-/// More faults than these hide the cause of a failure, so the search then tries harder.
+/// More than this many faults obscure the cause of a failure, so the search tries harder.
 const MANY_FAULTS: usize = 10;
-/// With many faults, each round tries the short windows so many times. They cost little, and leave out the most.
+/// With many faults, each round tries the short windows this many times. Short windows are cheap, and remove
+/// the most faults.
 const WINDOW_PASSES: usize = 4;
-/// With many faults, each round tries the crashes alone with so many timings, if a crash has damaged a file.
+/// With many faults and a damaged file, each round tries keeping only the crashes, with this many different
+/// timings.
 const CRASH_TIMINGS: usize = 12;
 
 /// The simplest run that still fails in the same way.
 pub(super) struct Shrunk {
     pub(super) run: Run,
     pub(super) attempts: usize,
-    /// The budget has run out, or many faults remain.
+    /// Whether the budget ran out, or many faults remain.
     pub(super) has_given_up: bool,
 }
 
@@ -55,6 +60,7 @@ impl Attempts<'_> {
     fn search(mut self) -> Shrunk {
         self.cut_end();
         self.leave_out_faults(Timing::Same, 2);
+
         let mut stale_rounds = 0;
         loop {
             let before = self.best.faults.len();
@@ -66,6 +72,7 @@ impl Attempts<'_> {
             if before == 0 || stale_rounds >= patience {
                 break;
             }
+
             let timing = if stale_rounds == 0 { Timing::Same } else { Timing::New };
             self.cut_start(1);
             if self.has_many_faults() {
@@ -78,15 +85,19 @@ impl Attempts<'_> {
                 self.leave_out_kinds(timing);
             }
             self.leave_out_faults(timing, MAX_GROUPS);
+
             stale_rounds = if self.best.faults.len() < before { 0 } else { stale_rounds + 1 };
         }
+
         let has_given_up = self.has_many_faults() || self.is_budget_spent() && self.best.faults.len() > 1;
         self.leave_out_clients();
-        // Leaves the numbers of only those faults in the command that have occurred.
+
+        // Make the reproduction command list only the faults that actually occurred.
         let faults = Some(self.best.faults.keys().copied().collect());
         if self.best.reduction != Reduction::default() && self.best.reduction.faults != faults {
             self.run_first(&[self.changed(|reduction| reduction.faults = faults)]);
         }
+
         Shrunk { attempts: self.count(), run: self.best, has_given_up }
     }
 
@@ -94,7 +105,7 @@ impl Attempts<'_> {
         self.best.faults.len() > MANY_FAULTS
     }
 
-    /// Ends the faults of a workload when the failure shows.
+    /// Ends a workload's faults at the point where the failure appears.
     fn cut_end(&mut self) {
         let Some(timeline) = self.best.timeline.clone() else { return };
         let end =
@@ -107,35 +118,40 @@ impl Attempts<'_> {
         }
     }
 
-    /// Skips the time before the last faults of a workload. It tries each window up to `passes` times.
+    /// Tries to skip everything before a workload's last few faults. Each window is tried up to `passes`
+    /// times.
     fn cut_start(&mut self, passes: usize) {
         let Some(window) = self.best.timeline.as_ref().map(|timeline| timeline.window.clone()) else {
             return;
         };
+
         let starts =
             WINDOWS_MS.map(|length| window.end.saturating_sub(Duration::from_millis(length))).repeat(passes);
         let candidate =
             |start| (Timing::New, self.changed(|reduction| reduction.window = Some(start..window.end)));
         let candidates: Vec<_> =
             starts.into_iter().filter(|start| *start > window.start).map(candidate).collect();
+
         if self.first_success(candidates).is_some() {
             self.cut_end();
         }
     }
 
-    /// A bug of durability often needs no fault of the network, but it needs a crash to hit the right write.
+    /// Tries to remove all faults except crashes. A durability bug often needs no network fault, only a crash
+    /// that hits the right write.
     fn keep_only_crashes(&mut self) {
         let disks = &self.best.coverage.disks;
         let is_crash =
             |fault: &FaultRecord| matches!(fault.kind, Some(FaultKind::Crash | FaultKind::PowerLoss));
         let crashes = self.without(|_, fault| !is_crash(fault));
         let Some(crashes) = crashes.filter(|_| disks.lost + disks.torn > 0) else { return };
+
         if self.first_success(vec![(Timing::New, crashes); CRASH_TIMINGS]).is_some() {
             self.cut_end();
         }
     }
 
-    /// Tries to leave out all faults of one kind, for each kind.
+    /// Tries to remove each kind of fault in turn.
     fn leave_out_kinds(&mut self, timing: Timing) {
         let mut kinds: Vec<(Option<FaultKind>, BTreeSet<usize>)> = Vec::new();
         for (number, fault) in &self.best.faults {
@@ -147,8 +163,8 @@ impl Attempts<'_> {
         self.leave_out_each(timing, kinds.into_iter().map(|(_, numbers)| numbers).collect());
     }
 
-    /// Tries to leave out all faults, then halves, then quarters, and so on, after "Simplifying and Isolating Failure-Inducing
-    /// Input" (Zeller and Hildebrandt, 2002).
+    /// Tries to remove all faults, then each half, then each quarter, and so on, as in "Simplifying and
+    /// Isolating Failure-Inducing Input" (Zeller and Hildebrandt, 2002).
     fn leave_out_faults(&mut self, timing: Timing, max_groups: usize) {
         let mut groups = 1;
         while groups <= max_groups && groups < 2 * self.best.faults.len() {
@@ -161,7 +177,7 @@ impl Attempts<'_> {
         self.cut_end();
     }
 
-    /// Tries to leave out one group of faults after the other. A group stays out if the run still fails.
+    /// Tries to remove each group of faults in turn. The removal is kept if the run still fails.
     fn leave_out_each(&mut self, timing: Timing, mut groups: Vec<BTreeSet<usize>>) {
         loop {
             groups.retain(|group| group.iter().any(|number| self.best.faults.contains_key(number)));
@@ -182,7 +198,7 @@ impl Attempts<'_> {
         }
     }
 
-    /// The reduction of the best run without some faults. `None` if it has none of these.
+    /// Returns the best run's reduction with the matching faults removed, or `None` if no fault matches.
     fn without(&self, is_left_out: impl Fn(usize, &FaultRecord) -> bool) -> Option<Reduction> {
         let faults = self.best.faults.iter().filter(|(number, fault)| !is_left_out(**number, fault));
         let kept: BTreeSet<_> = faults.map(|(number, _)| *number).collect();
@@ -190,7 +206,7 @@ impl Attempts<'_> {
     }
 }
 
-/// When the wrong result was returned, or else when the run ended.
+/// Returns the time at which the wrong result was returned, or otherwise the time at which the run ended.
 fn failure_time(run: &Run) -> Duration {
     let returned = run.problem.as_ref().and_then(|problem| run.trace.return_of(problem.operation?));
     returned.map_or(run.trace.now, |index| run.trace.events[index].at)

@@ -1,4 +1,4 @@
-//! The ends of simulated connections.
+//! The endpoints of simulated connections.
 
 use std::io;
 use std::pin::Pin;
@@ -12,9 +12,9 @@ use tokio::runtime::Handle;
 
 use super::task::maybe_yield;
 
-/// The bytes that a socket holds in each direction, as the kernel would.
+/// The size of a socket's buffer in each direction, modeled on the kernel's.
 const BUFFER: usize = 128 << 10;
-/// Where the ports of outgoing connections start, as on Linux.
+/// The first ephemeral port for outgoing connections, as on Linux.
 const FIRST_PORT: u16 = 32_768;
 
 type Shared = Mutex<Option<DuplexStream>>;
@@ -23,23 +23,25 @@ type Shared = Mutex<Option<DuplexStream>>;
 #[derive(Default)]
 pub(super) struct Sockets {
     open: Vec<Weak<Shared>>,
-    /// The states of their [`LinkEnd`]s, which may outlive them.
+    /// The state of each socket's [`LinkEnd`], which may outlive the socket.
     ends: Vec<Weak<Mutex<EndState>>>,
     ports_used: u16,
-    /// While it is set, it decides which reads let other tasks go first.
+    /// If set, this generator decides which reads yield to other tasks first.
     shuffle: Arc<Mutex<Option<Rng>>>,
     pub(super) is_unpowered: bool,
 }
 
 impl Sockets {
-    /// Returns a new socket, and the end of it that the link reads and writes.
+    /// Returns a new socket, and the matching end that the link reads from and writes to.
     pub(super) fn open(&mut self) -> (Socket, LinkEnd) {
         let (own, link) = duplex(BUFFER);
         let (stream, state) = (Arc::new(Mutex::new(Some(own))), Arc::default());
+
         self.open.retain(|socket| socket.strong_count() > 0);
         self.open.push(Arc::downgrade(&stream));
         self.ends.retain(|end| end.strong_count() > 0);
         self.ends.push(Arc::downgrade(&state));
+
         (Socket { stream, shuffle: self.shuffle.clone(), is_waiting: false }, LinkEnd { stream: link, state })
     }
 
@@ -47,7 +49,7 @@ impl Sockets {
         *self.shuffle.lock() = rng;
     }
 
-    /// Keeps the peers from learning that the sockets close.
+    /// Silences all connections, so that peers do not notice when the sockets close.
     pub(super) fn power_off(&mut self) {
         self.is_unpowered = true;
         self.change_phase(|_| true, Phase::Unpowered);
@@ -58,8 +60,10 @@ impl Sockets {
         self.change_phase(|end| end.phase == Phase::Unpowered, Phase::Orphaned);
     }
 
-    /// Resets the connections from before a loss of power, as a keepalive would. Otherwise, each would fail one call at any
-    /// later time. With `only_idle`, a peer that waits for an answer has to notice the loss by itself.
+    /// Resets the connections left over from before a power loss, as a keepalive would. Otherwise, each of
+    /// them would fail one call at some arbitrary later time.
+    ///
+    /// With `only_idle`, a peer that is waiting for a response must detect the loss by itself.
     pub(super) fn reset_orphans(&self, only_idle: bool) {
         self.change_phase(
             |end| end.phase == Phase::Orphaned && !(only_idle && end.has_peer_spoken_last),
@@ -77,14 +81,14 @@ impl Sockets {
         }
     }
 
-    /// The port for the next outgoing connection.
+    /// Returns the port for the next outgoing connection.
     pub(super) fn next_port(&mut self) -> u16 {
         self.ports_used = self.ports_used.wrapping_add(1);
         FIRST_PORT | self.ports_used
     }
 
-    /// Closes all sockets, oldest first. Dropping the tasks would close them too, but in an order that depends on what else
-    /// the process has run.
+    /// Closes all sockets, oldest first. Dropping the tasks would also close them, but in an order that
+    /// depends on what else the process has run.
     pub(super) fn close_all(&mut self) {
         for socket in self.open.drain(..).filter_map(|socket| socket.upgrade()) {
             socket.lock().take();
@@ -96,7 +100,7 @@ impl Sockets {
 pub(super) struct Socket {
     stream: Arc<Shared>,
     shuffle: Arc<Mutex<Option<Rng>>>,
-    /// The last read has found no bytes.
+    /// Whether the last read returned `Pending`.
     is_waiting: bool,
 }
 
@@ -124,13 +128,15 @@ impl AsyncRead for Socket {
         {
             ready!(maybe_yield(rng, cx));
         }
+
         let read = self.poll(|stream| stream.poll_read(cx, buf));
         self.is_waiting = read.is_pending();
         read
     }
 }
 
-/// Whether tasks wait that another runtime has woken. Without them, yielding would only cost time.
+/// Returns whether any tasks woken by another runtime are waiting to run. If not, yielding would only waste
+/// time.
 fn has_network_woken_others() -> bool {
     Handle::try_current().is_ok_and(|runtime| runtime.metrics().global_queue_depth() > 0)
 }
@@ -171,7 +177,7 @@ pub(super) struct LinkEnd {
 struct EndState {
     phase: Phase,
     has_peer_spoken_last: bool,
-    /// One task carries both directions. It waits here for the next phase.
+    /// The waker of the task that carries both directions, set while that task waits for the phase to change.
     link_task: Option<Waker>,
 }
 
@@ -179,9 +185,10 @@ struct EndState {
 enum Phase {
     #[default]
     Normal,
-    /// The host has no power, so the peer gets no answer at all.
+    /// The host has no power, so the peer gets no response at all.
     Unpowered,
-    /// The host runs again, and does not know the connection. It answers the peer's next bytes with a reset.
+    /// The host has restarted and does not recognize the connection. It responds to the peer's next bytes
+    /// with a reset.
     Orphaned,
     Reset,
 }
@@ -201,6 +208,7 @@ impl AsyncRead for LinkEnd {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+
         let (mut state, has_ended) = (self.state.lock(), buf.filled().len() == before);
         match state.phase {
             Phase::Unpowered | Phase::Orphaned if has_ended => state.wait(cx),
@@ -214,7 +222,7 @@ impl AsyncRead for LinkEnd {
 }
 
 impl LinkEnd {
-    /// Waits until the host can take something from the peer.
+    /// Waits until the host can accept data from the peer.
     fn poll_powered(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state.lock();
         state.has_peer_spoken_last = true;

@@ -1,4 +1,4 @@
-//! A Tokio runtime with a paused clock that runs only when it is told to, one step at a time.
+//! A Tokio runtime with a paused clock that runs only on demand, one step at a time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -13,30 +13,33 @@ use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeMetrics};
 use tokio::time::{Instant, sleep_until};
 
-/// The main future of a runtime. Unlike a task, it need not be `Send`. `None` once it has ended.
+/// A runtime's main future, or `None` once it has completed. Unlike a task, it need not be `Send`.
 pub(super) type Main = Option<LocalBoxFuture<'static, ()>>;
 
 /// The runtime of one host, or of the script and the links.
 ///
-/// A step either runs tasks or moves the clock, never both. So the scheduler can let all runtimes see time pass together.
+/// A step either runs tasks or advances the clock, but never both. This lets the scheduler advance all
+/// runtimes in lockstep.
 pub(super) struct Stepper {
     runtime: Runtime,
     metrics: RuntimeMetrics,
     signals: Arc<Signals>,
     main_waker: Waker,
     blocking: Arc<BlockingJobs>,
-    /// The start of the simulation, by Tokio's clock.
+    /// The start of the simulation on Tokio's clock.
     origin: Instant,
     clock: Duration,
-    /// Timers may have woken tasks since the tasks last ran.
+    /// Whether timers may have woken tasks since the tasks last ran.
     has_due_tasks: bool,
 }
 
 impl Stepper {
-    /// Makes a runtime whose clock stands at zero. `on_thread_start` runs on each thread for blocking jobs.
+    /// Creates a runtime with its clock at zero. `on_thread_start` runs on each thread that executes blocking
+    /// jobs.
     #[cfg_attr(not(tokio_unstable), expect(unused_variables, reason = "stable Tokio takes no seed"))]
     pub(super) fn new(seed: u64, on_thread_start: impl Fn() + Send + Sync + 'static) -> Self {
         let (signals, blocking) = (Arc::<Signals>::default(), Arc::<BlockingJobs>::default());
+
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
         #[cfg(tokio_unstable)]
@@ -44,12 +47,14 @@ impl Stepper {
         signals.install(&mut builder);
         blocking.install(&mut builder, on_thread_start);
         let runtime = builder.build().expect("a runtime without I/O needs nothing from the system");
+
         let origin = {
             let _entered = runtime.enter();
             Instant::now()
         };
         signals.is_main_woken.store(true, SeqCst);
         let (metrics, main_waker) = (runtime.metrics(), Waker::from(signals.clone()));
+
         Self {
             runtime,
             metrics,
@@ -70,7 +75,7 @@ impl Stepper {
         self.clock
     }
 
-    /// Whether another runtime has woken one of the tasks.
+    /// Returns whether another runtime has woken one of this runtime's tasks.
     pub(super) fn is_woken(&self) -> bool {
         self.signals.is_main_woken.load(SeqCst) || self.metrics.global_queue_depth() > 0
     }
@@ -79,11 +84,12 @@ impl Stepper {
         self.has_due_tasks
     }
 
-    /// Runs `main` and the tasks until all of them wait. The clock stands still.
+    /// Runs `main` and the tasks until all of them are idle. The clock does not advance.
     pub(super) fn run_until_idle(&mut self, main: &mut Main) {
         let (signals, main_waker) = (&self.signals, &self.main_waker);
         self.has_due_tasks = false;
         signals.step.lock().goal = Goal::Idle;
+
         self.runtime.block_on(poll_fn(|cx| {
             let reached = signals.poll_reached(cx);
             if reached.is_pending() && signals.is_main_woken.swap(false, SeqCst) {
@@ -94,43 +100,48 @@ impl Stepper {
         }));
     }
 
-    /// While it has some, only [`jump_to`](Self::jump_to) can move the clock.
+    /// Returns whether any blocking jobs are queued. While they are, only [`jump_to`](Self::jump_to) can
+    /// advance the clock.
     pub(super) fn has_blocking_jobs(&self) -> bool {
         *self.blocking.phase.lock() == Phase::Held
     }
 
-    /// Runs the blocking jobs that the tasks have queued. False if there were none.
+    /// Runs the queued blocking jobs, and returns whether there were any.
     pub(super) fn run_blocking_jobs(&mut self) -> bool {
         let has_run = self.blocking.run();
         self.has_due_tasks |= has_run;
         has_run
     }
 
-    /// Moves the clock to the next timer, but not beyond `limit`. The tasks that this wakes do not run yet.
+    /// Advances the clock to the next timer, but not beyond `limit`. Tasks woken by the timer do not run yet.
     pub(super) fn advance_to_next_timer(&mut self, limit: Duration) {
         let signals = &self.signals;
         signals.step.lock().goal = Goal::LaterThan(self.origin + self.clock);
         let limit = self.origin + limit;
+
         let now = self.runtime.block_on(async {
-            // The timer only has to stop the clock. The signals end the step.
+            // This timer only stops the clock at the limit. The step itself is ended by the signals.
             let mut limit = pin!(sleep_until(limit));
             let _ = limit.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             poll_fn(|cx| signals.poll_reached(cx)).await;
             Instant::now()
         });
+
         self.clock = now - self.origin;
         self.has_due_tasks = true;
     }
 
-    /// Moves the clock to `now` at once, past all timers, as a process sees it that was suspended.
+    /// Jumps the clock to `now`, skipping over any timers, as if the process had been suspended.
     pub(super) fn jump_to(&mut self, now: Duration) {
         if now > self.clock {
             let _entered = self.runtime.enter();
-            // The first poll moves the clock. The rest would only yield.
+            // The first poll advances the clock. Polling further would only yield.
             tokio::time::advance(now.saturating_sub(self.clock)).now_or_never();
             self.clock = now;
         }
-        // Tokio fires due timers when it runs out of tasks, which is the end of a step. So their tasks need another one.
+
+        // Tokio only fires due timers when it runs out of tasks, which would normally end the step. Extend
+        // the step so that the woken tasks get to run.
         self.signals.step.lock().needs_another = true;
         self.has_due_tasks = true;
     }
@@ -146,12 +157,13 @@ impl Stepper {
 impl Drop for Stepper {
     fn drop(&mut self) {
         self.blocking.release();
-        // The runtime holds the signals through its hooks, and this waker holds the runtime.
+        // Break a reference cycle: the runtime holds the signals through its hooks, and this waker holds the
+        // runtime.
         self.signals.step.lock().waker = None;
     }
 }
 
-/// Tells `block_on` when a step is over, from the hooks that Tokio calls around each wait.
+/// Notifies `block_on` when a step is over, using Tokio's park and unpark hooks.
 #[derive(Default)]
 struct Signals {
     step: Mutex<Step>,
@@ -161,18 +173,18 @@ struct Signals {
 #[derive(Default)]
 struct Step {
     goal: Goal,
-    /// The next time that the runtime is idle does not end the step.
+    /// If set, the step continues past the next time the runtime goes idle.
     needs_another: bool,
-    /// Wakes `block_on`, which then goes before all tasks.
+    /// Wakes `block_on`, which is then polled before any task.
     waker: Option<Waker>,
 }
 
-/// When the current step ends.
+/// The condition that ends the current step.
 #[derive(Default)]
 enum Goal {
-    /// When no task can run.
+    /// The step ends when no task can run.
     Idle,
-    /// When the clock has moved.
+    /// The step ends when the clock has advanced past this instant.
     LaterThan(Instant),
     #[default]
     Reached,
@@ -187,10 +199,11 @@ impl Signals {
                 if !std::mem::take(&mut step.needs_another) {
                     step.goal = Goal::Reached;
                 }
-                // This also keeps the paused clock from advancing.
+                // Waking also prevents the paused clock from auto-advancing.
                 step.wake();
             }
         });
+
         builder.on_thread_unpark(move || {
             let mut step = after.step.lock();
             if matches!(step.goal, Goal::LaterThan(start) if Instant::now() > start) {
@@ -223,10 +236,11 @@ impl Wake for Signals {
     }
 }
 
-/// Holds the jobs of `spawn_blocking` back until no task can run, and then runs them while the tasks stand still. Otherwise
-/// they would race with the tasks, and no seed would repeat.
+/// Holds back `spawn_blocking` jobs until no task can run, and then runs them while the tasks are suspended.
+/// Otherwise, the jobs would race with the tasks, and runs would not be reproducible.
 ///
-/// Tokio starts one thread for the first job. That thread waits here, does all queued jobs in order, and ends.
+/// Tokio starts one thread for the first job. That thread waits here, runs all queued jobs in order, and
+/// exits.
 #[derive(Default)]
 struct BlockingJobs {
     phase: Mutex<Phase>,
@@ -239,7 +253,7 @@ enum Phase {
     NoJobs,
     Held,
     Running,
-    /// The runtime shuts down, and waits for its thread.
+    /// The runtime is shutting down, and is waiting for its blocking thread.
     Released,
 }
 
@@ -247,21 +261,24 @@ impl BlockingJobs {
     fn install(self: &Arc<Self>, builder: &mut Builder, on_start: impl Fn() + Send + Sync + 'static) {
         let (spawning, starting, ending) = (self.clone(), self.clone(), self.clone());
         builder.max_blocking_threads(1).thread_keep_alive(Duration::ZERO);
-        // The only hook that Tokio calls on the spawning thread, before `spawn_blocking` returns.
+
+        // This is the only hook that Tokio calls on the spawning thread, before `spawn_blocking` returns.
         builder.thread_name_fn(move || {
             spawning.change(Phase::NoJobs, Phase::Held);
             "simulated blocking job".to_owned()
         });
+
         builder.on_thread_start(move || {
             starting.wait_while(Phase::Held);
             on_start();
         });
+
         builder.on_thread_stop(move || {
             ending.change(Phase::Running, Phase::NoJobs);
         });
     }
 
-    /// Runs the jobs that are held. False if there were none.
+    /// Runs the held jobs, and returns whether there were any.
     fn run(&self) -> bool {
         let has_jobs = self.change(Phase::Held, Phase::Running);
         if has_jobs {
@@ -275,7 +292,7 @@ impl BlockingJobs {
         self.changed.notify_all();
     }
 
-    /// False if the phase was not `from`.
+    /// Changes the phase from `from` to `to`. Returns `false` if the current phase is not `from`.
     fn change(&self, from: Phase, to: Phase) -> bool {
         let mut phase = self.phase.lock();
         let applies = *phase == from;

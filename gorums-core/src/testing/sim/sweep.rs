@@ -15,13 +15,14 @@ use super::run::{Runner, cores};
 use super::script::Sim;
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED};
 
-/// Enough to find a plain bug, and few enough for each `cargo test`.
+/// Enough seeds to find a simple bug, yet few enough to run on every `cargo test`.
 const DEFAULT_SEEDS: u64 = 20;
-/// Within one region, and varied enough that messages on different links overtake one another.
+/// Typical latencies within one region, varied enough that messages on different links overtake one another.
 const DEFAULT_LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(10);
-/// Far beyond all default timeouts, so that only a run that is stuck reaches it.
+/// Far longer than any default timeout, so that only a stuck run reaches the limit.
 const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(600);
-/// A sweep fails if more than one in so many seeds has an undecided history. Fewer get a warning.
+/// A sweep fails if more than one in this many seeds has an undecided history. A smaller share only produces
+/// a warning.
 const SEEDS_PER_UNDECIDED: u64 = 5;
 
 /// Runs a script once per seed, using all cores. See the [module docs](super) for an example.
@@ -176,6 +177,8 @@ impl Simulation {
     fn run_and_judge(&self, runner: &Runner) -> Result<Report, Failure> {
         let selection = self.selection().unwrap_or_else(|error| panic!("{error}"));
         let report = self.sweep(runner, &selection)?;
+
+        // Coverage is only required if the environment has not reduced the number of seeds.
         let is_whole = selection.seeds.clone().count() >= self.seeds.clone().count();
         let missed: Vec<_> = self.must_reach.iter().filter(|state| report.count(state) == 0).collect();
         if is_whole && !missed.is_empty() {
@@ -185,6 +188,7 @@ impl Simulation {
             let advice = "run one seed with GORUMS_SEED=1, and read the errors in its trace";
             return Err(Failure::of_sweep(format!("all operations of all seeds have failed: {advice}")));
         }
+
         let coverage = &report.coverage;
         if is_whole && coverage.has_workload() && !coverage.gaps().is_empty() {
             return Err(Failure::of_sweep(coverage.gaps().join("\n")));
@@ -192,17 +196,19 @@ impl Simulation {
         if coverage.undecided.len() as u64 * SEEDS_PER_UNDECIDED > report.seeds() {
             return Err(Failure::of_sweep(coverage.describe_undecided().unwrap_or_default()));
         }
+
         if coverage.has_history || !report.warnings().is_empty() || report.seeds() > 1 {
             report.print(selection.test.as_deref().unwrap_or("simulation"));
         }
         Ok(report)
     }
 
-    /// Runs the selected seeds. The error is the failure of the lowest seed that fails.
+    /// Runs the selected seeds. If any fail, returns the failure of the lowest one.
     fn sweep(&self, runner: &Runner, selection: &Selection) -> Result<Report, Failure> {
         let started = Instant::now();
         let (next, end) = (AtomicU64::new(selection.seeds.start), AtomicU64::new(selection.seeds.end));
         let (report, failed) = (Mutex::new(Report::default()), Mutex::new(BTreeMap::new()));
+
         let work = || {
             let take_seed = |seed: u64| (seed < end.load(SeqCst)).then(|| seed + 1);
             while let Ok(seed) = next.fetch_update(SeqCst, SeqCst, take_seed) {
@@ -211,6 +217,7 @@ impl Simulation {
                 let again = repeats.then(|| runner.run(seed, selection.reduction.clone()));
                 let again = again.filter(|again| again.trace.fingerprint() != run.trace.fingerprint());
                 if run.problem.is_some() || again.is_some() {
+                    // Only the lowest failing seed is reported, so higher seeds need not run.
                     end.fetch_min(seed, SeqCst);
                     failed.lock().insert(seed, (run, again));
                 } else {
@@ -222,6 +229,7 @@ impl Simulation {
                 }
             }
         };
+
         let total = selection.seeds.end - selection.seeds.start;
         let describe = || format!("{} of {total} seeds have passed", report.lock().seeds());
         show_during(selection.test.as_deref(), describe, || {
@@ -231,8 +239,10 @@ impl Simulation {
                 }
             });
         });
+
         let mut report = report.into_inner();
         (report.real_time, report.has_realistic_disks) = (started.elapsed(), self.has_realistic_disks);
+
         match failed.into_inner().into_values().next() {
             Some((run, None)) => Err(Failure::of_run(runner, run, self.shrinks)),
             Some((run, Some(again))) => Err(Failure::of_divergence(run, &again)),
@@ -253,17 +263,18 @@ impl Simulation {
         if seeds.is_empty() {
             return Err(format!("there is no seed in {seeds:?}: a simulation needs at least one"));
         }
+
         let reduction =
             one.and(variable("GORUMS_FAULTS")).map_or(Ok(Reduction::default()), |text| text.parse())?;
         Ok(Selection { seeds, reduction, is_single: one.is_some(), test: super::failure::test_name() })
     }
 }
 
-/// What the test and the environment ask for.
+/// The seeds and faults to run, as selected by the test and the environment variables.
 struct Selection {
     seeds: Range<u64>,
     reduction: Reduction,
-    /// `GORUMS_SEED` has chosen the seed.
+    /// Whether `GORUMS_SEED` selected the seed.
     is_single: bool,
     test: Option<String>,
 }

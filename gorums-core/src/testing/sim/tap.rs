@@ -1,4 +1,4 @@
-//! Finds the messages in the bytes of a stream, and writes them to the trace.
+//! Splits a stream's bytes into messages, and records them in the trace.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,44 +15,48 @@ use crate::id::{Initiator, MessageId};
 use crate::probe::Tap;
 use crate::wire::{self, PREFIX};
 
-/// How much of a message is kept. Only a whole payload can be decoded for its `Debug`.
+/// How many bytes of each message are kept. A payload's `Debug` output is only available if the whole payload
+/// fits.
 const HEAD: usize = 2_048;
-/// The name of the method starts within so many bytes: after the id, and its own tag and length.
+/// The method name starts within this many bytes, after the message id and the name's own tag and length.
 const METHOD_OFFSET: usize = 14;
 
-/// The open streams of a run, by the name that their clients gave them.
+/// A run's open streams, keyed by the name that the client gave each one.
 #[derive(Default)]
 pub(super) struct Streams {
     open: BTreeMap<Vec<u8>, Weak<Mutex<Stream>>>,
-    /// Numbers the calls of a run from 1, by their callers and their sequence numbers on the wire.
+    /// Maps a caller and a wire sequence number to a call number. The calls of a run are numbered from 1.
     calls: BTreeMap<(Caller, u64), usize>,
 }
 
-/// A host, and how often it has started. Sequence numbers begin again with each start.
+/// A host and its start count. Sequence numbers are reset each time the host starts.
 type Caller = (Option<HostId>, u32);
 
 impl Streams {
-    /// A message that belongs to no call, such as a GOAWAY, gets 0.
+    /// Returns the number of the message's call, or 0 if the message is not part of a call, such as a GOAWAY.
     fn call_number(&mut self, id: MessageId, callers: &[Caller]) -> usize {
         let known = callers.iter().find_map(|caller| self.calls.get(&(*caller, id.sequence())));
         if id.sequence() == 0 || known.is_some() {
             return known.copied().unwrap_or(0);
         }
+
         let next = self.calls.len() + 1;
         *self.calls.entry((callers[0], id.sequence())).or_insert(next)
     }
 }
 
-/// The client's end, and the server's.
+/// The two ends of a stream: first the client's, then the server's.
 type Stream = [End; 2];
 
 #[derive(Default)]
 struct End {
     caller: Caller,
     is_closed: bool,
-    /// The methods and variants of the requests that this end has sent, by their sequence numbers. Replies leave them out.
+    /// The method and variant of each request sent from this end, by sequence number. Replies do not carry
+    /// this information.
     methods: BTreeMap<u64, (String, Option<Arc<Variant>>)>,
-    /// The messages that this end has sent and the other has not received whole, each with the offset of its end.
+    /// The messages sent from this end that the peer has not fully received, each with its end offset in the
+    /// stream.
     in_flight: VecDeque<(usize, Arc<Message>)>,
 }
 
@@ -63,9 +67,9 @@ pub(super) struct StreamTap {
     end: Initiator,
     bytes_sent: usize,
     bytes_received: usize,
-    /// The offset at which the message that is being sent begins.
+    /// The stream offset at which the current outgoing message starts.
     message_start: usize,
-    /// The first bytes of that message, with its prefix, until it is traced.
+    /// The first bytes of the current message, including its prefix. Cleared once the message is traced.
     head: Vec<u8>,
 }
 
@@ -73,16 +77,18 @@ impl StreamTap {
     pub(super) fn new(world: Arc<World>, name: &[u8], end: Initiator) -> Self {
         let host = world.trace.lock().running;
         let host_starts = host.map_or(0, |host| world.state.lock().hosts[host.0].starts);
+
         let mut streams = world.streams.lock();
         streams.open.retain(|_, stream| stream.strong_count() > 0);
         let stream = streams.open.get(name).and_then(Weak::upgrade).unwrap_or_default();
         streams.open.insert(name.to_vec(), Arc::downgrade(&stream));
         drop(streams);
+
         own_and_peer(&mut stream.lock(), end).0.caller = (host, host_starts);
         Self { stream, world, end, bytes_sent: 0, bytes_received: 0, message_start: 0, head: Vec::new() }
     }
 
-    /// The length of the current message, once its prefix is known.
+    /// Returns the length of the current message, or `None` if its prefix is incomplete.
     fn message_len(&self) -> Option<usize> {
         let [_compressed, len @ ..] = *self.head.first_chunk::<PREFIX>()?;
         Some(u32::from_be_bytes(len) as usize)
@@ -93,6 +99,7 @@ impl StreamTap {
         let mut stream = self.stream.lock();
         let (own, peer) = own_and_peer(&mut stream, self.end);
         let (from, to, head) = (own.caller.0, peer.caller.0, self.head[PREFIX..].to_vec());
+
         let id = MessageId::from_wire(wire::Message::id_of_head(&head).unwrap_or(0));
         let is_reply = id.initiator() != self.end;
         // A signal looks like a request, but either end of its call may send it.
@@ -104,6 +111,7 @@ impl StreamTap {
             (false, false) => &[own.caller],
         };
         let call = self.world.streams.lock().call_number(id, callers);
+
         let (mut method, mut variant) = (payload::method(&head), None);
         if is_reply {
             if let Some(of_request) = peer.methods.get(&id.sequence()) {
@@ -114,6 +122,7 @@ impl StreamTap {
             variant = variants.record(printers, &method, &head);
             own.methods.insert(id.sequence(), (method.clone(), variant.clone()));
         }
+
         let message =
             Arc::new(Message { from, to, method, variant, call, is_reply, head, len, fate: OnceLock::new() });
         if peer.is_closed {
@@ -121,12 +130,14 @@ impl StreamTap {
         } else {
             own.in_flight.push_back((self.message_start, message.clone()));
         }
+
         self.publish(&self.world.trace.lock(), &Action::Sent(message.clone()));
         self.world.trace.lock().push(EventKind::Sent(message));
         self.head.clear();
     }
 
-    /// Reports the messages of methods that a host serves, but not gorums' own signals, such as cancellations.
+    /// Publishes the action if some host serves the message's method. This excludes gorums' own signals, such
+    /// as cancellations.
     fn publish(&self, trace: &Trace, action: &Action) {
         if !trace.is_muted
             && let Action::Sent(message) | Action::Received(message) = action
@@ -141,6 +152,7 @@ impl Tap for StreamTap {
     fn sent(&mut self, pieces: &[Bytes]) {
         for mut piece in pieces.iter().map(|piece| &piece[..]) {
             while !piece.is_empty() {
+                // Once a message has been traced, the rest of its bytes are skipped.
                 let rest_of_traced = self.message_start.saturating_sub(self.bytes_sent);
                 let wanted = PREFIX + self.message_len().map_or(0, |len| len.min(HEAD)) - self.head.len();
                 let taken = piece.len().min(if rest_of_traced > 0 { rest_of_traced } else { wanted });
@@ -149,6 +161,7 @@ impl Tap for StreamTap {
                 }
                 self.bytes_sent += taken;
                 piece = &piece[taken..];
+
                 if let Some(len) = self.message_len().filter(|len| self.head.len() == PREFIX + HEAD.min(*len))
                 {
                     self.trace_sent(len);
@@ -162,6 +175,7 @@ impl Tap for StreamTap {
         let mut stream = self.stream.lock();
         let (_, End { in_flight, .. }) = own_and_peer(&mut stream, self.end);
         let whole = in_flight.iter().take_while(|(end, _)| *end <= self.bytes_received).count();
+
         let mut trace = self.world.trace.lock();
         for (_, message) in in_flight.drain(..whole) {
             message.fate.get_or_init(|| Fate::Arrived(trace.now));

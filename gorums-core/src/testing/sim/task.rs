@@ -1,4 +1,5 @@
-//! Lets tasks that are ready together run in another order. Tokio alone always runs them in the order in which they woke.
+//! Randomizes the order in which ready tasks run. By itself, Tokio always runs them in the order in which
+//! they were woken.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -9,7 +10,7 @@ use tokio::task::{JoinHandle, yield_now};
 
 use super::world::World;
 
-/// High enough that the last of three or four tasks often comes first.
+/// The probability of yielding. It is high enough that the last of three or four tasks often runs first.
 const YIELD_SHARE: f64 = 0.7;
 
 /// Like [`tokio::spawn`], but in a simulation, the seed decides whether other tasks run first whenever this one is
@@ -18,6 +19,7 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
     let Some(mut rng) = World::current().map(|world| world.draw(Rng::fork)) else {
         return tokio::spawn(task);
     };
+
     tokio::spawn(async move {
         let mut task = pin!(task);
         poll_fn(|cx| {
@@ -28,8 +30,9 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
     })
 }
 
-/// Mostly lets all other tasks that are ready go first.
+/// Yields to all other ready tasks, with probability [`YIELD_SHARE`].
 pub(super) fn maybe_yield(rng: &mut Rng, cx: &mut Context<'_>) -> Poll<()> {
-    // A task that only wakes itself would still run before those that the network has woken.
+    // Use `yield_now`, because a task that simply wakes itself would still run before tasks woken by the
+    // network.
     if rng.f64() < YIELD_SHARE { pin!(yield_now()).poll(cx) } else { Poll::Ready(()) }
 }

@@ -1,4 +1,4 @@
-//! The record of a run: who sent what to whom, and what became of it.
+//! The record of a run: which host sent which message, and whether it arrived.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,11 +15,11 @@ const MAX_EVENTS: usize = 500_000;
 /// How much of each message the fingerprint covers.
 const HASHED_BYTES: usize = 256;
 
-/// A host, by the order in which the script added it.
+/// Identifies a host. Hosts are numbered in the order in which the script added them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct HostId(pub(super) usize);
 
-/// An operation of a history, by the order in which the operations of the run began.
+/// Identifies an operation in a history. A run's operations are numbered in the order in which they started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct OperationId(usize);
 
@@ -45,14 +45,15 @@ pub struct Trace {
     pub(super) printers: Printers,
     pub(super) variants: Variants,
     pub(super) now: Duration,
-    /// The host whose code runs now; `None` for the script.
+    /// The host whose code is currently running, or `None` for the script.
     pub(super) running: Option<HostId>,
-    /// Events are ignored.
+    /// While this is set, new events are discarded.
     pub(super) is_muted: bool,
-    /// The run is over, so streams that end now lose nothing.
+    /// Set when the run is over, so that closing a stream no longer marks its messages as lost.
     pub(super) has_ended: bool,
     operations: usize,
-    /// Has seen the events that were dropped. Most runs need no fingerprint, so the others are hashed on demand.
+    /// The hash of the events that have been dropped. Most runs need no fingerprint, so the remaining events
+    /// are hashed on demand.
     hasher: DefaultHasher,
 }
 
@@ -70,7 +71,8 @@ pub(super) enum EventKind {
     Invoked(OperationId, String),
     Returned(OperationId, String),
     Note(String),
-    /// An event of `tracing`, or the details of a fault. It may mention real times, so it is no part of the fingerprint.
+    /// A `tracing` event, or the details of a fault. Logs may contain real times, so they are excluded from
+    /// the fingerprint.
     Log(String),
     Fault(String),
 }
@@ -79,24 +81,24 @@ pub(super) struct Message {
     pub(super) from: Option<HostId>,
     /// `None` if the other end of the stream is not a gorums node.
     pub(super) to: Option<HostId>,
-    /// The full name.
+    /// The full method name.
     pub(super) method: String,
-    /// The kind of its request, if the method has several.
+    /// The request's variant, if the method has several.
     pub(super) variant: Option<Arc<Variant>>,
-    /// The number of its call. Ids on the wire are too long to read.
+    /// The call's number within the run. Wire ids are too long to be readable.
     pub(super) call: usize,
     pub(super) is_reply: bool,
     /// The start of the encoded message.
     pub(super) head: Vec<u8>,
     pub(super) len: usize,
-    /// Unset while it is on its way.
+    /// Unset while the message is in flight.
     pub(super) fate: OnceLock<Fate>,
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Fate {
     Arrived(Duration),
-    /// Its stream has ended first.
+    /// The stream ended before the message arrived.
     Lost,
 }
 
@@ -125,12 +127,12 @@ impl Message {
         }
     }
 
-    /// The method and the variant, by which the nemesis counts messages.
+    /// Returns the key under which the nemesis counts this message: its method and variant.
     pub(super) fn topic(&self) -> &str {
         self.variant.as_ref().map_or(&self.method, |variant| &variant.topic)
     }
 
-    /// The method and the variant, for people. A reply has those of its request.
+    /// Returns the method and variant in human-readable form. A reply has the same name as its request.
     pub(super) fn name(&self, trace: &Trace) -> String {
         trace.variants.name(&self.method, self.variant.as_deref())
     }
@@ -159,16 +161,17 @@ impl Trace {
         HostId(self.hosts.len() - 1)
     }
 
-    /// Records an event of the running host, at the current time.
+    /// Records an event on the running host, at the current time.
     pub(super) fn push(&mut self, kind: EventKind) {
         self.push_at(self.running, kind);
     }
 
-    /// Records an event of this host, at the current time.
+    /// Records an event on `host`, at the current time.
     pub(super) fn push_at(&mut self, host: Option<HostId>, kind: EventKind) {
         if self.is_muted {
             return;
         }
+
         if self.events.len() == MAX_EVENTS
             && let Some(oldest) = self.events.pop_front()
             && !oldest.is_log()
@@ -178,7 +181,7 @@ impl Trace {
         self.events.push_back(Event { at: self.now, host, kind });
     }
 
-    /// Records that the running host begins an operation.
+    /// Records the start of an operation on the running host.
     pub(super) fn invoke(&mut self, text: String) -> OperationId {
         let id = OperationId(self.operations);
         self.operations += 1;
@@ -198,14 +201,14 @@ impl Trace {
         self.events.iter().filter(|event| !event.is_log())
     }
 
-    /// The index of the event in which this operation returns.
+    /// Returns the index of the event that records the operation's return.
     pub(super) fn return_of(&self, operation: OperationId) -> Option<usize> {
         self.events
             .iter()
             .position(|event| matches!(event.kind, EventKind::Returned(id, _) if id == operation))
     }
 
-    /// How many events at the start are the same in both traces, without logs.
+    /// Returns the number of leading events that both traces have in common, ignoring logs.
     pub(super) fn common_events(&self, other: &Self) -> usize {
         let hash = |event: &Event| BuildHasherDefault::<DefaultHasher>::default().hash_one(event);
         self.without_logs()
@@ -214,7 +217,8 @@ impl Trace {
             .count()
     }
 
-    /// The line of the event with this index among those that are no logs, without what happened later.
+    /// Formats the event at `index`, not counting logs. The line does not say whether a message later
+    /// arrived.
     pub(super) fn line_at(&self, index: usize) -> Option<String> {
         self.without_logs().nth(index).map(|event| self.line(event))
     }
@@ -225,7 +229,8 @@ impl Trace {
             EventKind::Sent(message) => {
                 let to = message.to.map_or("?", |to| &self.hosts[to.0]);
                 if message.is_reply && !message.method.is_empty() {
-                    // Tests of users look for `node1 -> alice: reply #1 ..`, so the method comes before all that.
+                    // Users' tests match on `node1 -> alice: reply #1 ..`, so the method goes in front of
+                    // that text.
                     let (method, content) = (message.name(self), message.number_and_content(self));
                     format!("{method} at {host} -> {to}: reply {content}")
                 } else {
@@ -240,6 +245,7 @@ impl Trace {
             EventKind::Note(text) | EventKind::Log(text) => format!("{host}: {text}"),
             EventKind::Fault(text) => format!("** {text}"),
         };
+
         format!("{:>9.3}  {}", event.at.as_secs_f64(), OneLine(text))
     }
 }

@@ -1,19 +1,21 @@
-//! Tells apart the messages of a method that carries a whole protocol, as consensus libraries have one.
+//! Distinguishes the messages of a method that carries a whole protocol, as is common in consensus libraries.
 //!
-//! Only `Debug` shows the variants of a message with any codec. It prints a struct and a variant alike, so a [`Variant`] has the names
-//! of both. Those in which the messages of a method differ are the names of variants.
+//! `Debug` output is the only codec-independent way to see a message's variants. It prints structs and enum
+//! variants in the same way, so a [`Variant`] contains the names of both. The names that differ between a
+//! method's messages are the enum variants.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::payload::{self, Printers};
 
-/// Further variants of a method are not told apart. So many come from data, and not from the steps of a protocol.
+/// The maximum number of variants tracked per method. Any more than this must come from data rather than from
+/// protocol steps.
 const MAX_VARIANTS: usize = 64;
 
-/// One kind of request of a method.
+/// One kind of request that a method carries.
 pub(super) struct Variant {
-    /// The method and the names, as a key for the statistics of the nemesis.
+    /// The method and variant names, joined into a key for the nemesis's statistics.
     pub(super) topic: String,
     names: Vec<String>,
 }
@@ -23,16 +25,20 @@ pub(super) struct Variant {
 pub(super) struct Variants(BTreeMap<String, Option<Vec<Arc<Variant>>>>);
 
 impl Variants {
-    /// The variant of the request that starts with `head`. `None` if it is too long to decode, or has no `Debug`.
+    /// Records and returns the variant of the request that starts with `head`. Returns `None` if the request
+    /// is too long to decode, or does not implement `Debug`.
     pub(super) fn record(&mut self, printers: &Printers, method: &str, head: &[u8]) -> Option<Arc<Variant>> {
         if matches!(self.0.get(method), Some(None)) {
             return None;
         }
+
         let [printer, _] = printers.by_method.get(method)?;
         let text = printer.debug.as_ref()?(payload::whole_payload(head)?)?;
         let names = names(&text);
+
         if !self.0.contains_key(method) {
-            // Decoding takes time, so the two-way methods of a larger service are only decoded if their request is an enum.
+            // Decoding is slow, so a two-way method in a service with several methods is only decoded again
+            // if its request is an enum.
             let is_enum = names.first().is_some_and(|first| {
                 text.starts_with(first)
                     && !printer.type_name.split(|c| !is_in_word(c)).any(|word| word == *first)
@@ -40,6 +46,7 @@ impl Variants {
             let may_vary = is_enum || printer.is_one_way || is_only_method(printers, method);
             self.0.insert(method.to_owned(), may_vary.then(Vec::new));
         }
+
         let seen = self.0.get_mut(method)?.as_mut()?;
         if seen.len() < MAX_VARIANTS && seen.iter().all(|variant| variant.names != names) {
             let topic = format!("{method} {}", names.join(" "));
@@ -48,10 +55,12 @@ impl Variants {
                 names: names.iter().map(|name| (*name).to_owned()).collect(),
             }));
         }
+
         seen.iter().find(|variant| variant.names == names).cloned()
     }
 
-    /// The short name of a method, and the names in which `variant` differs from the others so far, as in `Deliver/Paxos/Prepare`.
+    /// Returns the method's short name, followed by the names that distinguish `variant` from the others seen
+    /// so far, as in `Deliver/Paxos/Prepare`.
     pub(super) fn name(&self, method: &str, variant: Option<&Variant>) -> String {
         let mut parts = vec![method.rsplit('.').next().unwrap_or_default()];
         if let (Some(Variant { names, .. }), Some(Some(seen))) = (variant, self.0.get(method)) {
@@ -72,9 +81,11 @@ fn is_only_method(printers: &Printers, method: &str) -> bool {
     printers.by_method.keys().filter(|other| service(other) == service(method)).count() == 1
 }
 
-/// The names of types and variants in a `Debug`, except for those of `Option`. Strings, lists and maps are data, and are skipped.
+/// Extracts the type and variant names from `Debug` output, except for `Some` and `None`. Strings, lists and
+/// maps are treated as data and skipped.
 fn names(mut text: &str) -> Vec<&str> {
     let (mut names, mut skipped_depth, mut follows_name) = (Vec::new(), 0_usize, false);
+
     while let Some(first) = text.chars().next() {
         let len = match first {
             '"' => string_len(text),
@@ -83,6 +94,7 @@ fn names(mut text: &str) -> Vec<&str> {
         };
         let token;
         (token, text) = text.split_at(len);
+
         match first {
             ' ' => continue,
             '{' if follows_name && skipped_depth == 0 => {}
@@ -100,7 +112,7 @@ fn is_in_word(character: char) -> bool {
     character.is_ascii_alphanumeric() || character == '_'
 }
 
-/// The length of the quoted string at the start of `text`.
+/// Returns the length of the quoted string at the start of `text`.
 fn string_len(text: &str) -> usize {
     let mut is_escaped = false;
     for (index, byte) in text.bytes().enumerate().skip(1) {

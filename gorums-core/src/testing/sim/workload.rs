@@ -1,4 +1,4 @@
-//! A ready test: clients, faults, a history, and a calm phase that demands progress.
+//! A ready-made test that combines clients, faults, a history, and a calm phase that requires progress.
 
 mod client;
 mod outages;
@@ -24,9 +24,10 @@ use super::nemesis::{Nemesis, Tolerance};
 use super::script::{DynAsyncFn, Sim};
 use super::world::Problem;
 
-/// Time for over a dozen bursts of faults, and for single faults that outlast the default timeout of a call.
+/// Long enough for over a dozen bursts of faults, and for single faults that outlast the default call
+/// timeout.
 const DEFAULT_FAULTY_TIME: Duration = Duration::from_secs(12);
-/// With default settings, this is ample time to notice a dead connection, to back off, and to connect again.
+/// With default settings, this is ample time to detect a dead connection, back off, and reconnect.
 const DEFAULT_RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// Tests a service against the [`Model`] `M`, using clients with different access patterns. Requires the
@@ -62,7 +63,7 @@ pub struct Workload<M: Model> {
     tolerance: Tolerance,
 }
 
-/// Makes an operation of one kind from a unique number.
+/// Creates an operation of one kind from a unique number.
 type Generator<M> = Box<dyn Fn(u64) -> <M as Model>::Op>;
 
 impl<M: Model> Workload<M> {
@@ -185,12 +186,13 @@ struct Shared<M: Model> {
     workload: Workload<M>,
     history: History<M>,
     is_calm: Cell<bool>,
-    /// Its one permit is held during an operation, in the seeds in which the clients take turns.
+    /// In seeds where the clients take turns, a client holds this semaphore's only permit during an
+    /// operation.
     turn: Semaphore,
     last_client_id: Cell<u32>,
-    /// By the index of the client.
+    /// Each client's progress, by client index.
     progress: RefCell<Vec<Progress>>,
-    /// The latest check of the outage phase.
+    /// The outage phase's most recent progress check.
     check: RefCell<Rc<ProgressCheck>>,
     /// The index of the reader that sits out the current outage, and the signal for it to continue.
     idle_reader: RefCell<Option<(usize, CancellationToken)>>,
@@ -237,8 +239,10 @@ impl Sim {
             "the workload has no operation: add some with `Workload::read` and `Workload::write`"
         );
         workload.tolerance.assert_testable(self, &workload.nemesis);
+
         let is_first = self.world.state.lock().coverage.returned_under_faults.replace(0).is_none();
         assert!(is_first, "a run can have only one workload: give the other one a simulation of its own");
+
         self.trace_details();
         let shared = Rc::new(Shared {
             workload,
@@ -250,6 +254,7 @@ impl Sim {
             check: RefCell::default(),
             idle_reader: RefCell::default(),
         });
+
         let program = Rc::new(program);
         let add_client = |index: usize| {
             let (shared, program) = (shared.clone(), program.clone());
@@ -277,9 +282,11 @@ impl Sim {
         shared.is_calm.set(true);
         // Errors that the faults caused would crowd out those of the calm phase.
         shared.progress.borrow_mut().iter_mut().for_each(|progress| progress.errors.keep_only_last());
+
         let limit = shared.workload.recovery_time;
-        // The progress of the clients tells whether they have made it.
+        // Ignore the timeout, because each client's progress shows whether it finished.
         let _ = timeout(limit, join_all(clients.iter().map(Host::finished))).await;
+
         let progress = shared.progress.borrow();
         let stuck = clients.iter().zip(&*progress).filter(|(_, progress)| !progress.is_done);
         let lines: Vec<_> =

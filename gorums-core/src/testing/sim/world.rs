@@ -1,4 +1,4 @@
-//! The state of one run, which its script, its hosts and its scheduler share.
+//! The state of one run, shared by its script, hosts and scheduler.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,58 +30,59 @@ use crate::id::{Initiator, NodeId};
 use crate::probe::{self, Observer, Printer, Tap};
 use crate::testing::Network;
 
-/// The counters of the operations in all histories.
+/// The names of the counters for operations, summed over all histories.
 pub(super) const OPERATIONS_STARTED: &str = "operations that started";
 pub(super) const OPERATIONS_RETURNED: &str = "operations that returned";
 
 pub(super) struct World {
     pub(super) seed: u64,
-    /// Has the listeners of all hosts.
+    /// Holds the listeners of all hosts.
     pub(super) network: Network,
-    /// The runtime of the script. It also carries the bytes of all links, so that they move while hosts stand still.
+    /// The script's runtime. It also drives all links, so that bytes keep moving while hosts are not running.
     pub(super) runtime: OnceLock<Handle>,
     pub(super) reduction: Reduction,
     pub(super) has_realistic_disks: bool,
-    /// See [`runs_crashed_host`](Self::runs_crashed_host). It is outside of the locks, because the panic hook reads it.
+    /// See [`runs_crashed_host`](Self::runs_crashed_host). Kept outside the locks, because the panic hook
+    /// reads it.
     runs_crashed_host: AtomicBool,
     pub(super) state: Mutex<State>,
     pub(super) links: Mutex<Links>,
     pub(super) trace: Mutex<Trace>,
     pub(super) activity: Mutex<Activity>,
-    /// Notified when a host has ended its program.
+    /// Notified when a host's program ends.
     pub(super) host_finished: Notify,
     /// Notified when a fault begins or ends.
     pub(super) faults_changed: Notify,
     pub(super) streams: Mutex<Streams>,
-    /// The first thing that went wrong. It is outside of the locks, because the panic hook writes it.
+    /// The run's first failure. Kept outside the locks, because the panic hook writes it.
     pub(super) problem: OnceLock<Problem>,
 }
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) hosts: Vec<HostState>,
-    /// For the scheduler, which alone may start, stop and drop runtimes.
+    /// Commands for the scheduler. Only the scheduler may start, stop and drop runtimes.
     pub(super) commands: VecDeque<(HostId, Command)>,
     /// How many faults the nemesis has drawn.
     pub(super) faults_drawn: usize,
-    /// The faults that it has caused, by their numbers.
+    /// The faults that the nemesis has injected, by fault number.
     pub(super) faults: BTreeMap<usize, FaultRecord>,
-    /// The latest nemesis lets each call miss a node.
+    /// Whether the most recent nemesis uses gaps, which make each call miss a node.
     pub(super) has_gaps: bool,
-    /// The nemesis of a workload runs, and may delay any message.
+    /// Whether a workload's nemesis is running and may delay any message.
     pub(super) delays_messages: bool,
-    /// Set when the nemesis of a workload begins.
+    /// Set when a workload's nemesis starts.
     pub(super) timeline: Option<Timeline>,
-    /// The time from which the run's time limit counts.
+    /// The time from which the run's time limit is measured.
     pub(super) time_limit_start: Duration,
     pub(super) coverage: Coverage,
-    /// Each generator is seeded at its first use.
+    /// The random number generators are seeded on first use.
     script_rng: Option<Rng>,
     id_rng: Option<Rng>,
 }
 
 impl State {
-    /// Adds a fault to the schedule that a failure prints.
+    /// Adds a fault to the list shown in a failure report.
     pub(super) fn record_fault(&mut self, number: usize, record: FaultRecord, is_triggered: bool) {
         self.faults.insert(number, record);
         self.coverage.faults += 1;
@@ -89,14 +90,14 @@ impl State {
     }
 }
 
-/// A fault that the nemesis has caused.
+/// A fault that the nemesis has injected.
 #[derive(Clone)]
 pub(super) struct FaultRecord {
     pub(super) start: Duration,
-    /// While the fault lasts, its latest end.
+    /// When the fault ended or, while it is still active, the latest time at which it can end.
     pub(super) end: Duration,
     pub(super) text: String,
-    /// `None` for a custom fault, or a skewed clock.
+    /// `None` for a custom fault or a clock skew.
     pub(super) kind: Option<FaultKind>,
 }
 
@@ -107,16 +108,16 @@ pub(super) struct HostState {
     pub(super) name: Arc<str>,
     pub(super) role: Role,
     pub(super) status: Status,
-    /// How often it has started.
+    /// The number of times the host has started.
     pub(super) starts: u32,
-    /// It has crashed, and its program has not yet said that it has recovered.
+    /// Whether the host has crashed and its program has not yet reported recovery.
     pub(super) is_recovering: bool,
-    /// Whether its program has ever called [`Host::recovered`](super::Host::recovered).
+    /// Whether the host's program has ever called [`Host::recovered`](super::Host::recovered).
     pub(super) reports_recoveries: bool,
-    /// The addresses for which its latest dial has not succeeded.
+    /// The addresses whose most recent dial has not succeeded.
     pub(super) unreachable: BTreeSet<Arc<str>>,
     pub(super) runtime: Option<Handle>,
-    /// For its next starts.
+    /// Prebuilt runtimes for the host's future starts.
     pub(super) runtimes: Runtimes,
     pub(super) disk: Disk,
     pub(super) skew: Skew,
@@ -142,7 +143,7 @@ pub(super) enum Status {
     Paused,
     #[default]
     Crashed,
-    /// Its program has returned.
+    /// The host's program has returned.
     Finished,
 }
 
@@ -150,28 +151,29 @@ pub(super) enum Command {
     Start(Box<Stepper>),
     /// The program has returned.
     Stop,
-    /// The host has crashed. These hooks have to wait until its last code has run.
+    /// The host has crashed. The crash hooks in this command must run after the host's remaining code.
     Kill(Vec<CrashHook>),
     Pause,
     Resume,
-    /// The host dozes until this time.
+    /// Lets the host doze until the given time.
     Doze(Duration),
-    /// A sync of the host ends at this time, which it has to notice exactly.
+    /// One of the host's syncs completes at the given time, and the host must not notice it late.
     AwaitSync(Duration),
 }
 
-/// Why a run has failed.
+/// The reason why a run failed.
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
-    /// Two runs fail in the same way if this is equal. For a panic, it is the place in the source.
+    /// Identifies the failure: two runs with equal kinds fail in the same way. For a panic, this is the
+    /// source location.
     pub(super) kind: String,
     pub(super) text: String,
-    /// The operation of a history that shows the problem.
+    /// The history operation that exposes the problem.
     pub(super) operation: Option<OperationId>,
 }
 
 impl Problem {
-    /// The kind of a run that has reached a limit of real time. Repeating it would take as long again.
+    /// The kind for a run that hit a real-time limit. Rerunning it would take just as long.
     pub(super) const TOO_SLOW: &str = "too slow";
 
     pub(super) fn new(kind: impl Into<String>, text: impl Into<String>) -> Self {
@@ -204,7 +206,7 @@ impl World {
         }
     }
 
-    /// Sets the run that this thread works for.
+    /// Sets the run that the current thread belongs to.
     pub(super) fn set_current(world: Option<Arc<Self>>) {
         probe::observe(world.map(|world| world as Arc<dyn Observer>));
     }
@@ -217,7 +219,7 @@ impl World {
         self.trace.lock().now
     }
 
-    /// Fails the run, unless it has failed already.
+    /// Fails the run, unless it has already failed.
     pub(super) fn fail(&self, problem: Problem) {
         self.problem.get_or_init(|| problem);
     }
@@ -226,9 +228,11 @@ impl World {
         self.problem.get().is_some()
     }
 
-    /// Whether the code that runs now would never have run on a real machine, because its host has crashed. The simulation cannot
-    /// stop a task inside a blocking sync, and Tokio runs queued jobs before it shuts down. Such code finds all files closed, and its
-    /// panics do not count.
+    /// Returns whether the running code belongs to a crashed host, and so would never have run on a real
+    /// machine.
+    ///
+    /// This happens because the simulation cannot stop a task inside a blocking sync, and because Tokio runs
+    /// queued jobs before it shuts down. All files appear closed to this code, and its panics are ignored.
     pub(super) fn runs_crashed_host(&self) -> bool {
         self.runs_crashed_host.load(SeqCst)
     }
@@ -237,14 +241,15 @@ impl World {
         self.runs_crashed_host.store(is_crashed, SeqCst);
     }
 
-    /// Writes a fault, or its end, to the trace.
+    /// Records the start or end of a fault in the trace, and wakes the tasks that wait for fault changes.
     pub(super) fn announce(&self, text: impl Display) {
         let event = EventKind::Fault(text.to_string());
         self.trace.lock().push(event);
         self.faults_changed.notify_waiters();
     }
 
-    /// Draws from the random numbers of the host that runs now, or else from those of the script.
+    /// Calls `draw` with the running host's random number generator, or with the script's if no host is
+    /// running.
     pub(super) fn draw<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         let host = self.trace.lock().running;
         let mut state = self.state.lock();
@@ -272,7 +277,7 @@ impl Observer for World {
     }
 }
 
-/// Gives each use of random numbers a seed of its own, so that one that draws more does not change the others.
+/// Derives a separate seed for each purpose, so that extra draws for one purpose do not affect the others.
 pub(super) fn derive_seed(seed: u64, purpose: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     (seed, purpose).hash(&mut hasher);
@@ -291,7 +296,7 @@ fn current(function: &str) -> Arc<World> {
     world
 }
 
-/// The virtual time since the start of the run.
+/// Returns the virtual time since the start of the run.
 ///
 /// # Panics
 ///

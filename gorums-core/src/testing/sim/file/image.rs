@@ -1,15 +1,15 @@
-//! The bytes of a simulated file, and the changes to them.
+//! The contents of a simulated file, and the changes that can be applied to them.
 
 use std::ops::Range;
 
-/// A file takes memory in blocks of so many bytes.
+/// A file's memory is allocated in blocks of this many bytes.
 const BLOCK: usize = 16 << 10;
 static ZEROS: [u8; BLOCK] = [0; BLOCK];
 
-/// The bytes of a file. It is sparse, because most of a database's file is zeros.
+/// The contents of a file, stored sparsely because a database file is mostly zeros.
 #[derive(Clone, Default)]
 pub(super) struct Image {
-    /// `None` stands for zeros. The rest of the last block is zeros, too.
+    /// `None` represents a block of zeros. The unused tail of the last block is also zeroed.
     blocks: Vec<Option<Vec<u8>>>,
     pub(super) len: usize,
 }
@@ -61,8 +61,8 @@ impl Image {
     }
 }
 
-/// Splits `len` bytes from this offset at the ends of blocks. Each piece has the number of its block, its place in the block,
-/// and its place in the bytes.
+/// Splits the `len` bytes at `offset` along block boundaries. Yields each piece's block number, its range
+/// within that block, and its range within the `len` bytes.
 fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
     (offset / BLOCK..(offset + len).div_ceil(BLOCK)).map(move |number| {
         let start = number * BLOCK;

@@ -1,6 +1,7 @@
-//! Draws which unsynced changes of a file survive a loss of power.
+//! Randomly decides which of a file's unsynced changes survive a power loss.
 //!
-//! The changes are split into *parts* that reach the disk entirely or not at all: each sector of a write, and each other change.
+//! The changes are split into *parts* that reach the disk atomically. Each sector of a write is one part, and
+//! any other change is a single part.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,32 +10,35 @@ use fastrand::Rng;
 
 use super::image::{Change, Image};
 
-/// A disk writes so many bytes entirely or not at all.
+/// The number of bytes that a disk writes atomically.
 const SECTOR: usize = 512;
-/// How often a realistic disk loses all parts, and how often it keeps all. Most bugs need a loss or a tear.
+/// The probabilities that a realistic disk loses all parts, or keeps all of them. Most bugs only show after a
+/// lost or torn write.
 const ALL_LOST_SHARE: f64 = 0.35;
 const ALL_KEPT_SHARE: f64 = 0.05;
-/// How often the new length of a torn file reaches the disk, although some of its new data does not.
+/// The probability that a torn file's new length reaches the disk even though some of its new data does not.
 const NEW_LENGTH_SHARE: f64 = 0.6;
-/// A line of the trace names at most so many damaged changes.
+/// The maximum number of damaged changes listed in one trace line.
 const SHOWN_CHANGES: usize = 4;
 
-/// How the parts that survive are drawn.
+/// The strategy for choosing which parts survive.
 pub(super) enum Tearing {
     /// All parts are lost.
     Never,
-    /// The changes up to a random point survive. Each sector may stop earlier, because a disk writes them in any order.
+    /// Changes survive up to a random point. Individual sectors may be cut off earlier, because a disk writes
+    /// them in any order.
     Plain(Rng),
-    /// Parts survive in order or in any order, and the length of the file may be ahead of its data.
+    /// Parts survive either in order or out of order, and the file's new length may reach the disk before its
+    /// data.
     Realistic(Rng),
 }
 
-/// The unsynced changes of a file that a loss of power has lost or torn, for the trace.
+/// The unsynced changes that a power loss destroyed or tore in one file. Reported in the trace.
 pub(in crate::testing::sim) struct Damage {
     changes: usize,
-    /// Describes each change that has not survived whole.
+    /// A description of each change that did not survive intact.
     losses: Vec<String>,
-    /// The file is neither as it was at its last sync, nor as it was before the crash.
+    /// Whether the file differs both from its last synced state and from its state just before the crash.
     pub(in crate::testing::sim) is_torn: bool,
 }
 
@@ -45,11 +49,11 @@ enum Part<'a> {
 
 /// The parts of each change.
 type Parts<'a> = [Vec<Part<'a>>];
-/// Whether each of these parts survives.
+/// Whether each part of each change survives.
 type Survivors = Vec<Vec<bool>>;
 
 impl Tearing {
-    /// Applies the parts that survive to the file as it was at its last sync.
+    /// Applies the surviving parts of `changes` to `file`, which holds the last synced contents.
     pub(super) fn apply(self, changes: &[Change], file: &mut Image) -> Damage {
         let parts: Vec<_> = changes.iter().map(split).collect();
         let (survivors, has_new_length) = match self {
@@ -57,6 +61,7 @@ impl Tearing {
             Self::Plain(mut rng) => (draw_plain(&parts, &mut rng), false),
             Self::Realistic(mut rng) => draw_realistic(&parts, &mut rng),
         };
+
         let synced_len = file.len;
         for (part, _) in parts.iter().flatten().zip(survivors.iter().flatten()).filter(|(_, kept)| **kept) {
             match part {
@@ -67,11 +72,12 @@ impl Tearing {
         if has_new_length {
             file.resize(file.len.max(new_length(synced_len, changes, &survivors)));
         }
+
         Damage::new(changes, &survivors, synced_len..file.len)
     }
 }
 
-/// Whether the changes concern more than one sector, or a sector and something else.
+/// Returns whether the changes touch several sectors, or combine a write with another kind of change.
 pub(super) fn can_tear(changes: &[Change]) -> bool {
     let mut sectors = changes.iter().flat_map(split).map(|part| part.sector());
     sectors.next().is_some_and(|first| sectors.any(|sector| sector != first))
@@ -96,10 +102,13 @@ impl Part<'_> {
     }
 }
 
-/// Asks `survives` about each part in order, with the index of its change. Two rules hold without asking: a sector that has missed
-/// a write misses all later ones, and if a replacement of the file is lost, so are all changes to the new file.
+/// Calls `survives` for each part in order, passing the index of its change.
+///
+/// Two rules take precedence over `survives`. A sector that misses one write also misses all later writes.
+/// And if a replacement of the file is lost, so are all changes to the new file.
 fn select(parts: &Parts<'_>, mut survives: impl FnMut(usize, &Part<'_>) -> bool) -> Survivors {
     let (mut stopped, mut is_old_file) = (BTreeSet::new(), false);
+
     let mut decide = |index: usize, part: &Part<'_>| {
         let is_stopped = is_old_file || part.sector().is_some_and(|sector| stopped.contains(&sector));
         let is_kept = !is_stopped && survives(index, part);
@@ -109,6 +118,7 @@ fn select(parts: &Parts<'_>, mut survives: impl FnMut(usize, &Part<'_>) -> bool)
         }
         is_kept
     };
+
     let changes = parts.iter().enumerate();
     changes.map(|(index, parts)| parts.iter().map(|part| decide(index, part)).collect()).collect()
 }
@@ -118,21 +128,25 @@ fn draw_plain(parts: &Parts<'_>, rng: &mut Rng) -> Survivors {
     select(parts, |index, part| index < end && (part.sector().is_none() || !rng.bool()))
 }
 
-/// Also returns whether the new length survives. The kind of outcome is drawn first, so that it stays the same in a shrunk run.
+/// Returns the surviving parts, and whether the new length survives. The kind of outcome is drawn first, so
+/// that it stays the same in a shrunk run.
 fn draw_realistic(parts: &Parts<'_>, rng: &mut Rng) -> (Survivors, bool) {
     let (outcome, has_new_length, is_in_order) = (rng.f64(), rng.f64() < NEW_LENGTH_SHARE, rng.bool());
+
     if outcome < ALL_LOST_SHARE + ALL_KEPT_SHARE {
         return (select(parts, |_, _| outcome >= ALL_LOST_SHARE), false);
     }
+
     if !is_in_order {
         return (select(parts, |_, _| rng.bool()), has_new_length);
     }
+
     let count = parts.iter().flatten().count();
     let mut kept = 0..if count > 1 { rng.usize(1..count) } else { rng.usize(..=1) };
     (select(parts, |_, _| kept.next().is_some()), has_new_length)
 }
 
-/// The length after all changes up to the first replacement that is lost.
+/// Returns the file's length after applying all changes up to the first lost replacement.
 fn new_length(mut len: usize, changes: &[Change], survivors: &[Vec<bool>]) -> usize {
     for (change, kept) in changes.iter().zip(survivors) {
         len = match change {
@@ -146,7 +160,8 @@ fn new_length(mut len: usize, changes: &[Change], survivors: &[Vec<bool>]) -> us
 }
 
 impl Damage {
-    /// `growth` is the part of the file behind its synced length.
+    /// Describes the changes that did not survive. `growth` is the range of the file beyond its synced
+    /// length.
     fn new(changes: &[Change], survivors: &[Vec<bool>], growth: std::ops::Range<usize>) -> Self {
         let describe = |(change, kept): (&Change, &Vec<bool>)| match change {
             Change::Write(offset, bytes) => {
@@ -160,6 +175,7 @@ impl Damage {
             Change::Resize(len) => format!("the new length {len} is lost"),
             Change::Replace(_) => "the new content is lost".to_owned(),
         };
+
         let damaged = changes.iter().zip(survivors).filter(|(_, kept)| kept.contains(&false));
         let losses: Vec<_> = damaged.map(describe).collect();
         let has_changed = !growth.is_empty() || survivors.iter().flatten().any(|kept| *kept);
@@ -171,7 +187,7 @@ impl Damage {
     }
 }
 
-/// Continues a sentence that begins with the name of the file.
+/// Formats the rest of a sentence whose subject is the file.
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "keeps {} of {} unsynced changes", self.changes - self.losses.len(), self.changes)?;

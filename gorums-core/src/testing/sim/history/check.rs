@@ -38,14 +38,14 @@ pub trait Model: Clone + Default + Eq + Hash + Debug + Send + Sync + 'static {
     }
 }
 
-/// One operation. Its start and end are places in the order of all starts and ends.
+/// A recorded operation. Its start and end are positions in the total order of all starts and ends.
 pub(super) struct Record<M: Model> {
     pub(super) op: M::Op,
     pub(super) start: i64,
     pub(super) end: End<M>,
     pub(super) access: Access,
     pub(super) client: Option<HostId>,
-    /// Absent outside of a simulation.
+    /// `None` outside a simulation.
     pub(super) traced: Option<Traced>,
 }
 
@@ -61,14 +61,14 @@ pub(super) struct Traced {
 pub(crate) enum Access {
     /// The operation never changes the model.
     Read,
-    /// It may change the model.
+    /// The operation may change the model.
     Write,
 }
 
 pub(super) enum End<M: Model> {
     Returned(i64, M::Output),
     NoEffect,
-    /// It may take effect at any time after its start, or never.
+    /// The operation may take effect at any time after it starts, or never.
     Unknown,
 }
 
@@ -97,7 +97,7 @@ impl NotLinearizable {
     }
 }
 
-/// The same as `Display`, so that `unwrap` prints something readable.
+/// Delegates to `Display`, so that `unwrap` prints a readable report.
 impl Debug for NotLinearizable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
@@ -110,23 +110,27 @@ pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizab
     for (index, record) in records.iter().enumerate() {
         by_key.entry(M::key(&record.op)).or_default().push(index);
     }
+
     for indices in by_key.into_values() {
         let own: Vec<_> = indices.iter().map(|index| &records[*index]).collect();
         let mut ends: Vec<_> =
             indices.iter().filter_map(|at| Some((records[*at].end.place()?, *at))).collect();
         ends.sort_unstable();
         let Some((last_end, _)) = ends.last() else { continue };
+
         match search(&own, *last_end, MAX_STEPS) {
             Outcome::Found => {}
-            // Another key may still be wrong for certain.
+            // Keep checking, because another key may have a definite violation.
             Outcome::OutOfBudget => {
                 let text = format!("undecided: the history is too hard to check: {UNDECIDED_ADVICE}");
                 verdict = Err(NotLinearizable { text, operation: None, is_undecided: true });
             }
             Outcome::Impossible { explained } => {
-                // The search may have failed early because of a later result, which a shorter history does not have.
+                // The search may have failed early because of a later result, so search shorter histories to
+                // find the first wrong one.
                 let is_wrong = |(end, _): &&(i64, usize)| search(&own, *end, MAX_STEPS) != Outcome::Found;
                 let (_, wrong) = ends[explained..].iter().find(is_wrong).unwrap_or(&ends[explained]);
+
                 let lines = explain::lines(records, *wrong);
                 let text = format!(
                     "the history is not linearizable. No order of the operations explains the marked result:{lines}"

@@ -1,4 +1,4 @@
-//! Chooses the operations that a report of a wrong result lists.
+//! Selects the operations to list in the report of a wrong result.
 
 use std::collections::BTreeSet;
 
@@ -7,24 +7,28 @@ use super::search::{Outcome, search};
 
 /// How many operations are listed on each side of the wrong one.
 const NEIGHBOURS: usize = 12;
-/// How many operations are listed for each other reason.
+/// How many operations are listed for each of the other reasons in [`select`].
 const PER_REASON: usize = 4;
-/// The budget of each search for failed writes that took effect. It is small, because each attempt at shrinking makes several searches.
+/// The step budget for each search for failed writes that took effect. It is small, because every shrinking
+/// attempt runs several searches.
 const MAX_STEPS: usize = 20_000;
 
-/// One line for each operation that matters to the wrong one, and one for each gap between them.
+/// Returns one line for each operation relevant to the wrong one, and one line for each gap between them.
 pub(super) fn lines<M: Model>(operations: &[Record<M>], wrong: usize) -> String {
     let culprit = &operations[wrong];
     let is_relevant = |record: &&Record<M>| {
         M::key(&record.op) == M::key(&culprit.op) && Some(record.start) < culprit.end.place()
     };
     let mut relevant: Vec<_> = operations.iter().filter(is_relevant).collect();
+
     let suspects = failed_writes_that_took_effect(&relevant, culprit.end.place().unwrap_or_default());
     let is_failed = |record: &Record<M>| matches!(record.end, End::NoEffect);
     relevant.retain(|record| !is_failed(record) || suspects.contains(&record.start));
+
     let wrong = relevant.partition_point(|record| record.start < culprit.start);
     let mut selected = select(&relevant, wrong);
     selected.extend((0..relevant.len()).filter(|index| is_failed(relevant[*index])));
+
     let mut lines = Vec::new();
     let mut previous = None;
     for index in selected {
@@ -38,6 +42,7 @@ pub(super) fn lines<M: Model>(operations: &[Record<M>], wrong: usize) -> String 
         };
         lines.push(format!("\n  {mark} {}", relevant[index]));
     }
+
     if !suspects.is_empty() {
         lines.push(
             "\nThe result is right if each operation marked with ! took effect, although it was recorded as failed. \
@@ -48,20 +53,22 @@ pub(super) fn lines<M: Model>(operations: &[Record<M>], wrong: usize) -> String 
     lines.concat()
 }
 
-/// The starts of a few failed writes that would explain all results up to the place `until`, had they been ambiguous. Empty if none
-/// are found.
+/// Returns the start positions of a few failed writes that would explain all results up to position `until`
+/// if they were ambiguous. The list is empty if none are found.
 fn failed_writes_that_took_effect<M: Model>(records: &[&Record<M>], until: i64) -> Vec<i64> {
     let is_failed =
         |record: &&Record<M>| matches!(record.end, End::NoEffect) && record.access == Access::Write;
     let as_ambiguous =
         |record: &Record<M>| Record { op: record.op.clone(), end: End::Unknown, traced: None, ..*record };
     let failed: Vec<_> = records.iter().copied().filter(is_failed).map(as_ambiguous).collect();
+
     let is_explained_by = |suspects: &[&Record<M>]| {
         let mut history = [records, suspects].concat();
         history.sort_by_key(|record| record.start);
         search(&history, until, MAX_STEPS) == Outcome::Found
     };
-    // The first wrong result usually follows its cause closely, so take the latest writes first, and twice as many each time.
+    // The first wrong result usually follows its cause closely, so start with the latest writes, and double
+    // their number each time.
     let mut suspects = Vec::new();
     loop {
         if suspects.len() == failed.len() {
@@ -72,7 +79,8 @@ fn failed_writes_that_took_effect<M: Model>(records: &[&Record<M>], until: i64) 
             break;
         }
     }
-    // Drop the writes that are not needed, in ever smaller groups.
+
+    // Remove the unnecessary writes, in progressively smaller groups.
     let mut group = suspects.len();
     while group > 1 {
         group = group.div_ceil(2);
@@ -89,9 +97,12 @@ fn failed_writes_that_took_effect<M: Model>(records: &[&Record<M>], until: i64) 
     suspects.iter().map(|record| record.start).collect()
 }
 
+/// Returns the indices of the operations to list: the wrong operation's neighbours, the writes that could have
+/// produced its result, the latest ambiguous and acknowledged writes, and operations still running when it started.
 fn select<M: Model>(operations: &[&Record<M>], wrong: usize) -> BTreeSet<usize> {
     let culprit = operations[wrong];
-    // Replaying the operations in the order of their starts shows which are writes, and where the wrong result may come from.
+
+    // Replay the operations in start order to find the writes, and the possible sources of the wrong result.
     let (mut model, mut writes, mut sources) = (M::default(), Vec::new(), Vec::new());
     for index in (0..operations.len()).filter(|index| *index != wrong) {
         let before = model.clone();
@@ -103,6 +114,7 @@ fn select<M: Model>(operations: &[&Record<M>], wrong: usize) -> BTreeSet<usize> 
             }
         }
     }
+
     let (ambiguous, acknowledged) =
         writes.into_iter().partition(|index| operations[*index].end.place().is_none());
     let running = (0..wrong).filter(|index| operations[*index].end.place() > Some(culprit.start)).collect();

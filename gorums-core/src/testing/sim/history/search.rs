@@ -1,11 +1,12 @@
 //! Searches for an order of operations that explains their results.
 //!
-//! A *prefix* is an order of some operations, with the state of the model after them. The search extends prefixes by one
-//! operation at a time, and remembers those that it has seen.
+//! A *prefix* is an ordering of some of the operations, together with the resulting model state. The search
+//! extends prefixes by one operation at a time, and remembers the prefixes that it has seen.
 //!
-//! Operations with an unknown outcome stay candidates for ever, and a depth-first search gets lost in their permutations. So
-//! this one is best-first: each unlikely choice has a cost, and the prefix that has come furthest at the least cost goes next.
-//! Costs only affect how soon an order is found. The search says that there is none only after it has tried all prefixes.
+//! Operations with an unknown outcome remain candidates forever, so a depth-first search would get lost in
+//! their permutations. This search is best-first instead: each unlikely choice has a cost, and the prefix
+//! that got furthest at the lowest cost is extended next. Costs only affect how quickly an order is found.
+//! The search only concludes that no order exists after trying every prefix.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -15,28 +16,33 @@ use super::check::{Access, End, Model, Record};
 
 /// The budget for applying operations to the model, which bounds the time.
 pub(super) const MAX_STEPS: usize = 5_000_000;
-/// The budget for prefixes, in bytes. A model counts with the bytes that it hashes.
+/// The memory budget for prefixes, in bytes. A model's size is estimated by the number of bytes that it
+/// hashes.
 const MAX_MEMORY: usize = 128 << 20;
 /// The approximate size of a prefix without its model.
 const PREFIX_SIZE: usize = 300;
-/// The extra budget of steps and prefixes for each operation, so that length alone makes no history undecided.
+/// The extra steps and prefixes allowed per operation, so that a history is never undecided just because it
+/// is long.
 const FREE_PER_OPERATION: usize = 8;
-/// For how many of the next results [`Model::may_return`] is asked.
+/// The number of upcoming results to check with [`Model::may_return`].
 const LOOKAHEAD: usize = 16;
-/// The least cost of assuming that an operation with an unknown outcome takes effect now. Explaining a result earns 1.
+/// The minimum cost of assuming that an operation with an unknown outcome takes effect now. For comparison,
+/// explaining a result earns 1.
 const UNKNOWN_COST: usize = 2;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Outcome {
     Found,
-    /// There is no order. At least so many results, in the order of their ends, can be explained.
+    /// No valid order exists. At least the first `explained` results, ordered by their ends, can be
+    /// explained.
     Impossible {
         explained: usize,
     },
     OutOfBudget,
 }
 
-/// Searches the history up to this place. The outcome of operations that end later counts as unknown.
+/// Searches the history up to position `until`. Operations that end later are treated as having an unknown
+/// outcome.
 pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: usize) -> Outcome {
     let (mut known, mut unknown) = (Vec::new(), Vec::new());
     for record in records.iter().copied().filter(|record| record.start < until) {
@@ -48,11 +54,13 @@ pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: us
             End::Returned(..) | End::Unknown | End::NoEffect => {}
         }
     }
+
     known.sort_by_key(|operation| operation.end);
     for index in 0..known.len() {
         let first = known.partition_point(|other| other.end < known[index].record.start);
         known[first..=index].iter_mut().for_each(|other| other.overlapping.push(index));
     }
+
     let (prefixes, seen, queue) = Default::default();
     Search { known: &known, unknown: &unknown, prefixes, seen, queue, furthest: 0, steps: 0, memory: 0 }
         .run(max_steps)
@@ -63,17 +71,17 @@ struct Known<'a, M: Model> {
     record: &'a Record<M>,
     end: i64,
     output: &'a M::Output,
-    /// The known operations that are running when this one ends, itself first.
+    /// The known operations that are running when this one ends, starting with this one.
     overlapping: Vec<usize>,
 }
 
 struct Search<'a, M: Model> {
-    /// In the order of their ends.
+    /// The operations that returned, sorted by end position.
     known: &'a [Known<'a, M>],
-    /// In the order of their starts.
+    /// The operations with an unknown outcome, sorted by start position.
     unknown: &'a [&'a Record<M>],
     prefixes: Vec<Prefix<M>>,
-    /// The indices of the prefixes, by the hash of their position and model.
+    /// The indices of the prefixes, keyed by the hash of their position and model.
     seen: HashMap<u64, Vec<usize>>,
     /// The choices left to try, each with its priority and the index of its prefix.
     queue: BinaryHeap<(Reverse<usize>, usize, Choice)>,
@@ -88,21 +96,21 @@ struct Prefix<M> {
     model: M,
     /// The unknown operations that have taken effect, in order.
     used: Vec<usize>,
-    /// The cost of the choices since the last prefix that came further than all before it.
+    /// The cost of the choices made since the last prefix that got further than any before it.
     cost: usize,
 }
 
-/// The known operations of a prefix: all before `next`, and those in `early`.
+/// The known operations in a prefix: all those before `next`, plus those in `early`.
 #[derive(Clone, Default, PartialEq, Hash)]
 struct Position {
     next: usize,
-    /// Sorted.
+    /// Kept in ascending order.
     early: Vec<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Choice {
-    /// Each unknown operation that has this cost.
+    /// Tries every unknown operation with this cost.
     Unknown {
         cost: usize,
     },
@@ -138,6 +146,7 @@ impl<M: Model> Search<'_, M> {
         let (parent, operation) = (&self.prefixes[parent], &self.known[index]);
         let mut model = parent.model.clone();
         self.steps += 1;
+
         if model.apply(&operation.record.op) == *operation.output {
             let mut position = parent.position.clone();
             position.insert(index);
@@ -150,6 +159,7 @@ impl<M: Model> Search<'_, M> {
         if let Some(cost) = candidates.iter().map(|(_, own)| *own).filter(|own| *own > cost).min() {
             self.enqueue(parent, Choice::Unknown { cost });
         }
+
         for (index, _) in candidates.into_iter().filter(|(_, own)| *own == cost) {
             let parent = &self.prefixes[parent];
             let mut model = parent.model.clone();
@@ -162,11 +172,13 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// The unknown operations that may come next, each with its cost. Recent ones are cheap. So is the successor of the last one
-    /// at the same client, because a link that was held delivers its requests together.
+    /// Returns the unknown operations that may come next, each with its cost. Recent operations are cheap. So
+    /// is the operation that follows the last used one on the same client, because a held link delivers its
+    /// requests together.
     fn unknown_candidates(&self, prefix: &Prefix<M>) -> Vec<(usize, usize)> {
         let started =
             self.unknown.partition_point(|record| record.start < self.known[prefix.position.next].end);
+
         let last = prefix.used.last().copied();
         let mut successors = last.into_iter().flat_map(|last| {
             (last + 1..started).filter(move |index| self.unknown[*index].client == self.unknown[last].client)
@@ -176,15 +188,17 @@ impl<M: Model> Search<'_, M> {
             model.apply(&self.unknown[*index].op);
             model != prefix.model
         });
+
         let unused = (0..started).rev().filter(|index| !prefix.used.contains(index));
         let cost =
             |index, age: usize| if Some(index) == successor { 0 } else { 4 + 2 * age.ilog2() as usize };
         unused.zip(1..).map(|(index, age)| (index, UNKNOWN_COST + cost(index, age))).collect()
     }
 
-    /// Keeps a prefix and queues its choices, unless it is hopeless or redundant.
+    /// Stores a prefix and queues its choices, unless it is a dead end or redundant.
     fn add(&mut self, mut prefix: Prefix<M>) {
         self.take_reads(&mut prefix);
+
         let Position { next, early } = &prefix.position;
         let mut upcoming = (*next..self.known.len()).filter(|index| !early.contains(index)).take(LOOKAHEAD);
         if !upcoming
@@ -192,20 +206,24 @@ impl<M: Model> Search<'_, M> {
         {
             return;
         }
+
         if *next > self.furthest {
             (self.furthest, prefix.cost) = (*next, 0);
         }
+
         let Some(due) = self.known.get(*next) else { return };
         let choices: Vec<_> =
             due.overlapping.iter().copied().filter(|index| !early.contains(index)).collect();
         let Some(id) = self.remember(prefix) else { return };
+
         for (rank, index) in choices.into_iter().enumerate() {
             self.enqueue(id, Choice::Known { index, cost: 2 * rank.min(1) });
         }
         self.enqueue(id, Choice::Unknown { cost: UNKNOWN_COST });
     }
 
-    /// Adds all reads that fit now. They change nothing, so a later place cannot be better.
+    /// Appends all reads that match the current state. Reads do not change the model, so placing them later
+    /// cannot help.
     fn take_reads(&self, Prefix { position, model, .. }: &mut Prefix<M>) {
         let fits = |Known { record, output, .. }: &Known<'_, M>| {
             record.access == Access::Read && {
@@ -213,6 +231,7 @@ impl<M: Model> Search<'_, M> {
                 after.apply(&record.op) == **output && after == *model
             }
         };
+
         while let Some(due) = self.known.get(position.next)
             && let Some(index) = due
                 .overlapping
@@ -223,12 +242,13 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// Returns the index of the prefix. `None` if another one has reached the same state with a subset of its unknown operations,
-    /// and so can go on in all the same ways.
+    /// Stores the prefix and returns its index. Returns `None` if another prefix reached the same state using
+    /// a subset of this one's unknown operations, because that prefix can be extended in all the same ways.
     fn remember(&mut self, prefix: Prefix<M>) -> Option<usize> {
         let mut hasher = CountingHasher::default();
         (&prefix.position, &prefix.model).hash(&mut hasher);
         let similar = self.seen.entry(hasher.finish()).or_default();
+
         for other in similar.iter().map(|index| &self.prefixes[*index]) {
             self.steps += 1;
             let is_subset = other.used.iter().rev().all(|index| prefix.used.contains(index));
@@ -236,6 +256,7 @@ impl<M: Model> Search<'_, M> {
                 return None;
             }
         }
+
         similar.push(self.prefixes.len());
         if self.prefixes.len() > self.allowance() {
             self.memory += PREFIX_SIZE + hasher.bytes + size_of_val(&prefix.used[..]);
@@ -262,7 +283,7 @@ impl Position {
     }
 }
 
-/// Also counts the bytes that it hashes, which estimates the size of any model in a way that repeats.
+/// A hasher that also counts the bytes it hashes, which gives a deterministic size estimate for any model.
 #[derive(Default)]
 struct CountingHasher {
     inner: DefaultHasher,

@@ -1,7 +1,7 @@
-//! A burst for realistic disks: several hosts crash while they have unsynced data.
+//! A burst for realistic disks, in which several hosts crash while they have unsynced data.
 //!
-//! Replication hides most damage to a single disk. So a blackout hits many hosts at nearly the same time, either in the middle of
-//! their writes, or just when a client has been told of a success.
+//! Replication hides most damage to a single disk. A blackout therefore hits many hosts at nearly the same
+//! time, either in the middle of their writes, or just after a client's operation has succeeded.
 
 use std::time::Duration;
 
@@ -20,57 +20,62 @@ use crate::testing::sim::file::File;
 use crate::testing::sim::host::{Crash, Host};
 use crate::testing::sim::script::Sim;
 
-/// Time for a few writes of a workload, and for a restart.
+/// Long enough for a few workload writes and a restart.
 pub(super) const LENGTH: Duration = Duration::from_secs(1);
-/// The weights of the shares of a seed's time that have blackouts. Some protocols need longer pauses to elect a leader.
+/// Weighted choices for the share of a seed's time that has blackouts. Some protocols need longer pauses to
+/// elect a leader.
 pub(super) const TIME_SHARES: [(u32, f64); 4] = [(1, 0.0), (1, 0.3), (2, 0.6), (2, 1.0)];
 const PATTERNS: [(u32, Pattern); 4] =
     [(3, Pattern::MidWrite), (1, Pattern::MidRecovery), (3, Pattern::AfterSuccess), (2, Pattern::PageCache)];
-/// The weights of the numbers of writes that pass before a crash. Later ones reach the second step of an update.
+/// Weighted choices for the number of writes to skip before a crash. Skipping lets a crash hit the second
+/// step of an update.
 const SKIPS: [(u32, usize); 3] = [(4, 0), (1, 1), (1, 2)];
-/// How often a crash in the middle of a write spares a host.
+/// The probability that a host is spared from the mid-write crashes.
 const SPARED_SHARE: f64 = 0.15;
-/// How often all hosts draw the same damage. Independent draws would seldom damage a whole quorum.
+/// The probability that all hosts suffer the same damage. Independent draws would rarely damage a whole
+/// quorum.
 const SAME_DAMAGE_SHARE: f64 = 0.7;
-/// How often a power cut waits for the success of a write, and not of any operation.
+/// The probability that a power cut waits for a successful write, rather than for any successful operation.
 const AFTER_WRITE_SHARE: f64 = 0.6;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Pattern {
     /// Each host loses its page cache in the middle of a write.
     MidWrite,
-    /// The same twice, so that the second crash hits the writes that repair the first.
+    /// Each host crashes mid-write twice, so that the second crash hits the writes that repair the first.
     MidRecovery,
-    /// All hosts lose their page caches when an operation succeeds although data is not synced.
+    /// All hosts lose their page caches when an operation succeeds while data is still unsynced.
     AfterSuccess,
     /// Each process dies in the middle of a write. If an operation succeeds before that write is synced, the page caches are lost.
     PageCache,
 }
 
 pub(super) struct Blackout {
-    /// For each host, the crashes that interrupt its writes, one after the other.
+    /// For each host, the sequence of crashes that interrupt its writes.
     interruptions: Vec<Vec<Fault>>,
-    /// The write that an interruption waits for, and how many such writes pass first.
+    /// The kind of write that an interruption waits for, and how many of those writes to skip first.
     moment: (Unsynced, usize),
     power_cut: Option<PowerCut>,
 }
 
-/// Crashes all hosts together, when an operation succeeds.
+/// Crashes all hosts together when an operation succeeds.
 struct PowerCut {
-    /// Each host with its crash, in a random order.
+    /// Each host and its crash, in random order.
     crashes: Vec<(Host, Fault)>,
-    /// It waits until at least `least` hosts have such data.
+    /// The unsynced data that the power cut waits for.
     unsynced: Unsynced,
+    /// The minimum number of hosts that must have unsynced data.
     least: usize,
-    /// Blocking jobs that have not run count as unsynced data.
+    /// Whether blocking jobs that have not run yet count as unsynced data.
     counts_jobs: bool,
     waits_for_write: bool,
-    /// How long the hosts stay down that could repair the loss.
+    /// The downtime for the hosts that could repair the loss.
     absence: Duration,
 }
 
 impl Blackout {
-    /// `None` if the nemesis may not crash the hosts. No host stays down for longer than `longest`.
+    /// Draws a blackout in which no host stays down for longer than `longest`. Returns `None` if the nemesis
+    /// may not crash hosts.
     pub(super) fn draw(rng: &mut Rng, targets: &[Target], longest: Duration) -> Option<Self> {
         let [crash, power] = [FaultKind::Crash, FaultKind::PowerLoss].map(|kind| Target::find(targets, kind));
         let losses = crash
@@ -78,13 +83,16 @@ impl Blackout {
             .into_iter()
             .chain(power.map(|target| (target, Crash::PowerLoss)));
         let loss = rng.choice(losses.collect::<Vec<_>>())?;
+
         let mut hosts: Vec<_> = loss.0.candidates.iter().filter(|host| !host.is_client()).cloned().collect();
         rng.shuffle(&mut hosts);
+
         let fault = |rng: &mut Rng, (target, crash), host: &Host, lasts, common_seed: Option<u64>| {
             let mut fault = Fault::new(target, Victim::Host(host.clone()), lasts, rng);
             fault.crash = Some((crash, common_seed.unwrap_or_else(|| rng.u64(..))));
             fault
         };
+
         let (pattern, file) = (*weighted(rng, &PATTERNS), rng.bool().then(|| rng.u16(..).into()));
         let kinds = match pattern {
             Pattern::MidWrite => vec![loss],
@@ -92,9 +100,11 @@ impl Blackout {
             Pattern::AfterSuccess => Vec::new(),
             Pattern::PageCache => vec![(crash?, Crash::Process)],
         };
-        // After an instant restart, callers send their requests again, which often repairs the damage.
+
+        // After an instant restart, callers resend their requests, which often repairs the damage.
         let lasts = if rng.bool() { outage(rng).min(longest / 2) } else { Duration::ZERO };
         let seeds = [(); 2].map(|()| (rng.f64() < SAME_DAMAGE_SHARE).then(|| rng.u64(..)));
+
         let mut interruptions = Vec::new();
         for host in &hosts {
             if rng.f64() >= SPARED_SHARE {
@@ -107,13 +117,15 @@ impl Blackout {
                 );
             }
         }
-        // Small records seldom cross the end of a sector, so half of the interruptions wait for one that does.
+
+        // Small records rarely cross a sector boundary, so half of the interruptions wait for one that does.
         let has_changes = if pattern != Pattern::PageCache && rng.bool() {
             File::can_tear
         } else {
             File::has_unsynced_changes
         };
         let moment = (Unsynced { file, has_changes }, *weighted(rng, &SKIPS));
+
         let is_inherited = pattern == Pattern::PageCache;
         let has_changes = if is_inherited { File::has_inherited_changes } else { File::has_unsynced_changes };
         let power_cut = (is_inherited || pattern == Pattern::AfterSuccess).then(|| PowerCut {
@@ -127,6 +139,7 @@ impl Blackout {
             waits_for_write: rng.f64() < AFTER_WRITE_SHARE,
             absence: longest,
         });
+
         Some(Self { interruptions, moment, power_cut })
     }
 
@@ -135,7 +148,7 @@ impl Blackout {
         self.interruptions.iter_mut().flatten().chain(together)
     }
 
-    /// No crash begins after `end`.
+    /// Runs the blackout. No crash starts after `end`.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, end: Duration) {
         let Self { interruptions, moment, power_cut } = self;
         let interrupt = |faults: Vec<Fault>| async move {
@@ -145,6 +158,7 @@ impl Blackout {
                 fault.run_when_unsynced(sim, nemesis, moment, patience).await;
             }
         };
+
         let power_cut = OptionFuture::from(power_cut.map(|cut| cut.run(sim, nemesis, end)));
         join(join_all(interruptions.into_iter().map(interrupt)), power_cut).await;
     }
@@ -158,7 +172,8 @@ impl PowerCut {
                 counts_jobs && host.disk.has_late_jobs || host.disk.files_with(unsynced).next().is_some()
             })
         };
-        // Only a workload tells when an operation succeeds. Without one, any reply stands for that.
+
+        // Only a workload reports successful operations. Without one, any reply counts as a success.
         let mut reply = None;
         let success = sim.next_action(|action| {
             let is_reply = matches!(action, Action::Received(message) if message.is_reply);
@@ -170,18 +185,22 @@ impl PowerCut {
             } else {
                 is_reply
             };
+
             let is_due = is_success && crashes.iter().filter(|(host, _)| is_unsynced(host)).count() >= least;
             is_due.then(|| reply.as_ref().and_then(|reply| Cue::of(sim, reply)))
         });
+
         let Ok(cue) = timeout(end.saturating_sub(sim.world.now()), success).await else { return };
-        // The hosts with unsynced data go first, in case the budget allows only some crashes. A minority of all hosts stays down, so
-        // that the next quorum has to rely on those that have lost data.
+
+        // Hosts with unsynced data crash first, in case the budget allows only some of the crashes. A
+        // minority of the hosts stays down, so that the next quorum must rely on the ones that lost data.
         crashes.sort_by_key(|(host, _)| !is_unsynced(host));
         let (minority, left) =
             (crashes.len().saturating_sub(1) / 2, nemesis.end.saturating_sub(sim.world.now()));
         for (_, fault) in crashes.iter_mut().rev().take(minority) {
             fault.lasts = absence.min(left);
         }
+
         let crash = |(_, mut fault): (Host, Fault)| {
             fault.cue.clone_from(&cue);
             fault.run(sim, nemesis)

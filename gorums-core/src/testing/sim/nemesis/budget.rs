@@ -1,4 +1,4 @@
-//! The budget of faults: how many nodes may be down or recovering at once.
+//! The fault budget, which limits how many nodes may be down or recovering at the same time.
 
 use std::time::Duration;
 
@@ -8,11 +8,12 @@ use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
 
-/// How long a crash waits for room in the budget. It then begins at the moment when another node has recovered, which tests
-/// whether that node has said so too early. This is time to reconnect, and for a few round trips.
+/// How long a crash waits for room in the budget: enough for a reconnect and a few round trips. A waiting
+/// crash starts the moment another node reports recovery, which tests whether that node reported it too
+/// early.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Waits until `victim` may go down, but at most for `limit`. Returns whether it may now.
+/// Waits at most `limit` for `victim` to be allowed to go down. Returns whether it is allowed now.
 pub(super) async fn wait_for_room(sim: &Sim, max_down: usize, victim: &Host, limit: Duration) -> bool {
     let room = async {
         while !victim.may_go_down(max_down) {
@@ -34,7 +35,7 @@ impl Host {
         }
     }
 
-    /// Whether fewer than `max_down` other nodes are down or recovering.
+    /// Returns whether fewer than `max_down` other nodes are down or recovering.
     pub(in crate::testing::sim) fn may_go_down(&self, max_down: usize) -> bool {
         let count = self.world.state.lock().hosts.len();
         let hosts = (0..count).map(|index| Self::new(&self.world, HostId(index)));

@@ -1,7 +1,8 @@
-//! Bursts: short chains of faults, in which each waits for an event of the protocol.
+//! Bursts are short chains of faults, each of which waits for a protocol event.
 //!
-//! Most bugs of recovery need two or three faults within one round: a leader is cut off, and a voter restarts just after it has
-//! elected the next one. Faults at random times hardly ever fall so close together.
+//! Most recovery bugs need two or three faults within one round. For example, a leader is cut off, and a
+//! voter restarts just after electing the next one. Faults at random times almost never land that close
+//! together.
 
 use std::time::Duration;
 
@@ -21,36 +22,43 @@ use super::{Nemesis, Target};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 
-/// The *pace* of a burst is the typical length of its faults. The fastest one spans a few round trips.
+/// A burst's *pace* is the typical duration of its faults. The fastest pace spans a few round trips.
 const FASTEST_PACE: Duration = Duration::from_millis(60);
 /// The slowest pace outlasts common election timeouts.
 const SLOWEST_PACE: Duration = Duration::from_secs(1);
-/// The share of the bursts that are [absences](draw_absence). Their pace leaves time for an election and a client's retry.
+/// The share of bursts that are [absences](draw_absence).
 const ABSENCE_SHARE: f64 = 0.14;
+/// The pace of an absence leaves time for an election and a client retry.
 const ABSENCE_PACE: Duration = Duration::from_millis(1_500);
-/// The share of the bursts that [strand a write](Stranding), with [`Nemesis::mostly_bursts`].
+/// With [`Nemesis::mostly_bursts`], the share of bursts that [strand a write](Stranding).
 const STRANDING_SHARE: f64 = 0.16;
 const MAX_STEPS: u32 = 10;
-/// How often a step repeats the previous one. It may then hit each new leader in the same way.
+/// The probability that a step repeats the previous one, which lets a burst hit each new leader in the same
+/// way.
 const REPEAT_SHARE: f64 = 0.4;
-/// How often a step takes over from the previous one. The others add to it at once, often within the same call.
-/// Many overlapping faults would leave no quorum, and then nothing happens.
+/// The probability that a step ends the earlier faults. Otherwise, it immediately adds to them, often within
+/// the same call. Too many overlapping faults would leave no quorum, and then nothing would happen.
 const TAKEOVER_SHARE: f64 = 0.7;
-/// How often crashed hosts start again at once, while the round that they have forgotten still goes on.
+/// The probability that crashed hosts restart immediately, while the round that they have forgotten is still
+/// in progress.
 const INSTANT_RESTART_SHARE: f64 = 0.7;
-/// How often each of several victims of a crash goes on until it works on its disk, with [`Nemesis::mostly_bursts`].
+/// With [`Nemesis::mostly_bursts`], the probability that a crash of several hosts waits for disk activity on
+/// each one.
 const DISK_CRASH_SHARE: f64 = 0.4;
-/// The weights of the skips of [`Moment::Work`]. The first moment is usually a write that is not yet synced.
+/// Weighted choices for the skip count in [`Moment::Work`]. The first disk activity is usually a write that
+/// is not yet synced.
 const DISK_SKIPS: [(u32, usize); 3] = [(4, 0), (1, 1), (1, 2)];
-/// How often a fault hits the caller and not the server. The caller usually coordinates the round.
+/// The probability that a fault hits the caller instead of the server. The caller usually coordinates the
+/// round.
 const CALLER_SHARE: f64 = 0.75;
 
 pub(super) struct Burst {
-    /// Since the nemesis began.
+    /// The start time, relative to the start of the nemesis.
     pub(super) start: Duration,
-    /// Its faults end within this time, unless they wait for a disk or for a write.
+    /// The burst's faults end within this time, unless they wait for a disk or for a write.
     pub(super) length: Duration,
-    /// If it is set, the burst only runs if this tells whether nodes have called one another by its start.
+    /// With `Some(true)`, the burst only runs if nodes have called one another by the time it starts. With
+    /// `Some(false)`, it only runs if they have not.
     pub(super) needs_talking_nodes: Option<bool>,
     plan: Plan,
 }
@@ -62,17 +70,18 @@ enum Plan {
     Blackout(Blackout),
 }
 
-/// The faults that one event sets off.
+/// The faults that are triggered by one event.
 #[derive(Clone)]
 struct Step {
-    /// The time from the previous step until this one begins to wait.
+    /// The delay after the previous step, before this step starts waiting for its event.
     delay: Duration,
     trigger: Trigger,
-    /// If the event does not occur within this time, any topic will do. If the hosts stay silent, the faults begin anyway.
+    /// How long to wait for the event before accepting any topic. If the hosts remain silent, the faults
+    /// start anyway.
     patience: Duration,
-    /// It ends all earlier faults of the burst.
+    /// Whether this step ends all earlier faults in the burst.
     takes_over: bool,
-    /// There are several if hosts crash together, so that shrinking can spare each of them.
+    /// Hosts that crash together get one fault each, so that shrinking can remove the crashes individually.
     faults: Vec<Fault>,
 }
 
@@ -86,18 +95,21 @@ impl Burst {
         }
     }
 
-    /// Fills the time of the nemesis with bursts. Returns none if no kind of fault suits them.
+    /// Fills the nemesis's duration with bursts. The list is empty if no allowed kind of fault is suitable
+    /// for bursts.
     pub(super) fn draw_all(rng: &mut Rng, nemesis: &Nemesis, all_targets: &[Target]) -> Vec<Self> {
         let mut targets: Vec<_> =
             all_targets.iter().map(|target| (target.kind.weight_in_bursts(), target)).collect();
         targets.retain(|(weight, _)| *weight > 0);
-        // Each seed has favourite kinds.
+        // Scale the weights randomly, so that each seed favours different kinds.
         for (weight, _) in &mut targets {
             *weight *= rng.u32(1..=4);
         }
+
         let keeps_memory =
             |target: &&Target| target.kind.is(FaultKind::Pause) || target.kind.is(FaultKind::Hold);
         let absences: Vec<_> = all_targets.iter().filter(keeps_memory).map(|target| (1, target)).collect();
+
         let (mut bursts, mut start) = (Vec::new(), part_of(rng, SLOWEST_PACE.min(nemesis.duration) / 4));
         while start < nemesis.duration && !targets.is_empty() {
             let strands = nemesis.prefers_bursts && rng.f64() < STRANDING_SHARE;
@@ -110,14 +122,15 @@ impl Burst {
             } else {
                 draw_chain(rng, &targets, nemesis)
             };
+
             bursts.push(Self::new(start, length, nemesis, plan));
-            // Clients need a quiet moment to see the damage.
+            // Leave a quiet moment, so that clients can observe the damage.
             start += length + part_of(rng, length / 8);
         }
         bursts
     }
 
-    /// Fills the time of the nemesis with rotations. Returns none if the nemesis does not allow them.
+    /// Fills the nemesis's duration with rotations. The list is empty if the nemesis does not allow them.
     pub(super) fn draw_rotations(rng: &mut Rng, nemesis: &Nemesis, targets: &[Target]) -> Vec<Self> {
         let starts =
             (0..).map(|index| rotation::LENGTH * index).take_while(|start| *start < nemesis.duration);
@@ -128,10 +141,12 @@ impl Burst {
         starts.map_while(burst).collect()
     }
 
-    /// Fills a part of the nemesis's time with blackouts. Returns none if the nemesis may not crash hosts.
+    /// Fills part of the nemesis's duration with blackouts. The list is empty if the nemesis may not crash
+    /// hosts.
     pub(super) fn draw_blackouts(rng: &mut Rng, nemesis: &Nemesis, targets: &[Target]) -> Vec<Self> {
         let (length, share) =
             (blackout::LENGTH.min(nemesis.duration), *weighted(rng, &blackout::TIME_SHARES));
+
         let starts =
             (0..).map(|index| length * index).take_while(|start| *start + length <= nemesis.duration);
         let burst = |start| {
@@ -156,6 +171,7 @@ impl Burst {
         if self.needs_talking_nodes.is_some_and(|needs| needs != sim.world.nodes_talk()) {
             return;
         }
+
         let end = sim.world.now() + self.length;
         let hosts = &nemesis.victims.clone().unwrap_or_else(|| sim.hosts());
         match self.plan {
@@ -167,11 +183,14 @@ impl Burst {
     }
 }
 
-/// A step waits for its event even if shrinking has left out its faults, so that the later steps keep their places.
+/// Runs the steps of a chain. A step waits for its event even if shrinking has removed its faults, so that
+/// later steps keep their timing.
 async fn run_chain(mut steps: Vec<Step>, sim: &Sim, nemesis: &Nemesis, hosts: &[Host], end: Duration) {
-    // The token at index `n` is cancelled when `n` steps have begun.
+    // The token at index `n` is cancelled once `n` steps have started.
     let progress: Vec<_> = (0..=steps.len()).map(|_| CancellationToken::new()).collect();
     progress[0].cancel();
+
+    // Each fault ends early when the next step that takes over starts.
     let mut next_takeover = None;
     for (step, begun) in steps.iter_mut().zip(&progress[1..]).rev() {
         step.faults.iter_mut().for_each(|fault| fault.early_end.clone_from(&next_takeover));
@@ -179,10 +198,12 @@ async fn run_chain(mut steps: Vec<Step>, sim: &Sim, nemesis: &Nemesis, hosts: &[
             next_takeover = Some(begun.clone());
         }
     }
+
     let steps = steps.into_iter().zip(progress.windows(2)).map(|(mut step, tokens)| async move {
         tokens[0].cancelled().await;
         step.wait(sim, hosts, end).await;
         tokens[1].cancel();
+
         let left = end.saturating_sub(sim.world.now());
         for fault in &mut step.faults {
             fault.lasts = fault.lasts.min(left).min(nemesis.longest);
@@ -196,7 +217,7 @@ async fn run_chain(mut steps: Vec<Step>, sim: &Sim, nemesis: &Nemesis, hosts: &[
     join_all(steps).await;
 }
 
-/// An ordinary burst, and its length.
+/// Draws an ordinary burst, and returns it with its length.
 fn draw_chain(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (Plan, Duration) {
     let pace = duration_between(rng, FASTEST_PACE, SLOWEST_PACE.min(nemesis.longest));
     let count = rng.u32(1..=MAX_STEPS);
@@ -205,23 +226,26 @@ fn draw_chain(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (
         let repeated = steps[1..].last().filter(|_| rng.f64() < REPEAT_SHARE).cloned();
         steps.push(repeated.unwrap_or_else(|| Step::draw(rng, targets, pace)));
     }
+
     if nemesis.prefers_bursts {
         for step in &mut steps {
             step.maybe_wait_for_disks(rng, nemesis.longest);
         }
     }
+
     if nemesis.max_down.is_some() {
-        // Only the first of several crashes may fit into the budget.
+        // The budget may only allow the first of several crashes, so randomize their order.
         for step in &mut steps {
             rng.shuffle(&mut step.faults);
         }
     }
+
     // On average, the next step begins after a quarter of the pace.
     (Plan::Chain(steps), whole_ms(pace.max(FASTEST_PACE) * (3 + count) / 4))
 }
 
-/// A burst of a single long fault, and its length. The others have time to replace the victim and to do new work. Then it comes back
-/// with its old state.
+/// Draws a burst with a single long fault, and returns it with its length. The other nodes have time to
+/// replace the victim and make progress before it returns with its old state.
 fn draw_absence(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (Plan, Duration) {
     let mut step = Step::draw(rng, targets, ABSENCE_PACE.min(nemesis.longest)).into_first(rng);
     step.trigger = Trigger::routine_reply();
@@ -241,6 +265,7 @@ impl Step {
         } else {
             vec![if rng.f64() < CALLER_SHARE { Victim::Caller } else { Victim::Server }]
         };
+
         let takes_over = rng.f64() < TAKEOVER_SHARE;
         Self {
             delay: if takes_over { whole_ms(duration_between(rng, pace / 16, pace)) } else { Duration::ZERO },
@@ -251,11 +276,12 @@ impl Step {
         }
     }
 
-    /// Hosts write at slightly different times, so a crash of several at one moment would catch at most one of them in a write.
+    /// Sometimes makes each of several crashes wait for its victim's disk activity. Hosts write at slightly
+    /// different times, so simultaneous crashes would catch at most one of them mid-write.
     fn maybe_wait_for_disks(&mut self, rng: &mut Rng, longest: Duration) {
         if self.faults.len() > 1 && rng.f64() < DISK_CRASH_SHARE {
             let skips = *weighted(rng, &DISK_SKIPS);
-            // After an instant restart, callers send their requests again, which often repairs the damage.
+            // After an instant restart, callers resend their requests, which often repairs the damage.
             let outage = if rng.bool() { outage(rng).min(longest) } else { Duration::ZERO };
             for fault in &mut self.faults {
                 fault.disk_wait =
@@ -273,7 +299,7 @@ impl Step {
         }
     }
 
-    /// Waits for the event, at most until `end`, and tells the faults about it.
+    /// Waits for the step's event until `end` at the latest, and sets it as the cue of each fault.
     async fn wait(&mut self, sim: &Sim, hosts: &[Host], end: Duration) {
         let left = || end.saturating_sub(sim.world.now());
         sleep(self.delay.min(left())).await;
@@ -281,13 +307,14 @@ impl Step {
         if cue.is_none() {
             cue = self.trigger.on_any_topic().wait(sim, hosts, FASTEST_PACE.min(left())).await;
         }
+
         for fault in &mut self.faults {
             fault.cue.clone_from(&cue);
         }
     }
 }
 
-/// One end of a call, both ends, a random group, or all hosts.
+/// Picks the victims of a crash: one end of a call, both ends, a random group, or all hosts.
 fn crash_victims(rng: &mut Rng, candidates: &[Host]) -> Vec<Victim> {
     let all = candidates.iter().cloned().map(Victim::Host);
     match rng.u32(0..6) {

@@ -1,4 +1,4 @@
-//! How one fault is caused and ended.
+//! Injects a single fault, and undoes it when it ends.
 
 mod crash;
 
@@ -21,52 +21,53 @@ use crate::testing::sim::links::{Cause, Disturbance};
 use crate::testing::sim::script::{Sim, names};
 use crate::testing::sim::world::{FaultRecord, Status};
 
-/// The delays of a slow link, in milliseconds.
+/// The range of delays on a slow link, in milliseconds.
 const DELAY: (f64, f64) = (20.0, 1_000.0);
-/// The longest delay that jitter adds, in milliseconds.
+/// The range from which jitter draws its maximum delay, in milliseconds.
 const JITTER: (f64, f64) = (50.0, 300.0);
-/// How often jitter hits all hosts, and not only one.
+/// The probability that jitter affects all hosts instead of just one.
 const GENERAL_JITTER_SHARE: f64 = 0.2;
-/// The rates of a narrow link, in bits a second.
+/// The range of bandwidths on a narrow link, in bits per second.
 const BANDWIDTH: (f64, f64) = (20e3, 20e6);
-/// How often a fault hits the host that the nemesis aims at.
+/// The probability that a fault hits the host chosen by [`Nemesis::aim`].
 pub(super) const AIMED_SHARE: f64 = 0.6;
-/// The fastest drift of a clock: about the rate at which a time daemon corrects a large error.
+/// The maximum clock drift, which is about the rate at which a time daemon corrects a large error.
 const MAX_DRIFT_PPM: i64 = 80_000;
 
-/// One fault of a schedule.
+/// A single fault in a schedule.
 #[derive(Clone)]
 pub(super) struct Fault {
-    /// Set when the whole schedule is drawn.
+    /// Assigned once the whole schedule has been drawn.
     pub(super) number: usize,
     pub(super) lasts: Duration,
-    /// The event that has set it off.
+    /// The event that triggered the fault.
     pub(super) cue: Option<Cue>,
-    /// Ends it before its time.
+    /// Cancelling this token ends the fault early.
     pub(super) early_end: Option<CancellationToken>,
-    /// It first waits for a moment of its victim's work on a disk.
+    /// If set, the fault first waits for disk activity on its victim.
     pub(super) disk_wait: Option<DiskWait>,
     pub(super) kind: Kind,
-    /// How the victim of a crash goes down, and the seed of the damage to its files. If it is `None`, the fault draws both.
+    /// How the victim of a crash goes down, and the seed for the damage to its files. If `None`, the fault
+    /// draws both itself.
     pub(super) crash: Option<(Crash, u64)>,
     candidates: Vec<Host>,
     pub(super) victim: Victim,
-    /// Draws the victim and the details.
+    /// Chooses the victim and the fault's details.
     rng: Rng,
 }
 
-/// Puts off a crash until its victim is in the middle of its own work on a disk.
+/// Delays a crash until its victim is in the middle of disk I/O.
 #[derive(Clone, Copy)]
 pub(super) struct DiskWait {
     pub(super) moment: Moment,
-    /// How long it waits at most.
+    /// The maximum time to wait.
     pub(super) patience: Duration,
-    /// How long it stays down if the crash has caught it at work.
+    /// How long the victim stays down if the crash does interrupt its disk I/O.
     pub(super) outage: Duration,
 }
 
 impl DiskWait {
-    /// The victim starts again at once.
+    /// Creates a wait for a crash after which the victim restarts immediately.
     pub(super) fn new(moment: Moment, patience: Duration) -> Self {
         Self { moment, patience, outage: Duration::ZERO }
     }
@@ -74,29 +75,31 @@ impl DiskWait {
 
 #[derive(Clone, Copy)]
 pub(super) enum Moment {
-    /// Any work on the disk, after so many other moments of it. This reaches the gap between two syncs. If there is none, the
-    /// victim crashes anyway.
+    /// Any disk activity, after skipping this many earlier instants of activity. Skipping lets a crash land
+    /// between two syncs. If there is no activity, the victim crashes anyway.
     Work(usize),
-    /// The victim has changed a file, and has not yet synced it.
+    /// The victim has changed a file, but has not synced it yet.
     Unsynced,
-    /// It also sends a message, which may promise more than its disk holds.
+    /// The victim sends a message while it has unsynced data, so the message may promise more than its disk
+    /// holds.
     UnsyncedSend,
 }
 
-/// The host that a fault hits. If an end of the cue's call is no candidate, the other end is hit, or else any candidate.
+/// The host that a fault hits. If the chosen end of the cue's call is not a candidate, the fault hits the
+/// other end or, failing that, any candidate.
 #[derive(Clone)]
 pub(super) enum Victim {
     Any,
     Caller,
     Server,
-    /// The caller. If it is a node, a fault of the network hits all its links to other nodes.
+    /// The caller. If the caller is a node, a network fault hits all of its links to other nodes.
     Coordinator,
-    /// The caller. A fault of the network hits what it sends to all nodes but the cue's server.
+    /// The caller. A network fault hits its traffic to every node except the cue's server.
     RestOfCall,
     Host(Host),
-    /// This node. A fault of the network [isolates](Scope::isolating) it.
+    /// The given node. A network fault [isolates](Scope::isolating) it.
     Isolated(Host),
-    /// This host. A network fault hits its links to the listed hosts.
+    /// The given host. A network fault hits its links to the listed hosts.
     CutOff(Host, Vec<Host>),
 }
 
@@ -117,15 +120,17 @@ impl Fault {
         }
     }
 
-    /// Causes the fault and ends it, unless shrinking has left it out.
+    /// Injects the fault and later ends it, unless shrinking has removed it.
     pub(super) async fn run(mut self, sim: &Sim, nemesis: &Nemesis) {
         if !sim.world.reduction.allows(self.number) {
             return;
         }
+
         let victim = self.choose_victim(nemesis);
         if !self.wait_for_disk(sim, &victim).await {
             return;
         }
+
         match self.kind.clone() {
             Kind::Custom(name, fault) => {
                 self.begin(sim, &format!("{name} at {victim}"));
@@ -135,6 +140,7 @@ impl Fault {
             Kind::Skew(limit) => self.skew_clock(sim, &victim, limit).await,
             Kind::BuiltIn(kind) => self.cause(sim, nemesis, kind, &victim).await,
         }
+
         let now = sim.world.now();
         sim.world.state.lock().faults.entry(self.number).and_modify(|record| record.end = now);
     }
@@ -151,17 +157,20 @@ impl Fault {
             (Victim::Server, Some(cue)) => vec![&cue.server, &cue.caller],
             (Victim::Any, _) | (_, None) => Vec::new(),
         };
+
         let aimed = nemesis.aim.as_ref().filter(|_| self.rng.f64() < AIMED_SHARE).and_then(|aim| aim());
         aimed.iter().chain(ends).find(|host| self.candidates.contains(host)).cloned().unwrap_or(drawn)
     }
 
-    /// Returns whether the fault is to begin now.
+    /// Waits for the disk activity described by `disk_wait`, if any. Returns whether the fault should start
+    /// now.
     async fn wait_for_disk(&mut self, sim: &Sim, victim: &Host) -> bool {
         let Some(DiskWait { moment, patience, outage }) = self.disk_wait else { return true };
         let begins_anyway = matches!(moment, Moment::Work(_));
         if !sim.world.activity.lock().topics.contains_key(STORAGE) {
             return begins_anyway;
         }
+
         let is_unsynced = || victim.with_state(|host| host.disk.is_unsynced());
         let mut moments = BTreeSet::new();
         let work = sim.next_action(|action| {
@@ -177,6 +186,7 @@ impl Fault {
             };
             is_due.then(|| Cue::of(sim, action))?
         });
+
         let early_end = self.early_end.clone().filter(|_| !begins_anyway).unwrap_or_default();
         self.cue = timeout(patience, early_end.run_until_cancelled(work)).await.ok().flatten();
         if self.cue.is_some() {
@@ -193,12 +203,12 @@ impl Fault {
                 let starts = victim.starts();
                 victim.pause();
                 self.wait(self.lasts).await;
-                // After a restart, a pause belongs to another fault.
+                // If the host has restarted in the meantime, any current pause belongs to another fault.
                 if victim.starts() == starts {
                     victim.resume();
                 }
             }
-            // Another fault has the host already.
+            // The host is not running, for example because another fault has already hit it.
             FaultKind::Pause => {}
             FaultKind::Reset => self.reset(sim, victim),
             FaultKind::Partition if !matches!(self.victim, Victim::CutOff(..)) => {
@@ -242,6 +252,7 @@ impl Fault {
             self.begin(sim, &format!("the connections of {victim} break"));
             return sim.world.links.lock().reset(victim.id);
         }
+
         let scope = Scope::draw(&mut self.rng, sim, victim, self.cue.as_ref());
         if !scope.links.is_empty() {
             self.begin(sim, &format!("the connections {} break", scope.text));
@@ -263,25 +274,28 @@ impl Fault {
         self.end(sim);
     }
 
-    /// Sets a clock wrong, lets it drift towards another error within the limit, and then sets it right.
+    /// Offsets the victim's clock, lets it drift towards another offset within `limit`, and finally corrects
+    /// it.
     async fn skew_clock(&mut self, sim: &Sim, victim: &Host, limit: Duration) {
         let [limit, lasts] =
             [limit, self.lasts].map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
         let [offset, last_offset] = [(); 2].map(|()| self.rng.i64(-limit..=limit));
         let drift = last_offset.saturating_sub(offset).saturating_mul(1_000_000) / lasts.max(1);
         let drift = drift.clamp(-MAX_DRIFT_PPM, MAX_DRIFT_PPM) as i32;
+
         self.begin(sim, &format!("the clock of {victim} is off by {offset} ms, and drifts by {drift} ppm"));
         let clock = victim.clock();
         clock.set_offset_ms(offset);
         clock.set_drift_ppm(drift);
         self.wait(self.lasts).await;
+
         clock.set_offset_ms(0);
         clock.set_drift_ppm(0);
         self.end(sim);
     }
 
-    /// Mostly delays what the victim alone sends. Its requests then reach some nodes long before others, while the other hosts
-    /// are fast enough to see the difference.
+    /// Adds jitter, usually only to the victim's outgoing traffic. Its requests then reach some nodes long
+    /// before others, while the remaining hosts are fast enough to observe the difference.
     async fn add_jitter(&mut self, sim: &Sim, victim: &Host) {
         let jitter = Duration::from_millis(whole(log_uniform(&mut self.rng, JITTER)));
         let senders = if self.rng.f64() < GENERAL_JITTER_SHARE {
@@ -289,11 +303,12 @@ impl Fault {
         } else {
             vec![victim.clone()]
         };
+
         let text = format!("traffic from {} has a jitter of {jitter:?}", names(&senders));
         self.disturb(sim, Scope::one_way(&senders, &sim.hosts()), Disturbance::Jitter(jitter), &text).await;
     }
 
-    /// Disturbs some links of the victim, in one direction or in both.
+    /// Disturbs some of the victim's links, in one or both directions.
     async fn disturb_links(&mut self, sim: &Sim, victim: &Host, traffic: Traffic, effect: &str) {
         let scope = match (&self.victim, &self.cue) {
             (Victim::Coordinator, _) => Scope::among_nodes(sim, victim),
@@ -302,6 +317,7 @@ impl Fault {
             (Victim::RestOfCall, Some(cue)) if cue.caller == *victim => Some(Scope::rest_of_call(sim, cue)),
             _ => None,
         };
+
         let scope = scope.unwrap_or_else(|| Scope::draw(&mut self.rng, sim, victim, self.cue.as_ref()));
         let text = format!("traffic {} is {effect}", scope.text);
         self.disturb(sim, scope, traffic.into(), &text).await;
@@ -311,18 +327,21 @@ impl Fault {
         if links.is_empty() {
             return;
         }
+
         self.begin(sim, text);
         let cause = Cause::Fault(self.number);
         for (from, to) in &links {
             sim.world.links.lock().disturb(from.id, to.id, how, cause);
         }
-        // Each sender retransmits by a timer of its own, so held links recover one by one. An old message on one of them can then
-        // arrive well before the news on another.
+
+        // Each sender has its own retransmission timer, so held links recover one by one. An old message on
+        // one link can then arrive well before newer messages on another.
         let is_staggered = self.cue.is_some()
             && !matches!(self.victim, Victim::Isolated(_))
             && matches!(how, Disturbance::Traffic(Traffic::Hold));
         let recovery = if is_staggered { part_of(&mut self.rng, self.lasts / 2) } else { Duration::ZERO };
         self.wait(self.lasts.saturating_sub(recovery)).await;
+
         if is_staggered {
             self.rng.shuffle(&mut links);
         }
@@ -332,6 +351,7 @@ impl Fault {
             sim.world.links.lock().heal_one(from.id, to.id, cause);
             sim.world.faults_changed.notify_waiters();
         }
+
         self.end(sim);
     }
 
@@ -339,18 +359,21 @@ impl Fault {
         let mut twins = sim.world.links.lock().twins();
         twins.retain(|copies| !copies.contains(&peer.id));
         let Some(copies) = self.rng.choice(twins) else { return };
-        // The end is another switch, so that faults which overlap leave the peer with its first copy.
+
+        // The fault ends by switching again, so that overlapping faults still leave the peer with its
+        // original copy.
         let other = || {
             let current = sim.world.links.lock().copy_for(peer.id, copies[0]);
             Host::new(&sim.world, copies[usize::from(current == copies[0])])
         };
+
         self.record(sim, &format!("{peer} talks to {}", other()));
         sim.choose_twin(peer, &other());
         self.wait(self.lasts).await;
         sim.choose_twin(peer, &other());
     }
 
-    /// Sleeps, unless the fault ends early.
+    /// Sleeps for `time`, or until the fault is ended early.
     async fn wait(&self, time: Duration) {
         match &self.early_end {
             _ if time.is_zero() => {}
@@ -359,7 +382,7 @@ impl Fault {
         }
     }
 
-    /// Adds the fault to the schedule that a failure prints.
+    /// Adds the fault to the list shown in a failure report.
     fn record(&self, sim: &Sim, text: &str) {
         let now = sim.world.now();
         let text =
@@ -369,7 +392,7 @@ impl Fault {
         sim.world.state.lock().record_fault(self.number, record, self.cue.is_some());
     }
 
-    /// Adds the fault to the schedule and to the trace.
+    /// Records the start of the fault, both for the failure report and in the trace.
     fn begin(&self, sim: &Sim, text: &str) {
         self.record(sim, text);
         sim.world.announce(format_args!("fault #{}: {text}", self.number));

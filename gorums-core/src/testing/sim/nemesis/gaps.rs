@@ -1,7 +1,8 @@
-//! Gaps: each call misses one node, and the next call may miss another.
+//! Gaps are short faults that make each call miss one node, often a different one each time.
 //!
-//! Quorums then overlap in a single node, and a node sees the second phase of a round without the first, or an old request after a
-//! newer one. A gap lasts for a number of calls or operations, and not for a time, so it fits the rounds of any protocol.
+//! Quorums then overlap in a single node, and a node may see the second phase of a round without the first,
+//! or an old request after a newer one. A gap's length is measured in calls or operations rather than in
+//! time, so it fits the rounds of any protocol.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -21,33 +22,35 @@ use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::{EventKind, HostId};
 use crate::testing::sim::world::{FaultRecord, derive_rng};
 
-/// Each gap has a number, and these are set aside in advance: enough for a call in each such period.
+/// Fault numbers for gaps are reserved in advance, assuming one call per period of this length.
 const CALL_PERIOD: Duration = Duration::from_millis(5);
-/// A gap ends when so many operations have returned. With two, a held request arrives just after the next operation.
+/// A gap ends after this many operations have returned. With two, a held request arrives just after the next
+/// operation.
 const OPERATIONS: RangeInclusive<u32> = 1..=3;
-/// Ends a gap if the protocol cannot go on without the node.
+/// The maximum length of a gap, in case the protocol cannot make progress without the node.
 const LONGEST_GAP: Duration = Duration::from_millis(600);
-/// How often a gap goes on through the next calls of its caller.
+/// The probability that a gap persists through its caller's subsequent calls.
 const LASTING_SHARE: f64 = 0.15;
-/// How often a gap hits the replies and not the requests.
+/// The probability that a gap affects replies instead of requests.
 const REPLY_SHARE: f64 = 0.15;
-/// The share of the calls that get a gap if nodes call one another. More would keep them from ever having a leader.
+/// The share of calls that get a gap when nodes call one another. A higher share would prevent them from ever
+/// electing a leader.
 const SHARE_AMONG_NODES: f64 = 0.1;
 
-/// The gaps of one nemesis.
+/// Generates the gaps for one nemesis.
 pub(super) struct Gaps {
-    /// Held links, cut links, or both.
+    /// The allowed effects (holding traffic, dropping it, or both), each with its description.
     effects: Vec<(Traffic, &'static str)>,
     candidates: Vec<Host>,
-    /// The fault number of the gap of the first call.
+    /// The fault number of the first call's gap.
     pub(super) first_number: usize,
 }
 
-/// A gap that is in effect.
+/// An active gap.
 struct Gap {
     number: usize,
     caller: HostId,
-    /// The sender and the receiver.
+    /// The sender and receiver of the affected link.
     link: (HostId, HostId),
     operations_left: u32,
     is_lasting: bool,
@@ -55,7 +58,7 @@ struct Gap {
 }
 
 impl Gaps {
-    /// `None` if links may be neither held nor cut.
+    /// Returns `None` if the nemesis may neither hold nor cut links.
     pub(super) fn new(targets: &[Target]) -> Option<Self> {
         let [hold, cut] = [FaultKind::Hold, FaultKind::Cut].map(|kind| Target::find(targets, kind));
         let effects = [hold.map(|_| (Traffic::Hold, "held")), cut.map(|_| (Traffic::Drop, "lost"))];
@@ -63,20 +66,22 @@ impl Gaps {
         Some(Self { effects: effects.into_iter().flatten().collect(), candidates, first_number: 0 })
     }
 
-    /// How many fault numbers the gaps of this nemesis need.
+    /// Returns how many fault numbers to reserve for this nemesis's gaps.
     pub(super) fn count(nemesis: &Nemesis) -> usize {
         (nemesis.duration.as_millis() / CALL_PERIOD.as_millis()) as usize
     }
 
-    /// Causes gaps during this `time` from now.
+    /// Injects gaps during the given time range, measured from now.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, time: Range<Duration>) {
         let end = sim.world.now() + time.end;
         if !time.start.is_zero() {
             sleep(time.start).await;
         }
+
         let mut numbers = (self.first_number..).take(Self::count(nemesis));
         let mut actions = sim.world.activity.lock().subscribe();
         let (mut open, mut latest_calls) = (Vec::<Gap>::new(), BTreeMap::new());
+
         while sim.world.now() < end {
             let next_end = open.iter().map(|gap| gap.latest_end).min().unwrap_or(end);
             let mut is_relevant = |action: &Action| match action {
@@ -88,9 +93,11 @@ impl Gaps {
             };
             let next = actions.next(|action| is_relevant(action).then(|| action.clone()));
             let action = timeout(next_end.saturating_sub(sim.world.now()), next).await.ok();
+
             let now = sim.world.now();
             open.extract_if(.., |gap| gap.record(action.as_ref()) || now >= gap.latest_end)
                 .for_each(|gap| gap.close(sim));
+
             if let Some(call) = action.and_then(|action| sim.message_of(&action))
                 && now < end
                 && let Some(number) = numbers.next()
@@ -102,7 +109,7 @@ impl Gaps {
         }
     }
 
-    /// Lets a call that has just begun miss one node. `None` if it spares the call.
+    /// Makes a call that has just started miss one node. Returns `None` if the call is spared.
     fn open(
         &self,
         sim: &Sim,
@@ -115,18 +122,22 @@ impl Gaps {
         if sim.world.nodes_talk() && rng.f64() >= SHARE_AMONG_NODES {
             return None;
         }
+
         let mut nodes = if self.candidates.contains(caller) { sim.hosts() } else { self.candidates.clone() };
         nodes.retain(|node| !node.is_client() && sim.world.have_talked(caller, node));
         if let Some(aimed) = nemesis.aim.as_ref().filter(|_| rng.f64() < AIMED_SHARE).and_then(|aim| aim()) {
             prefer(&mut nodes, |node| *node == aimed);
         }
+
         let (node, (traffic, effect)) = (rng.choice(&nodes)?, *rng.choice(&self.effects)?);
         let (from, to) = if rng.f64() < REPLY_SHARE { (node, caller) } else { (caller, node) };
+
         let method = call.method.rsplit('.').next().unwrap_or_default().escape_debug();
         let text = format!("traffic from {from} to {to} is {effect}, just as {caller} calls {method}");
         let kind = Some(if matches!(traffic, Traffic::Hold) { FaultKind::Hold } else { FaultKind::Cut });
         let start = sim.world.now();
         let latest_end = end.min(start + LONGEST_GAP.min(nemesis.longest));
+
         trace(sim, format!("fault #{number}: {text}"));
         sim.world.state.lock().record_fault(number, FaultRecord { start, end: latest_end, text, kind }, true);
         sim.world.links.lock().disturb(from.id, to.id, traffic, Cause::Fault(number));
@@ -142,7 +153,7 @@ impl Gaps {
 }
 
 impl Gap {
-    /// Takes note of a new call or of an operation that has returned, and returns whether that ends the gap.
+    /// Records a new call or a returned operation, and returns whether it ends the gap.
     fn record(&mut self, action: Option<&Action>) -> bool {
         match action {
             Some(Action::Sent(message)) => !self.is_lasting && message.from == Some(self.caller),
@@ -162,7 +173,8 @@ impl Gap {
     }
 }
 
-/// Unlike other faults, a gap does not alert the clients. Their calls would cause more gaps, and they would never rest.
+/// Writes a gap to the trace without waking the clients, as other faults would. Their calls would cause more
+/// gaps, and they would never pause.
 fn trace(sim: &Sim, text: String) {
     sim.world.trace.lock().push(EventKind::Fault(text));
 }

@@ -66,14 +66,16 @@ pub(super) type CustomFault = Rc<dyn Fn(Host, Duration) -> LocalBoxFuture<'stati
 #[derive(Clone)]
 pub(super) enum Kind {
     BuiltIn(FaultKind),
-    /// A wall clock is wrong by up to this much.
+    /// Skews a wall clock by up to this duration.
     Skew(Duration),
     Custom(String, CustomFault),
 }
 
 impl Kind {
-    /// How often bursts use this kind, relative to the others. A held link leads: it acts like a cut, and then delivers outdated
-    /// messages. A custom fault cannot be ended early, so it is always timed.
+    /// Returns how often bursts use this kind, relative to the others.
+    ///
+    /// A held link has the highest weight, because it acts like a cut and then delivers stale messages. A
+    /// custom fault cannot be ended early, so it is only used as a timed fault.
     pub(super) fn weight_in_bursts(&self) -> u32 {
         match self {
             Self::BuiltIn(FaultKind::Hold) => 16,

@@ -20,8 +20,8 @@ use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
 use crate::testing::sim::world::{Status, derive_rng};
 
-/// One outage rotates through the hosts from seed to seed. Two hit the busiest host, so that a leader's
-/// successor fails too.
+/// One outage rotates through the hosts from seed to seed. The other two hit the busiest host, so that a
+/// leader's successor fails too.
 const OUTAGES_PER_RUN: usize = 3;
 /// An extended outage costs more than the rest of a run, so only one seed in this many has one.
 const SEEDS_PER_EXTENDED_OUTAGE: u64 = 10;
@@ -41,7 +41,7 @@ pub(in crate::testing::sim) struct Outage<'a> {
     pub(in crate::testing::sim) is_extended: bool,
     /// Reserved in advance, so that shrinking can drop one outage without renumbering the others.
     numbers: Range<usize>,
-    /// Reserved likewise, if a client is to restart.
+    /// The fault number reserved for the client restart, if the workload has one.
     restart_number: Option<usize>,
     rng: Rng,
     victims: Vec<Host>,
@@ -53,7 +53,7 @@ pub(in crate::testing::sim) struct Outage<'a> {
 struct ClientRestart {
     client: Host,
     delay: Duration,
-    /// A numbered fault, so that a failure lists it and shrinking can drop it.
+    /// The restart is a numbered fault, so that a failure report lists it and shrinking can drop it.
     crash: Fault,
 }
 
@@ -70,7 +70,7 @@ enum Mode {
 impl Mode {
     const ALL: [Self; 4] = [Self::Down, Self::Paused, Self::Isolated, Self::CutFromPeers];
 
-    /// The kinds of faults that have this effect, and that the nemesis allows.
+    /// Returns the kinds of faults that have this effect and that the nemesis allows.
     fn kinds(self, nemesis: &Nemesis) -> Vec<Kind> {
         let kinds: &[FaultKind] = match self {
             Self::Down => &[FaultKind::Crash, FaultKind::PowerLoss],
@@ -93,6 +93,7 @@ impl<'a> Outage<'a> {
         if !tolerance.allows_outages() || ends_early {
             return Vec::new();
         }
+
         let mut rng = derive_rng(sim.seed(), "outages");
         let round_robin = rng.usize(..OUTAGES_PER_RUN);
         let reserved = FAULTS_PER_HOST * tolerance.hosts(sim).len();
@@ -116,6 +117,7 @@ impl<'a> Outage<'a> {
                 end: CancellationToken::new(),
             }
         });
+
         outages.filter(|outage| outage.numbers.clone().any(|number| reduction.allows(number))).collect()
     }
 
@@ -176,7 +178,8 @@ impl<'a> Outage<'a> {
         !self.victims.is_empty()
     }
 
-    /// Makes the same draws even if shrinking has dropped the restart, so that the victims stay the same.
+    /// Draws the client restart, if any. It makes the same random draws even if shrinking has dropped the
+    /// restart, so that the victims stay the same.
     fn draw_restart(&mut self, client: &Host) -> Option<ClientRestart> {
         let number = self.restart_number?;
         let target = Target { kind: Kind::BuiltIn(FaultKind::Crash), candidates: vec![client.clone()] };
@@ -191,8 +194,8 @@ impl<'a> Outage<'a> {
         })
     }
 
-    /// Picks the victims of all tiers. Each comes with the number of laps that the rotation has made through
-    /// its tier.
+    /// Picks the victims from all tiers. Each is paired with the number of laps that the rotation has made
+    /// through its tier.
     fn choose_victims(&mut self, sent: &BTreeMap<HostId, usize>) -> Vec<(Host, usize)> {
         let tolerance = self.tolerance;
         let turn = self.turn();
@@ -206,8 +209,8 @@ impl<'a> Outage<'a> {
                 continue;
             }
 
-            // All tiers rotate with every seed. This one skips a host whenever the earlier tiers have been
-            // through all their combinations, or else tiers of equal size would always fail in the same
+            // Every tier rotates with each seed. This tier also skips a host whenever the earlier tiers have
+            // exhausted their combinations. Otherwise, tiers of equal size would always fail in the same
             // pairs.
             let first = (turn % combinations + turn / combinations) % hosts.len();
             combinations = combinations.saturating_mul(hosts.len());
@@ -219,14 +222,15 @@ impl<'a> Outage<'a> {
         victims
     }
 
-    /// This outage's position in the rotation. Extended outages count separately, because their seeds share a factor.
+    /// Returns this outage's position in the rotation. Extended outages are counted separately, because their
+    /// seeds share a common factor.
     fn turn(&self) -> usize {
         let step = if self.is_extended { SEEDS_PER_EXTENDED_OUTAGE } else { 1 };
         (self.sim.seed() / step) as usize
     }
 
-    /// Picks victims from one tier's `hosts`, leaving room for those that are `faulty` already. A round-robin
-    /// outage starts at the index `first`.
+    /// Picks victims from one tier's `hosts`, leaving room for those that are already `faulty`. A round-robin
+    /// outage starts at index `first`.
     fn choose(
         &mut self,
         mut hosts: Vec<Host>,
@@ -266,7 +270,7 @@ impl<'a> Outage<'a> {
         self.victims.iter().map(ServerId::of)
     }
 
-    /// Whether more hosts have failed in any tier than the service tolerates.
+    /// Returns whether any tier has more failed hosts than the service tolerates.
     pub(in crate::testing::sim) fn exceeds_tolerance(&self) -> bool {
         self.tolerance.limits().any(|(tier, tolerated)| self.faulty_in(tier).len() > tolerated)
     }
@@ -275,7 +279,7 @@ impl<'a> Outage<'a> {
         self.tolerance.hosts(self.sim).iter().any(|host| self.is_recovering(host))
     }
 
-    /// The victims, and all other hosts that count toward the tolerated failures.
+    /// Returns the victims, and all other hosts that count toward the tolerated failures.
     pub(in crate::testing::sim) fn faulty_hosts(&self) -> Vec<ServerId> {
         self.tolerance.limits().flat_map(|(tier, _)| self.faulty_in(tier)).collect()
     }
@@ -298,13 +302,13 @@ impl<'a> Outage<'a> {
         self.tolerance.is_recovering(host, self.sim, self.nemesis)
     }
 
-    /// Whether `host` is not running, or the script has cut it off.
+    /// Returns whether `host` is not running, or has been cut off by the script.
     pub(in crate::testing::sim) fn is_disturbed(&self, host: &Host) -> bool {
         host.status() != Status::Running || self.blocked_hosts().contains(&host.id)
     }
 
-    /// Attributes each link that the script has cut to a tier's host that is cut off from all nodes, or else
-    /// to both ends.
+    /// Returns the hosts that count as cut off by the script. If one end of a cut link is a tier member that
+    /// is cut off from all nodes, only that end counts. Otherwise, both ends do.
     fn blocked_hosts(&self) -> BTreeSet<HostId> {
         let links = self.sim.world.links.lock().blocked(&self.numbers);
         let servers = self.tolerance.hosts(self.sim);

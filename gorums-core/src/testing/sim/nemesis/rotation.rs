@@ -1,7 +1,9 @@
-//! A burst in which the nodes take turns at being away, so that each quorum overlaps the last one in as few nodes as possible.
+//! A burst in which the nodes take turns being unavailable, so that each quorum overlaps the previous one in
+//! as few nodes as possible.
 //!
-//! A turn lasts until the others have got somewhere: they hold an election, or finish a write. So it fits the timeouts of any
-//! protocol. The nodes that stay through a change of turns are the only link between two quorums, and often restart just then.
+//! A turn lasts until the other nodes make progress by holding an election or finishing a write, so it adapts
+//! to any protocol's timeouts. The nodes that stay available from one turn to the next are the only link
+//! between two quorums, and they are often restarted at exactly that moment.
 
 use std::time::Duration;
 
@@ -19,17 +21,19 @@ use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 
-/// Time for about half a dozen elections.
+/// Long enough for about half a dozen elections.
 pub(super) const LENGTH: Duration = Duration::from_secs(4);
-/// Enough to fill that time if each turn ends with the next write.
+/// Enough turns to fill [`LENGTH`], even if each turn ends with the next write.
 const TURNS: usize = 32;
-/// Ends a turn if the others cannot go on. It outlasts common election timeouts and a client's retry.
+/// The maximum length of a turn, in case the other nodes cannot make progress. It outlasts common election
+/// timeouts and a client retry.
 const LONGEST_TURN: Duration = Duration::from_millis(1_500);
-/// How often the node that seems to lead is the next to go away.
+/// The probability that the apparent leader is the next node to become unavailable.
 const LEADER_SHARE: f64 = 0.8;
-/// How often a rotation checks whether the nodes have begun to call one another.
+/// How often a rotation checks whether the nodes have started calling one another.
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
-/// The weights of the faults that keep a node away. A held link leads, because it later delivers outdated messages.
+/// Weighted choices for the fault that makes a node unavailable. A held link has the highest weight, because
+/// it later delivers stale messages.
 const ABSENCES: [(u32, FaultKind); 3] = [(12, FaultKind::Hold), (2, FaultKind::Cut), (1, FaultKind::Pause)];
 const ONSETS: [(u32, Onset); 8] = [
     (4, Onset::Election(0)),
@@ -50,9 +54,9 @@ pub(super) struct Rotation {
 }
 
 struct RotationTurn {
-    /// The event that begins it, and ends the previous one.
+    /// The event that starts this turn and ends the previous one.
     onset: Onset,
-    /// One for each node of a largest minority.
+    /// One fault for each node in the largest possible minority.
     absences: Vec<Fault>,
     restart: Option<(Restart, Fault)>,
     /// Chooses the victims.
@@ -61,37 +65,40 @@ struct RotationTurn {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Onset {
-    /// A rare message arrives, after so many others. If there is none, a write succeeds.
+    /// A rare message arrives, after skipping this many others. If none arrives, a successful write also
+    /// counts.
     Election(usize),
     /// A write succeeds.
     Written,
-    /// An operation succeeds, and then a write arrives at the node that has answered it.
+    /// An operation succeeds, and then a write arrives at the node that answered it.
     Writing,
-    /// The same, but that node answers the write.
+    /// Like `Writing`, but waits until that node replies to the write.
     Answering,
-    /// A write succeeds, and then another operation.
+    /// A write succeeds, followed by another operation.
     Read,
     /// Any operation succeeds.
     Served,
 }
 
-/// The node that restarts.
+/// Which node restarts during a turn.
 #[derive(Clone, Copy)]
 enum Restart {
     Staying,
-    /// A node that stays, in the middle of its next work on a disk.
+    /// A node that stays available restarts in the middle of its next disk write.
     StayingAtWork,
     Leaving,
 }
 
 impl Rotation {
-    /// `None` if there are too few nodes, or if the nemesis may not keep them away.
+    /// Draws a rotation. Returns `None` if there are too few nodes, or if the nemesis may not make them
+    /// unavailable.
     pub(super) fn draw(rng: &mut Rng, targets: &[Target], longest: Duration) -> Option<Self> {
         let find = |kind| Target::find(targets, kind);
         let kinds: Vec<_> =
             ABSENCES.into_iter().filter_map(|(weight, kind)| Some((weight, find(kind)?))).collect();
         let nodes: Vec<_> =
             kinds.first()?.1.candidates.iter().filter(|host| host.is_node()).cloned().collect();
+
         let fault = |rng: &mut Rng, target, lasts| Fault::new(target, Victim::Any, lasts, rng);
         let turn = |_| {
             let (absence, restart) =
@@ -103,6 +110,7 @@ impl Rotation {
                 rng: rng.fork(),
             }
         };
+
         (nodes.len() > 1).then(|| (0..TURNS).map(turn).collect()).map(|turns| Self { turns, nodes })
     }
 
@@ -111,30 +119,35 @@ impl Rotation {
         turns.flat_map(|turn| turn.absences.iter_mut().chain(turn.restart.as_mut().map(|(_, fault)| fault)))
     }
 
-    /// Does nothing unless the nodes call one another.
+    /// Runs the rotation. Does nothing unless the nodes call one another.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, end: Duration) {
         let left = || end.saturating_sub(sim.world.now());
-        // Nodes may stay silent until their first election, or their first write.
+
+        // Nodes may stay silent until their first election or their first write.
         while !sim.world.nodes_talk() {
             if left() <= CHECK_PERIOD {
                 return;
             }
             sleep(CHECK_PERIOD).await;
         }
+
         sim.world.activity.lock().rotations += 1;
         self.take_turns(sim, nemesis, left).await;
         sim.world.activity.lock().rotations -= 1;
     }
 
-    /// A turn waits for its onset even if shrinking has left out its faults, so that the later turns keep their places.
+    /// Runs the turns. A turn waits for its onset even if shrinking has removed its faults, so that later
+    /// turns keep their timing.
     async fn take_turns(self, sim: &Sim, nemesis: &Nemesis, left: impl Fn() -> Duration) {
         let (mut away, mut faults) = (Vec::new(), Vec::<Fault>::new());
+
         for turn in self.turns {
             let (is_over, patience) = (CancellationToken::new(), LONGEST_TURN.min(left()));
             for fault in &mut faults {
                 (fault.lasts, fault.early_end) = (fault.lasts.min(patience), Some(is_over.clone()));
                 fault.disk_wait.iter_mut().for_each(|wait| wait.patience = wait.patience.min(patience));
             }
+
             let onset = async {
                 let cue = timeout(patience, turn.onset.wait(sim, &away)).await.ok();
                 is_over.cancel();
@@ -142,6 +155,7 @@ impl Rotation {
             };
             let (_, cue) =
                 join(join_all(faults.into_iter().map(|fault| fault.run(sim, nemesis))), onset).await;
+
             if left().is_zero() {
                 return;
             }
@@ -151,7 +165,8 @@ impl Rotation {
 }
 
 impl RotationTurn {
-    /// Chooses the nodes that are `away` from now on, and returns the faults with their victims.
+    /// Chooses the nodes that are `away` during this turn, and returns the turn's faults with their victims
+    /// assigned.
     fn assign(
         mut self,
         nemesis: &Nemesis,
@@ -163,12 +178,15 @@ impl RotationTurn {
         self.rng.shuffle(&mut nodes);
         let leader = nemesis.aim.as_ref().and_then(|aim| aim()).or_else(|| Some(cue?.caller.clone()));
         let leader = leader.filter(|_| self.rng.f64() < LEADER_SHARE);
+        // Prefer nodes that were available in the previous turn, and among those the leader.
         nodes.sort_by_key(|node| (away.contains(node), Some(node) != leader.as_ref()));
         *away = nodes[..self.absences.len()].to_vec();
+
         let mut faults = self.absences;
         for (fault, node) in faults.iter_mut().zip(&*away) {
             fault.victim = Victim::Isolated(node.clone());
         }
+
         if let Some((restart, mut fault)) = self.restart {
             let place = if matches!(restart, Restart::Leaving) { 0 } else { away.len() };
             fault.victim = Victim::Host(nodes[place].clone());
@@ -177,6 +195,7 @@ impl RotationTurn {
             }
             faults.push(fault);
         }
+
         for fault in &mut faults {
             fault.cue = cue.cloned();
         }
@@ -185,13 +204,14 @@ impl RotationTurn {
 }
 
 impl Onset {
-    /// The caller of the cue is the node that seems to lead.
+    /// Waits for the onset event. The caller in the returned cue is the apparent leader.
     async fn wait(mut self, sim: &Sim, away: &[Host]) -> Cue {
-        // The latest reply to a client, and the node that has answered the latest operation that succeeded.
+        // The most recent reply to a client.
         let (mut reply, mut leader) = (None::<Cue>, None);
         let writes_at = |cue: &Cue, leader: Option<&Host>| {
             leader == Some(&cue.server) && sim.world.activity.lock().writers.contains(&cue.caller.id)
         };
+
         sim.next_action(|action| match (action, self) {
             (Action::Received(message), _) => {
                 let cue = Cue::of(sim, action)?;
@@ -206,6 +226,7 @@ impl Onset {
                     self = Self::Election(skips.saturating_sub(1));
                     return (skips == 0).then_some(cue);
                 }
+
                 if message.is_reply {
                     reply = Some(cue.at_server());
                     return None;

@@ -1,4 +1,4 @@
-//! The faults of one nemesis: how they are drawn, and how shrinking cuts out a part of them.
+//! Draws the faults for one nemesis, and cuts the schedule down to a time window for shrinking.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,50 +16,53 @@ use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::world::derive_rng;
 
-/// How many timed faults a seed draws: from a few that stand alone to many that overlap.
+/// The number of timed faults per seed, ranging from a few isolated ones to many overlapping ones.
 const FAULT_COUNT: std::ops::RangeInclusive<usize> = 3..=24;
 /// The shortest fault lasts about one round trip.
 const SHORTEST: Duration = Duration::from_millis(20);
-/// The share of the seeds that have jitter all the time.
+/// The share of seeds that have jitter throughout the run.
 const BACKGROUND_JITTER_SHARE: f64 = 0.7;
-/// The share of the seeds that have bursts, by default and with [`Nemesis::mostly_bursts`].
+/// The share of seeds that have bursts, by default and with [`Nemesis::mostly_bursts`] respectively.
 const BURST_SHARE: f64 = 0.5;
 const HIGH_BURST_SHARE: f64 = 0.9;
-/// The share of the built-in timed faults that stay beside bursts, with [`Nemesis::mostly_bursts`].
+/// With [`Nemesis::mostly_bursts`], the share of built-in timed faults that are kept alongside the bursts.
 const THINNED_SHARE: f64 = 0.05;
-/// The share of the seeds that have [gaps](Gaps), with [`Nemesis::mostly_bursts`].
+/// With [`Nemesis::mostly_bursts`], the share of seeds that have [gaps](Gaps).
 const GAP_SHARE: f64 = 0.3;
-/// The share of a workload's seeds with bursts in which these are [rotations](super::rotation), if nodes call one another.
+/// Among a workload's seeds with bursts, the share that use [rotations](super::rotation) instead if nodes
+/// call one another.
 const ROTATION_SHARE: f64 = 0.55;
-/// The share of a workload's seeds that have [ambushes](Nemesis::draw_ambushes). The others stay undisturbed, for protocols that
-/// rightly send while they sync.
+/// The share of a workload's seeds that have [ambushes](Nemesis::draw_ambushes). The rest have none, for the
+/// benefit of protocols that can safely send while they sync.
 const AMBUSH_SHARE: f64 = 0.7;
-/// Each node has one ambush in each such period, which waits for half of it.
+/// Each node gets one ambush per period. The ambush waits for at most half of the period.
 const AMBUSH_PERIOD: Duration = Duration::from_secs(1);
-/// How many stalls of disks a seed draws. Writes wait during a stall, so more would leave few writes to lose.
+/// The number of disk stalls per seed. Writes wait during a stall, so more stalls would leave few writes to
+/// lose.
 const STALL_COUNT: std::ops::RangeInclusive<usize> = 0..=3;
-/// Several times as long as the slowest ordinary sync.
+/// The shortest stall is several times as long as the slowest normal sync.
 const SHORTEST_STALL: Duration = Duration::from_millis(100);
-/// Shrinking leaves so much time before the faults, to connect, to elect a leader and to write.
+/// Shrinking keeps this much time before the first fault, so that hosts can connect, elect a leader and
+/// write.
 const WARM_UP: Duration = Duration::from_millis(1_200);
 
-/// All faults of one nemesis.
+/// All the faults that one nemesis injects.
 #[derive(Default)]
 pub(super) struct Schedule {
-    /// Each with its start, since the nemesis began.
+    /// Each timed fault and its start time, relative to the start of the nemesis.
     pub(super) timed: Vec<(Duration, Fault)>,
     pub(super) bursts: Vec<Burst>,
     pub(super) gaps: Option<Gaps>,
-    /// When there are faults, since the nemesis began.
+    /// The period in which faults occur, relative to the start of the nemesis.
     pub(super) time: Range<Duration>,
 }
 
-/// Relates the time of a run to the schedule of its workload, as that was drawn.
+/// Maps times in a run to times in its workload's original, uncut schedule.
 #[derive(Clone)]
 pub(in crate::testing::sim) struct Timeline {
     /// When the nemesis began.
     pub(super) began: Duration,
-    /// How much of the start of the schedule was cut off.
+    /// How much time was cut from the start of the schedule.
     pub(super) skipped: Duration,
     /// The part of the schedule that runs.
     pub(in crate::testing::sim) window: Range<Duration>,
@@ -68,14 +71,14 @@ pub(in crate::testing::sim) struct Timeline {
 }
 
 impl Timeline {
-    /// The time in the schedule for a time of the run.
+    /// Converts a time in the run to a time in the schedule.
     pub(in crate::testing::sim) fn place_of(&self, time: Duration) -> Duration {
         time.saturating_sub(self.began) + self.skipped
     }
 }
 
 impl Schedule {
-    /// Numbers the new faults from `next`, and returns the first number that is still free.
+    /// Numbers the new faults starting at `next`, and returns the first unused number.
     fn number_faults(&mut self, mut next: usize) -> usize {
         let timed = self.timed.iter_mut().map(|(_, fault)| fault);
         for fault in
@@ -87,12 +90,14 @@ impl Schedule {
         next
     }
 
-    /// Keeps only the faults and the whole bursts that overlap the window, and lets them begin sooner. Returns by how much.
+    /// Keeps only the faults and whole bursts that overlap the window, and moves them earlier. Returns how
+    /// far they were moved.
     pub(super) fn cut(&mut self, window: &Range<Duration>) -> Duration {
         self.bursts.retain(|burst| burst.start < window.end && burst.start + burst.length > window.start);
         let start = self.bursts.iter().map(|burst| burst.start).fold(window.start, Duration::min);
         let end = self.bursts.iter().map(|burst| burst.start + burst.length).fold(window.end, Duration::max);
         let (skipped, end) = (start.saturating_sub(WARM_UP), end.min(self.time.end));
+
         self.bursts.iter_mut().for_each(|burst| burst.start -= skipped);
         self.timed.retain_mut(|(at, fault)| {
             let latest_end = *at + fault.lasts + fault.disk_wait.map_or(Duration::ZERO, |wait| wait.patience);
@@ -101,19 +106,21 @@ impl Schedule {
             *at = own_start.saturating_sub(skipped);
             overlaps
         });
+
         self.time = window.start.saturating_sub(skipped)..end.saturating_sub(skipped);
         skipped
     }
 }
 
 impl Nemesis {
-    /// Draws all faults at once, so that leaving one out does not change the others.
+    /// Draws all faults up front, so that removing one does not change the others.
     pub(super) fn draw(&self, sim: &Sim) -> Schedule {
         let target = |kind: &Kind| Target { kind: kind.clone(), candidates: self.candidates(sim, kind) };
         let mut targets: Vec<_> =
             self.kinds.iter().map(target).filter(|target| !target.candidates.is_empty()).collect();
         let stall = targets.extract_if(.., |target| target.kind.is(FaultKind::DiskStall)).last();
         let mut schedule = self.draw_general(sim, &targets);
+
         if sim.world.has_realistic_disks && !self.duration.is_zero() {
             let first_number = sim.world.state.lock().faults_drawn + 1;
             let mut rng = derive_rng(sim.seed(), ("disks", first_number));
@@ -121,6 +128,7 @@ impl Nemesis {
             schedule.timed.extend(stall.iter().flat_map(|stall| self.draw_stalls(&mut rng, stall)));
             sim.world.state.lock().faults_drawn = schedule.number_faults(first_number) - 1;
         }
+
         for skew in targets.iter().filter(|target| matches!(target.kind, Kind::Skew(_))) {
             let first_number = sim.world.state.lock().faults_drawn + 1;
             schedule
@@ -139,6 +147,7 @@ impl Nemesis {
         if targets.is_empty() || self.duration.is_zero() {
             return Schedule { time, ..Schedule::default() };
         }
+
         let mut timed = self.draw_timed(&mut rng, targets.to_vec());
         let (mut bursts, mut gaps) = (Vec::new(), None);
         if rng.f64() < if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE } || timed.is_empty() {
@@ -146,7 +155,8 @@ impl Nemesis {
             if self.prefers_bursts && rng.f64() < GAP_SHARE {
                 gaps = Gaps::new(targets);
             }
-            // Bursts would undo the work of the gaps. But nodes that call one another need long faults to change their roles.
+            // Bursts would undo the effect of gaps, so keep them only if nodes call one another. Those nodes
+            // need long faults to change roles.
             for burst in &mut bursts {
                 burst.needs_talking_nodes = gaps.is_some().then_some(true);
             }
@@ -154,18 +164,21 @@ impl Nemesis {
                 timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, &mut rng)));
             }
         }
+
         if self.prefers_bursts && !bursts.is_empty() {
             timed.retain(|(_, fault)| {
                 let is_background = fault.lasts == self.duration;
                 is_background || !matches!(fault.kind, Kind::BuiltIn(_)) || rng.f64() < THINNED_SHARE
             });
         }
+
         let mut schedule = Schedule { timed, bursts, gaps, time };
         let mut next = schedule.number_faults(first_number);
         if let Some(gaps) = &mut schedule.gaps {
             gaps.first_number = next;
             next += Gaps::count(self);
         }
+
         if self.workload_clients.is_some() {
             self.add_workload_patterns(&mut rng, targets, &mut schedule);
         }
@@ -177,12 +190,13 @@ impl Nemesis {
         if rng.f64() < AMBUSH_SHARE {
             schedule.timed.extend(self.draw_ambushes(rng, targets));
         }
+
         if schedule.bursts.is_empty() || rng.f64() >= ROTATION_SHARE {
             return;
         }
         let rotations = Burst::draw_rotations(rng, self, targets);
         if !rotations.is_empty() {
-            // Where nodes call one another, the rotations take the place of the other bursts.
+            // If nodes call one another, the rotations replace the other bursts.
             schedule.bursts.retain(|burst| burst.needs_talking_nodes.is_none());
             schedule.bursts.iter_mut().for_each(|burst| burst.needs_talking_nodes = Some(false));
             schedule.bursts.extend(rotations);
@@ -194,20 +208,26 @@ impl Nemesis {
         if targets.is_empty() {
             return Vec::new();
         }
-        // Many bugs need only an unusual order of messages, so most seeds have jitter all the time, at a client if they can.
+
+        // Many bugs only need an unusual message order, so most seeds have jitter throughout, preferably at a
+        // client.
         let jitter = Target::find(&targets, FaultKind::Jitter);
         let mut background = jitter.filter(|_| rng.f64() < BACKGROUND_JITTER_SHARE).cloned();
+
         rng.shuffle(&mut targets);
         targets.truncate(rng.usize(1..=targets.len()));
         let mut starts: Vec<_> = (0..rng.usize(FAULT_COUNT)).map(|_| part_of(rng, self.duration)).collect();
         starts.sort();
+
         let draw = |start| {
             if let Some(mut target) = background.take() {
                 prefer(&mut target.candidates, Host::is_client);
                 return (Duration::ZERO, Fault::new(&target, Victim::Any, self.duration, rng));
             }
+
             let target = &targets[rng.usize(..targets.len())];
-            // The longer of two draws, as most protocols do not notice a short fault at a random time.
+            // Take the longer of two draws, because most protocols do not notice a short fault at a random
+            // time.
             let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST, self.longest));
             let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
             (start, Fault::new(target, Victim::Any, lasts, rng))
@@ -225,13 +245,15 @@ impl Nemesis {
         target.candidates.iter().filter(|host| host.is_node() && !lasts.is_zero()).map(draw).collect()
     }
 
-    /// Half of the stalls hit one host. The others hit a random group, as when hosts share their storage.
+    /// Draws the disk stalls. Half of them hit one host, and the rest hit a random group, as when hosts share
+    /// their storage.
     fn draw_stalls(&self, rng: &mut Rng, target: &Target) -> Vec<(Duration, Fault)> {
         let mut faults = Vec::new();
         for _ in 0..rng.usize(STALL_COUNT) {
             let start = part_of(rng, self.duration);
             let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST_STALL, self.longest));
             let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
+
             let victims: Vec<_> = if rng.bool() {
                 vec![Victim::Any]
             } else {
@@ -245,9 +267,11 @@ impl Nemesis {
         faults
     }
 
-    /// Ambushes are losses of power that wait for a node to send a message before it has synced. The message still arrives.
+    /// Draws *ambushes*: power losses that wait for a node to send a message before it has synced. The
+    /// message still arrives.
     fn draw_ambushes(&self, rng: &mut Rng, targets: &[Target]) -> Vec<(Duration, Fault)> {
         let Some(target) = Target::find(targets, FaultKind::PowerLoss) else { return Vec::new() };
+
         let (mut faults, mut start) = (Vec::new(), part_of(rng, AMBUSH_PERIOD));
         while start + AMBUSH_PERIOD < self.duration {
             for node in target.candidates.iter().filter(|host| host.is_node()) {

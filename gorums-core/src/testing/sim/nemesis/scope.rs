@@ -1,4 +1,4 @@
-//! Which links a fault of the network hits.
+//! Selects the links that a network fault hits.
 
 use fastrand::Rng;
 
@@ -7,14 +7,15 @@ use super::trigger::Cue;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::{Sim, names};
 
-/// How often a node that is cut from its peers still hears its clients, and so can give them outdated answers.
+/// The probability that a node that is cut off from its peers can still reach its clients, and so can give
+/// them stale replies.
 const CLIENTS_SPARED_SHARE: f64 = 0.9;
 
-/// Directions of links.
+/// A set of directed links.
 pub(super) struct Scope {
-    /// Each sender with its receiver.
+    /// The sender and receiver of each link.
     pub(super) links: Vec<(Host, Host)>,
-    /// Such as `from node1 to node2, node3`.
+    /// A description, such as `from node1 to node2, node3`.
     pub(super) text: String,
 }
 
@@ -22,9 +23,9 @@ pub(super) struct Scope {
 enum Shape {
     /// All links to the victim's peers.
     Isolation,
-    /// All but one of them, so that a call reaches only a minority.
+    /// The links to all but one of the victim's peers, so that a call reaches only a minority.
     Minority,
-    /// The link of the message that has set off the fault.
+    /// The link that carried the message that triggered the fault.
     Call,
     Random,
 }
@@ -40,33 +41,36 @@ impl Scope {
         Self { links, text: format!("between {} and {}", names(first), names(second)) }
     }
 
-    /// All links between a node and the other nodes that it talks to. `None` if there are none.
+    /// Returns all links between a node and the other nodes that it talks to, or `None` if there are none.
     pub(super) fn among_nodes(sim: &Sim, victim: &Host) -> Option<Self> {
         let peers = sim.hosts_where(|peer| !peer.is_client() && sim.world.have_talked(victim, peer));
         (!victim.is_client() && !peers.is_empty())
             .then(|| Self::between(std::slice::from_ref(victim), &peers))
     }
 
-    /// All links of a node. But if nodes call one another, it keeps its clients, and so can give them outdated answers.
+    /// Returns all of a node's links. If nodes call one another, the links to clients are excluded, so that
+    /// the node can give them stale replies.
     pub(super) fn isolating(sim: &Sim, victim: &Host) -> Self {
         let peers = sim.hosts_where(|peer| peer != victim && (!peer.is_client() || !sim.world.nodes_talk()));
         Self::between(std::slice::from_ref(victim), &peers)
     }
 
-    /// The links from the caller to all nodes but the one that its call has reached.
+    /// Returns the links from the caller to every node except the one that its call has already reached.
     pub(super) fn rest_of_call(sim: &Sim, cue: &Cue) -> Self {
         let nodes = sim.hosts_where(|node| !node.is_client() && *node != cue.server && *node != cue.caller);
         Self::one_way(std::slice::from_ref(&cue.caller), &nodes)
     }
 
-    /// Draws some links of the victim, in one direction or in both.
+    /// Picks some of the victim's links at random, in one or both directions.
     pub(super) fn draw(rng: &mut Rng, sim: &Sim, victim: &Host, cue: Option<&Cue>) -> Self {
         let mut peers = sim.hosts_where(|peer| peer != victim);
-        // A fault between hosts that never talk would be wasted.
+
+        // A fault between hosts that never communicate would be wasted.
         if let Some(cue) = cue {
             prefer(&mut peers, |peer| sim.world.have_talked(victim, peer));
             return Self::around_call(rng, victim, peers, cue);
         }
+
         prefer(&mut peers, |peer| sim.world.links.lock().are_connected(victim.id, peer.id));
         match rng.usize(0..4) {
             0 => {}
@@ -81,15 +85,17 @@ impl Scope {
 
     fn around_call(rng: &mut Rng, victim: &Host, mut peers: Vec<Host>, cue: &Cue) -> Self {
         let shapes = [(6, Shape::Isolation), (2, Shape::Minority), (1, Shape::Call), (1, Shape::Random)];
-        // A client that reaches no node at all only waits.
+        // A client that cannot reach any node would just wait, so clients are rarely isolated.
         let shapes_at_client =
             [(1, Shape::Isolation), (6, Shape::Minority), (1, Shape::Call), (2, Shape::Random)];
         let shape = *weighted(rng, if victim.is_client() { &shapes_at_client } else { &shapes });
+
         let (direction, spares_clients) = (rng.usize(0..6), rng.f64() < CLIENTS_SPARED_SHARE);
         if spares_clients && matches!(shape, Shape::Isolation | Shape::Minority) {
             prefer(&mut peers, |peer| !peer.is_client());
         }
-        // The other end of the call comes first.
+
+        // Order the peers randomly, but with the other end of the call first.
         rng.shuffle(&mut peers);
         peers.sort_by_key(|peer| *peer != cue.caller && *peer != cue.server);
         match shape {
@@ -98,11 +104,13 @@ impl Scope {
             Shape::Call => peers.truncate(1),
             Shape::Random => peers.retain(|_| rng.bool()),
         }
+
         peers.sort_by_key(|peer| peer.id);
         Self::directed(direction, victim, &peers)
     }
 
-    /// The direction 0 is from the victim, and 1 is towards it. All others stand for both.
+    /// Returns the links from the victim if `direction` is 0, those to the victim if it is 1, and both
+    /// otherwise.
     fn directed(direction: usize, victim: &Host, peers: &[Host]) -> Self {
         let own = std::slice::from_ref(victim);
         match direction {

@@ -1,8 +1,8 @@
-//! A burst that leaves a write on one node until the next write has succeeded.
+//! A burst that strands a write on one node until the next write has succeeded.
 //!
-//! The protocol then has to reconcile two writes that know nothing of each other. In one form, the other nodes crash, so that the
-//! write fails. When they are back, the first node is away. In the other form, the write is held on its way to the other nodes, and
-//! goes on after it has been overtaken.
+//! The protocol must then reconcile two writes that are unaware of each other. In one form, the other nodes
+//! crash so that the write fails, and when they return, the first node is unavailable. In the other form, the
+//! write is held on its way to the other nodes, and is delivered after a later write has overtaken it.
 
 use std::time::Duration;
 
@@ -20,28 +20,28 @@ use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 
-/// Time for a few calls of a workload's writers.
+/// Long enough for a workload's writers to make a few calls.
 const PATIENCE: Duration = Duration::from_millis(400);
-/// Time to reconnect, to elect a leader, and to write.
+/// Long enough to reconnect, elect a leader, and write.
 const LONGEST_SEPARATION: Duration = Duration::from_millis(900);
-/// The same, if no node has crashed, so that nobody has to reconnect.
+/// The limit for a held write. It is shorter than [`LONGEST_SEPARATION`], because no host has to reconnect.
 const LONGEST_HOLD: Duration = Duration::from_millis(600);
-/// How often the write is held, and does not fail. This form takes less time.
+/// The probability that the write is held instead of failing. The held form takes less time.
 const HELD_SHARE: f64 = 0.4;
 
 pub(super) struct Stranding {
     trigger: Trigger,
-    /// Zero if the write is held.
+    /// How long the crashed hosts stay down. Zero if the write is held.
     outage: Duration,
-    /// One for each host that may crash.
+    /// One fault for each host that may crash.
     crashes: Vec<Fault>,
-    /// Keeps the write from the other nodes, until the next one has succeeded.
+    /// Keeps the write from reaching the other nodes until the next write has succeeded.
     separation: Fault,
 }
 
 impl Stranding {
-    /// `absences` are the kinds of faults that keep a node away, and leave it its memory. `None` if the nemesis may not cause the
-    /// faults of the form that is drawn.
+    /// Draws a stranding. `absences` lists the kinds of faults that make a node unavailable without losing
+    /// its memory. Returns `None` if the nemesis may not inject the faults that the drawn form needs.
     pub(super) fn draw(
         rng: &mut Rng,
         targets: &[Target],
@@ -54,6 +54,7 @@ impl Stranding {
             let separation = Fault::new(hold, Victim::RestOfCall, LONGEST_HOLD.min(longest), rng);
             return Some(Self { trigger, outage: Duration::ZERO, crashes: Vec::new(), separation });
         }
+
         let crash = Target::find(targets, FaultKind::Crash).filter(|_| !absences.is_empty())?;
         let (outage, absence) = (outage(rng).min(longest), *weighted(rng, absences));
         let fault = |host: &Host| Fault::new(crash, Victim::Host(host.clone()), outage, rng);
@@ -62,7 +63,8 @@ impl Stranding {
         Some(Self { trigger, outage, crashes, separation })
     }
 
-    /// The next write usually ends the separation within half of its time.
+    /// Returns the burst's expected length. The next write usually ends the separation within half of its
+    /// maximum duration.
     pub(super) fn length(&self) -> Duration {
         PATIENCE + self.outage + self.separation.lasts / 2
     }
@@ -71,7 +73,8 @@ impl Stranding {
         self.crashes.iter_mut().chain([&mut self.separation])
     }
 
-    /// The separation may go on into the next burst, but not beyond the end of the nemesis.
+    /// Runs the burst. The separation may continue into the next burst, but not beyond the end of the
+    /// nemesis.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, hosts: &[Host]) {
         let Self { trigger, outage, mut crashes, mut separation } = self;
         let left = || nemesis.end.saturating_sub(sim.world.now());
@@ -80,6 +83,7 @@ impl Stranding {
         let Some(mut cue) = trigger.wait(sim, hosts, patience).await.filter(|_| left() > outage) else {
             return;
         };
+
         if !crashes.is_empty() {
             let is_hit = |host: &Host| *host != cue.server && (!host.is_client() || *host == cue.caller);
             crashes.retain(|fault| matches!(&fault.victim, Victim::Host(host) if is_hit(host)));
@@ -89,15 +93,17 @@ impl Stranding {
             join(join_all(crashes.into_iter().map(|fault| fault.run(sim, nemesis))), sleep(outage)).await;
             cue.text = format!("the outage ends that began as {}", cue.text);
         } else if sim.world.nodes_talk() {
-            // The node passes the write on.
+            // The receiving node forwards the write, so it acts as the coordinator.
             (separation.victim, cue) = (Victim::Coordinator, cue.at_server());
         }
+
         let (written, lasts) = (CancellationToken::new(), separation.lasts.min(left()));
         (separation.cue, separation.early_end, separation.lasts) = (Some(cue), Some(written.clone()), lasts);
+
         let write = sim.next_action(|action| {
             matches!(action, Action::Returned { is_write: true }).then(|| written.cancel())
         });
-        // The separation ends by itself if no write succeeds.
+        // If no write succeeds, the separation ends on its own.
         let ((), _) = join(separation.run(sim, nemesis), timeout(lasts, write)).await;
     }
 }

@@ -88,30 +88,30 @@ impl Tolerance {
         self.limits.iter().any(|limit| *limit > 0)
     }
 
-    /// Each tier, with the number of its hosts that may fail.
+    /// Returns each tier and the number of its hosts that may fail.
     pub(super) fn limits(&self) -> impl Iterator<Item = (Tier, usize)> {
         self.limits.iter().copied().enumerate()
     }
 
-    /// Returns `None` for a client, and for a non-node host that is in no tier.
+    /// Returns the host's tier, or `None` for a client or for a non-node host that was not added to a tier.
     pub(super) fn tier_of(&self, host: &Host) -> Option<Tier> {
         let assigned = self.members.get(&ServerId::of(host)).copied();
         assigned.or(host.is_node().then_some(DEFAULT_TIER))
     }
 
-    /// The hosts of all tiers.
+    /// Returns the hosts in all tiers.
     pub(super) fn hosts(&self, sim: &Sim) -> Vec<Host> {
         sim.hosts_where(|host| self.tier_of(host).is_some())
     }
 
-    /// The hosts of a tier that the nemesis may hit.
+    /// Returns the hosts in `tier` that the nemesis may hit.
     pub(super) fn targets(&self, tier: Tier, sim: &Sim, nemesis: &Nemesis) -> Vec<Host> {
         let mut hosts = nemesis.victims.clone().unwrap_or_else(|| sim.hosts());
         hosts.retain(|host| self.tier_of(host) == Some(tier));
         hosts
     }
 
-    /// Whether `host` has restarted, and has yet to call [`Host::recovered`].
+    /// Returns whether `host` has restarted but has not yet called [`Host::recovered`].
     ///
     /// This is always false in a tier that does not report recoveries, as is usual for a stateless one. A
     /// report from a host outside all tiers counts for the default tier.

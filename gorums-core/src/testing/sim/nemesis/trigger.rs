@@ -1,7 +1,8 @@
-//! The events for which faults wait.
+//! The events that trigger faults.
 //!
-//! The nemesis knows nothing about the protocol. But the messages of elections, recoveries and changes of membership are much
-//! rarer than those of normal work, so a fault that waits for a rare method tends to hit one of these.
+//! The nemesis knows nothing about the protocol. However, messages for elections, recovery and membership
+//! changes are much rarer than those for normal operation, so a fault that waits for a rare method tends to
+//! hit one of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,35 +15,37 @@ use crate::testing::sim::activity::{Action, Activity, STORAGE};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 
-/// After so many replies, clients have probably found a new leader.
+/// After this many replies, clients have probably found a new leader.
 const SETTLING_REPLIES: usize = 8;
-/// Most writes have two phases, and may repeat one.
+/// Most writes have two phases, and may repeat one of them.
 const CALLS_PER_WRITE: usize = 3;
 
-/// Describes an event, in terms that fit any protocol.
+/// Describes an event in protocol-independent terms.
 #[derive(Clone, Copy)]
 pub(super) struct Trigger {
     topic: Topic,
     stage: Stage,
-    /// How many matching events pass first. This reaches the reply that completes a larger quorum.
+    /// The number of matching events to skip. Skipping lets a fault hit the reply that completes a larger
+    /// quorum.
     skips: usize,
 }
 
 #[derive(Clone, Copy)]
 enum Topic {
-    /// Any message between two nodes. If the nodes do not talk to one another, any event.
+    /// Any message between two nodes or, if the nodes do not talk to one another, any event.
     Internal,
-    /// The same, but only a message that is not [rare](Activity::is_rare). Its caller is probably the leader, if there is one.
+    /// Like `Internal`, but only messages that are not [rare](Activity::is_rare). Their caller is probably
+    /// the leader, if there is one.
     Routine,
-    /// One of the topics so far, by this index modulo their number.
+    /// One of the topics seen so far, selected by this index modulo the number of topics.
     Drawn(usize),
     /// The least frequent topic, and all others that are [rare](Activity::is_rare).
     Rare,
-    /// The calls that the clients of a workload make for their writes. Only the first message of each call counts.
+    /// The calls that workload clients make for their writes. Only the first message of each call counts.
     Write,
 }
 
-/// How far a call has come.
+/// How far a call has progressed.
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
     RequestSent,
@@ -51,40 +54,41 @@ enum Stage {
     ReplyReceived,
 }
 
-/// The event that has set off a fault. For work on a disk, both hosts are the same.
+/// The event that triggered a fault. For disk activity, the caller and the server are the same host.
 #[derive(Clone)]
 pub(super) struct Cue {
     pub(super) caller: Host,
     pub(super) server: Host,
-    /// Such as `node1 receives the reply to Vote from node2`.
+    /// A description, such as `node1 receives the reply to Vote from node2`.
     pub(super) text: String,
 }
 
 impl Trigger {
-    /// Draws a trigger for a system that works normally.
+    /// Draws a trigger for a system that is operating normally.
     pub(super) fn first(rng: &mut Rng) -> Self {
         let topics = [(3, Topic::Routine), (1, Topic::Drawn(rng.u16(..).into()))];
         Self::draw(rng, &topics)
     }
 
-    /// Catches the host that drives the normal work, while a reply to it is on its way.
+    /// Returns a trigger that catches the host that drives normal operation, while a reply to it is in
+    /// flight.
     pub(super) fn routine_reply() -> Self {
         Self { topic: Topic::Routine, stage: Stage::ReplySent, skips: SETTLING_REPLIES }
     }
 
-    /// Catches one of the next calls of a write, as it reaches its first node.
+    /// Draws a trigger that fires when one of a write's next calls reaches its first node.
     pub(super) fn write_arrives(rng: &mut Rng) -> Self {
         Self { topic: Topic::Write, stage: Stage::RequestReceived, skips: rng.usize(..CALLS_PER_WRITE) }
     }
 
-    /// Draws a trigger for a system that reacts to an earlier fault.
+    /// Draws a trigger for a system that is reacting to an earlier fault.
     pub(super) fn follow_up(rng: &mut Rng) -> Self {
         let topics = [(1, Topic::Internal), (2, Topic::Drawn(rng.u16(..).into())), (7, Topic::Rare)];
         Self::draw(rng, &topics)
     }
 
     fn draw(rng: &mut Rng, topics: &[(u32, Topic)]) -> Self {
-        // The caller acts on replies, so most decisions fall at the last stage.
+        // Callers act on replies, so most decisions are made at the last stage.
         let stages = [
             (2, Stage::RequestSent),
             (1, Stage::RequestReceived),
@@ -99,7 +103,7 @@ impl Trigger {
         Self { topic: Topic::Internal, skips: 0, ..self }
     }
 
-    /// Waits for the event at one of these hosts. `None` if it does not occur in time.
+    /// Waits for the event at one of `hosts`. Returns `None` if it does not occur within `patience`.
     pub(super) async fn wait(self, sim: &Sim, hosts: &[Host], patience: Duration) -> Option<Cue> {
         let (mut skips, nodes_talk) = (self.skips, sim.world.nodes_talk());
         let is_one_way = nodes_talk && !sim.world.activity.lock().have_nodes_replied;
@@ -108,11 +112,13 @@ impl Trigger {
             Stage::ReplyReceived if is_one_way => Stage::RequestReceived,
             stage => stage,
         };
+
         let mut calls = BTreeSet::new();
         let event = sim.next_action(|action| {
             if stage_of(action).is_some_and(|stage| stage != wanted) || !self.has_topic(sim, action) {
                 return None;
             }
+
             let cue = Cue::of(sim, action)?;
             let ends = [&cue.caller, &cue.server];
             let is_external = nodes_talk && ends.iter().any(|host| host.is_client());
@@ -121,15 +127,18 @@ impl Trigger {
             {
                 return None;
             }
+
             if let (Topic::Write, Action::Received(message)) = (self.topic, action)
                 && !calls.insert(message.call)
             {
                 return None;
             }
+
             let is_due = skips == 0;
             skips = skips.saturating_sub(1);
             is_due.then_some(cue)
         });
+
         timeout(patience, event).await.ok()
     }
 
@@ -137,6 +146,7 @@ impl Trigger {
         let Some(topic) = action.topic() else { return false };
         let activity = sim.world.activity.lock();
         let Activity { topics, writers, .. } = &*activity;
+
         match self.topic {
             Topic::Routine => !activity.is_rare(topic) && topic != STORAGE,
             Topic::Internal => true,
@@ -156,6 +166,7 @@ impl Cue {
             let text = format!("{host} works on its disk");
             return Some(Self { caller: host.clone(), server: host, text });
         }
+
         let (Action::Sent(message) | Action::Received(message)) = action else { return None };
         let [from, to] = [message.from?, message.to?].map(|id| Host::new(&sim.world, id));
         let method = message.name(&sim.world.trace.lock()).escape_debug().to_string();
@@ -165,11 +176,12 @@ impl Cue {
         } else {
             format!("{to} receives {prefix}{method} from {from}")
         };
+
         let (caller, server) = if message.is_reply { (to, from) } else { (from, to) };
         Some(Self { caller, server, text })
     }
 
-    /// Lets the server stand for the caller, for a node that passes a client's request on.
+    /// Treats the server as the caller, for a node that forwards a client's request.
     pub(super) fn at_server(self) -> Self {
         Self { caller: self.server.clone(), ..self }
     }

@@ -1,7 +1,7 @@
-//! Tries reductions of a failed run on all cores, with the result that trying them one after the other would have.
+//! Tries reductions of a failed run on all cores, with the same result as trying them sequentially.
 //!
-//! Idle cores run the next reductions ahead of their turn. Such a run only counts, for the result and for the budget, when its turn
-//! comes. If an earlier reduction succeeds, that turn may never come.
+//! Idle cores run upcoming reductions speculatively. A speculative run only affects the result and the budget
+//! once the search reaches it, which may never happen if an earlier reduction succeeds.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,9 +9,9 @@ use std::time::Duration;
 use crate::testing::sim::reduction::Reduction;
 use crate::testing::sim::run::{Run, Runner, cores};
 
-/// All attempts together take at most as much virtual time as so many whole runs.
+/// The total virtual time allowed for all attempts, as a multiple of the longest run.
 const BUDGET: u32 = 150;
-/// Each attempt also costs the time to set up its hosts.
+/// The number of attempts is also limited, because each one has to set up its hosts.
 const MAX_ATTEMPTS: usize = 1_000;
 
 pub(super) struct Attempts<'a> {
@@ -19,15 +19,16 @@ pub(super) struct Attempts<'a> {
     progress: &'a Progress,
     /// The simplest run so far that fails in the same way as the first.
     pub(super) best: Run,
-    /// The virtual time of the longest run, and of all attempts together.
+    /// The virtual time of the longest run.
     longest: Duration,
+    /// The total virtual time of all attempts.
     spent: Duration,
     tried: Vec<Reduction>,
-    /// The runs whose turn has not come.
+    /// Speculative runs that the search has not reached yet.
     ahead: Vec<Outcome>,
 }
 
-/// The state of the search, for another thread to show.
+/// The progress of the search, which another thread displays.
 #[derive(Default)]
 pub(super) struct Progress {
     pub(super) attempts: AtomicUsize,
@@ -36,7 +37,8 @@ pub(super) struct Progress {
 
 #[derive(Clone, Copy)]
 pub(super) enum Timing {
-    /// Keeps the latencies and random numbers of the best run. The attempt then follows that run up to the first thing left out.
+    /// Keeps the best run's latencies and random numbers, so the attempt matches that run up to the first
+    /// removed element.
     Same,
     /// Draws new latencies and random numbers.
     New,
@@ -64,14 +66,15 @@ impl<'a> Attempts<'a> {
         self.spent > self.longest * BUDGET || self.tried.len() >= MAX_ATTEMPTS
     }
 
-    /// The reduction of the best run, with a change.
+    /// Returns a copy of the best run's reduction with `change` applied.
     pub(super) fn changed(&self, change: impl FnOnce(&mut Reduction)) -> Reduction {
         let mut reduction = self.best.reduction.clone();
         change(&mut reduction);
         reduction
     }
 
-    /// Tries the reductions in order, until one gives a better run or the budget is spent. Returns the index of that one.
+    /// Tries the reductions in order, until one produces a better run or the budget is spent. Returns the
+    /// index of the successful reduction.
     pub(super) fn first_success(
         &mut self,
         candidates: impl IntoIterator<Item = (Timing, Reduction)>,
@@ -82,11 +85,14 @@ impl<'a> Attempts<'a> {
         };
         let numbers = self.tried.len() as u64 + 1..;
         let reductions: Vec<_> = candidates.into_iter().zip(numbers).map(with_timing).collect();
+
         for (index, reduction) in reductions.iter().enumerate() {
             if self.is_budget_spent() {
                 break;
             }
-            // Each round begins with the same attempts as the last one, and a run always repeats.
+
+            // Each round starts with the same attempts as the previous one. Runs are deterministic, so there
+            // is no need to repeat them.
             let is_better = !self.tried.contains(reduction) && self.run_first(&reductions[index..]);
             self.tried.push(reduction.clone());
             self.progress.attempts.store(self.tried.len(), Relaxed);
@@ -97,15 +103,18 @@ impl<'a> Attempts<'a> {
         None
     }
 
-    /// Runs the first reduction whatever the budget, and some of the others ahead of their turn. Returns whether the first is better.
+    /// Runs the first reduction regardless of the budget, and some of the others speculatively. Returns
+    /// whether the first one produced a better run.
     pub(super) fn run_first(&mut self, reductions: &[Reduction]) -> bool {
         let place = |ahead: &[Outcome]| ahead.iter().position(|outcome| outcome.reduction == reductions[0]);
         if place(&self.ahead).is_none() {
             self.run_ahead(reductions);
         }
+
         let place = place(&self.ahead).expect("the first reduction has run");
         let Outcome { time, run, .. } = self.ahead.swap_remove(place);
         (self.longest, self.spent) = (self.longest.max(time), self.spent + time);
+
         let Some(run) = run else { return false };
         self.progress.faults.store(run.faults.len(), Relaxed);
         for outcome in &mut self.ahead {
@@ -115,7 +124,7 @@ impl<'a> Attempts<'a> {
         true
     }
 
-    /// Runs the first reduction, and a new one on each further core.
+    /// Runs the first reduction, plus one untried reduction on each remaining core.
     fn run_ahead(&mut self, reductions: &[Reduction]) {
         let (mut batch, cores) = (vec![&reductions[0]], cores());
         for reduction in reductions {
@@ -125,6 +134,7 @@ impl<'a> Attempts<'a> {
                 batch.push(reduction);
             }
         }
+
         let (runner, seed) = (self.runner, self.best.seed);
         let runs: Vec<_> = std::thread::scope(|scope| {
             let start = |reduction: &Reduction| {
@@ -137,6 +147,7 @@ impl<'a> Attempts<'a> {
                 .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
                 .collect()
         });
+
         let kind = |run: &Run| run.problem.as_ref().map(|problem| problem.kind.clone());
         for run in runs {
             let is_better = kind(&run) == kind(&self.best) && run.faults.len() <= self.best.faults.len();

@@ -13,8 +13,9 @@ use crate::testing::sim::history::{Access, Model, OperationError};
 use crate::testing::sim::host::{Host, Result};
 use crate::testing::sim::world::{chance, elapsed, random};
 
-/// Writers soon get stuck at a node that has lost its quorum, so it takes a pure reader to see that node's stale answers.
-/// Clients that pause for long keep outdated knowledge, such as the old leader.
+/// The clients' access patterns. Writers quickly get stuck on a node that has lost its quorum, so only a pure
+/// reader sees that node's stale replies. Clients with long pauses keep outdated state, such as the old
+/// leader.
 pub(super) const HABITS: [Habit; 6] = [
     Habit { write_share: 0.7, longest_pause_ms: 400 },
     Habit { write_share: 0.0, longest_pause_ms: 200 },
@@ -23,23 +24,28 @@ pub(super) const HABITS: [Habit; 6] = [
     Habit { write_share: 0.3, longest_pause_ms: 2_000 },
     Habit { write_share: 0.0, longest_pause_ms: 3_000 },
 ];
-/// How often a client goes on soon: after its last operation, and at each change of the faults.
+/// The probability that a client cuts its pause short. It is drawn after each operation, and whenever a fault
+/// starts or ends.
 const HURRY_SHARE: f64 = 0.2;
-/// Less than a round trip.
+/// The upper bound for a pause that was cut short, which is less than a round trip.
 const SHORT_PAUSE_MS: u64 = 5;
 /// The longest pause after a failure in the calm phase. It lets one of several competing clients finish first.
 const LONGEST_BACKOFF_MS: u64 = 1_000;
-/// After so many failures in a row, a client only reads until the service is back. Each ambiguous write makes the check harder.
+/// After this many consecutive failures, a client only reads until the service recovers. Every ambiguous
+/// write makes the history harder to check.
 const WRITE_ATTEMPTS: u32 = 2;
-/// How often a failing client still writes during a progress check: enough to try every node, but few for the history check.
+/// How often a failing client still writes during a progress check: enough to try every node, without
+/// overwhelming the history check.
 const WRITES_PER_RECOVERY_TIME: u32 = 30;
-/// Keeps a generous recovery time from delaying those writes beyond the run's time limit.
+/// Caps the interval between a failing client's writes, so that a generous recovery time cannot delay them
+/// beyond the run's time limit.
 const LONGEST_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 /// While a rotation waits for writes, the clients that write at least this often are *eager*: they pause only briefly, and after
 /// any failure, they read until they have found the new leader.
 const EAGER_WRITE_SHARE: f64 = 0.5;
 const LONGEST_EAGER_PAUSE_MS: u64 = 200;
-/// Time for several round trips and a reconnect. An operation that takes longer goes on beside the next one.
+/// Allows for several round trips and a reconnect. An operation that takes longer continues concurrently with
+/// the next one.
 const LONGEST_TURN: Duration = Duration::from_millis(300);
 /// A client waits at most this long for its turn, because the client before it may be paused.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
@@ -51,7 +57,7 @@ pub(super) struct Habit {
 }
 
 impl<M: Model> Workload<M> {
-    /// The reads or writes that the client with this index runs.
+    /// Returns the generators for the reads or writes that the given client runs.
     pub(super) fn generators(&self, client: usize, access: Access) -> &[Generator<M>] {
         match access {
             Access::Read => &self.reads,
@@ -110,11 +116,13 @@ impl<M: Model> Client<M> {
             || habit.write_share >= EAGER_WRITE_SHARE && self.host.world.activity.lock().rotations > 0;
         let write_interval = LONGEST_WRITE_INTERVAL.min(workload.recovery_time / WRITES_PER_RECOVERY_TIME);
         let (mut failures, mut last_write) = (0, Duration::ZERO);
+
         while !self.shared.is_calm.get() {
             let idle_reader = self.shared.idle_reader.borrow().clone();
             if let Some((_, resumed)) = idle_reader.filter(|(index, _)| *index == self.index) {
                 resumed.cancelled().await;
             }
+
             let attempts = if is_eager() { 1 } else { WRITE_ATTEMPTS };
             let mut pending = self.shared.check.borrow().pending();
             // It may take a write to trigger a failover, so during a progress check, writes slow down instead of stopping.
@@ -125,16 +133,20 @@ impl<M: Model> Client<M> {
                 last_write = elapsed();
             }
             let access = if wants_write || reads.is_empty() { Access::Write } else { Access::Read };
+
             // Prefer the kinds that the check is waiting for, but not after a failure: one kind may depend on another.
             pending.retain(|kind| kind.0 == access && failures == 0);
             let drawn = random(..kinds(access).len() as u64) as usize;
             let kind = if pending.is_empty() { (access, drawn) } else { pending[drawn % pending.len()] };
-            // If the check depends on this client alone, its habit must not keep it from a kind until the
-            // time is up.
+
+            // If the check depends on this client alone, run the required kind now. Otherwise, the client's
+            // habit might postpone it until the time is up.
             let required = self.shared.check.borrow().required_of(&self.host);
             let kind = required.filter(|_| failures == 0).unwrap_or(kind);
+
             let has_succeeded = self.in_turn(self.attempt(kind, &mut execute)).await;
             failures = if has_succeeded { 0 } else { failures + 1 };
+
             let backs_off = reads.is_empty() && failures >= WRITE_ATTEMPTS;
             if backs_off {
                 pause(LONGEST_BACKOFF_MS).await;
@@ -145,7 +157,7 @@ impl<M: Model> Client<M> {
             }
         }
 
-        // Reads come first, because a write would cover up lost data.
+        // Reads come first, because a write could mask lost data.
         for access in [Access::Read, Access::Write, Access::Read] {
             for index in 0..kinds(access).len() {
                 while !self.attempt((access, index), &mut execute).await {
@@ -153,14 +165,17 @@ impl<M: Model> Client<M> {
                 }
             }
         }
+
         self.update(|progress| progress.is_done = true);
         Ok(())
     }
 
-    /// Runs an operation. If each call misses a node, and the clients make all calls, they take turns. An operation would otherwise
-    /// repair what the faults have done to the one beside it, and their overlap would excuse most results.
+    /// Runs an operation. If the nemesis uses gaps and only clients make calls, the clients take turns.
+    /// Otherwise, one operation would repair the damage done to a concurrent one, and their overlap would
+    /// make most results linearizable.
     async fn in_turn<T>(&self, operation: impl Future<Output = T>) -> T {
         let (world, mut operation) = (&self.host.world, pin!(operation));
+
         let has_gaps = world.state.lock().has_gaps;
         if has_gaps && !world.nodes_talk() {
             let _turn = self.host.doze(LONGEST_WAIT, self.shared.turn.acquire()).await;
@@ -168,11 +183,13 @@ impl<M: Model> Client<M> {
                 return output;
             }
         }
+
         operation.await
     }
 
-    /// Pauses between two operations. Operations cost real time, and show most when they follow one another closely, or when a fault
-    /// has just begun or ended. So pauses are long, but these moments often cut them short.
+    /// Pauses between two operations. Operations cost real time, and reveal the most when they follow one
+    /// another closely, or just after a fault starts or ends. Pauses are therefore long, but are often cut
+    /// short at those moments.
     async fn rest(&self, habit: Habit) {
         let alerted = async {
             while !chance(HURRY_SHARE) && !self.shared.is_calm.get() {
@@ -185,7 +202,7 @@ impl<M: Model> Client<M> {
         }
     }
 
-    /// Runs and records one operation, and returns whether it has succeeded.
+    /// Runs and records one operation, and returns whether it succeeded.
     async fn attempt<E: OperationError>(
         &self,
         kind @ (access, index): OperationKind,
@@ -195,10 +212,12 @@ impl<M: Model> Client<M> {
         let make = &self.shared.workload.generators(self.index, access)[index];
         let op = make(history.len() as u64 + 1);
         let description = format!("{op:?}");
+
         self.update(|progress| {
             progress.operation = Some(description.clone());
             check.record_start(kind, &self.host, progress);
         });
+
         let invoked = history.invoke_as(op.clone(), access);
         let (activity, is_write) = (&self.host.world.activity, access == Access::Write);
         if is_write {
@@ -207,6 +226,7 @@ impl<M: Model> Client<M> {
         let result = execute(op).await;
         invoked.finish(&result);
         activity.lock().writers.remove(&self.host.id);
+
         if let Err(error) = &result {
             let error = error.to_string();
             self.update(|progress| progress.errors.push(error.clone()));

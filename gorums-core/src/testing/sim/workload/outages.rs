@@ -1,4 +1,4 @@
-//! The phase of a workload that requires progress while servers are out.
+//! The phase of a workload that requires progress while servers are unavailable.
 //!
 //! Like the liveness mode of `TigerBeetle`'s VOPR, it keeps enough nodes healthy and does not heal the others, so a stuck service
 //! cannot wait out the fault. An outage ends on progress and not on a timer, so the service's timeouts do not matter.
@@ -50,19 +50,21 @@ impl<M: Model> OutagePhase<'_, M> {
             return Ok(());
         }
 
-        // A restarted client gets a recovery time of its own.
+        // A restarted client gets its own recovery time.
         let checks = 1 + u32::from(workload.tolerance.restarts_client);
         let mut rest = SHORTEST_REST;
         for mut outage in outages {
             self.wait_for_recovery(&outage).await?;
             let sent = self.count_messages_for(rest).await;
             let writer = self.clients_with(Access::Write).chain(self.clients_with(Access::Read)).next();
+
             let extension = if outage.is_extended {
                 LONGEST_EXTENSION.min(workload.recovery_time / 2)
             } else {
                 Duration::ZERO
             };
             let limit = workload.recovery_time.saturating_mul(checks).saturating_add(extension);
+
             if outage.plan(&sent, writer.map(|index| &self.clients[index]), limit) {
                 let began = self.sim.world.now();
                 self.restart_time_limit(began + extension);
@@ -95,13 +97,14 @@ impl<M: Model> OutagePhase<'_, M> {
         let world = &self.sim.world;
         let resume_reader = self.idle_one_reader();
         if !extension.is_zero() {
-            // Normally, this ends with the timeout.
+            // This wait normally ends with the timeout.
             let check = self.start_check(None);
             let _ = timeout(extension, self.wait_until(&check, || outage.exceeds_tolerance())).await;
         }
 
         let check = self.start_check(None);
         let began = world.now();
+
         let is_over = || {
             let stuck = self.stuck(&check);
             if stuck.iter().all(|(access, _)| *access == Access::Read) {
@@ -109,6 +112,7 @@ impl<M: Model> OutagePhase<'_, M> {
             }
             stuck.is_empty() || outage.exceeds_tolerance()
         };
+
         let has_ended = self.wait_until(&check, is_over).await;
         resume_reader.cancel();
         if !has_ended {
@@ -132,7 +136,7 @@ impl<M: Model> OutagePhase<'_, M> {
     }
 
     /// If the outage restarts a client, waits until each kind of operation has succeeded on that client. The
-    /// other clients are connected already, so their progress would hide that it cannot start.
+    /// other clients are already connected, so their progress would hide a failure to start.
     async fn require_progress_after_restart(&self, outage: &Outage<'_>) -> Result<(), Problem> {
         let Some(client) = outage.restart_client().await else { return Ok(()) };
 
@@ -161,7 +165,8 @@ impl<M: Model> OutagePhase<'_, M> {
         resume
     }
 
-    /// Starts a check of the kinds that one client runs, or else of all kinds on any client.
+    /// Starts a progress check. With a `client`, it covers the kinds of operation that this client runs.
+    /// Otherwise, it covers all kinds, on any client.
     fn start_check(&self, client: Option<&Host>) -> Rc<ProgressCheck> {
         let workload = &self.shared.workload;
         let writes = match self.clients.iter().position(|host| Some(host) == client) {
@@ -176,7 +181,7 @@ impl<M: Model> OutagePhase<'_, M> {
         check
     }
 
-    /// Returns whether the condition became true within the recovery time.
+    /// Waits for the condition, and returns whether it became true within the recovery time.
     async fn wait_until(&self, check: &ProgressCheck, condition: impl Fn() -> bool) -> bool {
         let events = [&check.succeeded, &self.sim.world.faults_changed, &self.sim.world.host_finished];
         let wait = async {
@@ -187,7 +192,8 @@ impl<M: Model> OutagePhase<'_, M> {
         timeout(self.shared.workload.recovery_time, wait).await.is_ok()
     }
 
-    /// The kinds that have yet to succeed, except for those whose clients the script or shrinking has stopped.
+    /// Returns the kinds that have yet to succeed, except for those whose clients were stopped by the script
+    /// or by shrinking.
     fn stuck(&self, check: &ProgressCheck) -> Vec<OperationKind> {
         check
             .pending()
@@ -206,7 +212,8 @@ impl<M: Model> OutagePhase<'_, M> {
         )
     }
 
-    /// One entry per stuck kind. If a kind was never attempted, shows what its clients are doing instead.
+    /// Returns one entry per stuck kind. If a kind was never attempted, describes what its clients are doing
+    /// instead.
     fn describe_stuck(&self, check: &ProgressCheck) -> String {
         let progress = self.shared.progress.borrow();
         let mut entries = BTreeSet::new();
@@ -221,7 +228,7 @@ impl<M: Model> OutagePhase<'_, M> {
         entries.iter().flat_map(|entry| ["\n  ", entry]).collect()
     }
 
-    /// The indexes of the running clients that read, or that write.
+    /// Returns the indices of the running clients that perform this kind of access.
     fn clients_with(&self, access: Access) -> impl Iterator<Item = usize> {
         (0..self.clients.len()).filter(move |index| {
             self.clients[*index].status() == Status::Running
@@ -243,12 +250,12 @@ impl<M: Model> OutagePhase<'_, M> {
         sent
     }
 
-    /// `change` runs under the world's lock.
+    /// Updates the outage coverage. `change` runs under the world's lock.
     fn record(&self, change: impl FnOnce(&mut OutageCoverage)) {
         change(self.sim.world.state.lock().coverage.outages.get_or_insert_default());
     }
 
-    /// Keeps several slow failovers from adding up to the run's time limit.
+    /// Restarts the run's time limit at `start`, so that several slow failovers do not add up to exceed it.
     fn restart_time_limit(&self, start: Duration) {
         self.sim.world.state.lock().time_limit_start = start;
     }

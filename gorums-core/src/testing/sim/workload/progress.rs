@@ -12,8 +12,8 @@ use crate::testing::sim::history::Access;
 use crate::testing::sim::host::Host;
 use crate::util::one_line::OneLine;
 
-/// How many distinct errors a report shows besides the last one. An error that contains a time or a counter
-/// may never repeat, so the list needs a bound.
+/// How many distinct errors a report shows in addition to the last one. An error that contains a time or a
+/// counter may never repeat, so the list needs a bound.
 const MAX_OTHER_ERRORS: usize = 5;
 
 /// Identifies a kind of operation by its index among the workload's reads or writes.
@@ -30,7 +30,7 @@ pub(super) struct ProgressCheck {
     pub(super) succeeded: Notify,
 }
 
-/// What has happened to one kind of operation during a check.
+/// The attempts at one kind of operation during a check.
 #[derive(Default)]
 struct Attempts {
     /// A description of the first attempt.
@@ -50,12 +50,12 @@ impl ProgressCheck {
         self.pending.borrow().keys().copied().collect()
     }
 
-    /// Whether this client's operations count.
+    /// Returns whether this client's operations count towards the check.
     pub(super) fn includes(&self, client: &Host) -> bool {
         self.client.as_ref().is_none_or(|only| only == client)
     }
 
-    /// A pending kind that only this client can complete.
+    /// Returns a pending kind of operation that only this client can complete.
     pub(super) fn required_of(&self, client: &Host) -> Option<OperationKind> {
         let first = self.pending.borrow().keys().next().copied();
         first.filter(|_| self.client.as_ref() == Some(client))
@@ -102,13 +102,13 @@ impl ProgressCheck {
     }
 }
 
-/// How far a client has come since it last started.
+/// A client's progress since it last started.
 #[derive(Clone, Default)]
 pub(super) struct Progress {
     pub(super) is_done: bool,
     /// When the program started. Becomes `None` once the program calls `Client::run`.
     pub(super) in_setup_since: Option<Duration>,
-    /// The last operation that has begun.
+    /// The most recently started operation.
     pub(super) operation: Option<String>,
     /// The errors since the last successful operation.
     pub(super) errors: Errors,

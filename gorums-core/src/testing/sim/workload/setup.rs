@@ -32,6 +32,7 @@ fn describe_last_call(trace: &Trace, client: &Host, since: Duration) -> Option<S
         let is_signal = !is_served && message.method.as_bytes().starts_with(wire::CONTROL);
         message.from == Some(client.id) && !message.is_reply && !is_signal
     };
+
     let (sent_at, last) = events().find_map(|event| match &event.kind {
         EventKind::Sent(message) if is_request(message) => Some((event.at, message)),
         _ => None,

@@ -1,4 +1,4 @@
-//! The faults that take a host down, and start it again.
+//! Faults that take a host down and later restart it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::testing::sim::nemesis::{FaultKind, Nemesis};
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::world::{Status, derive_rng, derive_seed};
 
-/// With realistic disks, how often a crash ends only the process. The others lose the page cache, which most bugs need.
+/// With realistic disks, the share of crashes that only kill the process. The rest also lose the page cache,
+/// which most bugs depend on.
 const PROCESS_CRASH_SHARE: f64 = 0.3;
 
 impl Fault {
@@ -27,15 +28,19 @@ impl Fault {
             Some(max_down) => wait_for_room(sim, max_down, victim, spare).await,
             None => true,
         };
-        // If the victim is down, another fault has it already.
+
+        // If the victim is already down, another fault is responsible for it.
         if !has_room || !victim.is_up() {
             return;
         }
+
+        // If the crash had to wait for room, its cue no longer describes when it happened.
         self.cue.take_if(|_| sim.world.now() > asked);
         self.keep_down(sim, nemesis, victim).await;
     }
 
-    /// Crashes the victim when it has such unsynced data, unless `patience` runs out first. So many such moments pass before.
+    /// Crashes the victim when it has data matching `unsynced`, after skipping `skips` such moments. Gives up
+    /// once `patience` runs out.
     pub(in crate::testing::sim::nemesis) async fn run_when_unsynced(
         mut self,
         sim: &Sim,
@@ -46,9 +51,11 @@ impl Fault {
         if !sim.world.reduction.allows(self.number) {
             return;
         }
+
         let (victim, sprung) = (self.choose_victim(nemesis), CancellationToken::new());
         let (max_down, (crash, seed)) = (nemesis.max_down.filter(|_| victim.is_node()), self.draw_crash(sim));
         let trap = victim.set_trap(Trap { unsynced, skips, max_down, crash, seed, sprung: sprung.clone() });
+
         let mut moments = BTreeSet::new();
         let work = sim.next_action(|action| {
             let is_due = matches!(action, Action::Stored(id) if *id == victim.id)
@@ -59,6 +66,7 @@ impl Fault {
         });
         let has_worked = timeout(patience, sprung.run_until_cancelled(work)).await.is_ok();
         drop(trap);
+
         self.cue = Cue::of(sim, &Action::Stored(victim.id));
         if sprung.is_cancelled() {
             self.keep_down(sim, nemesis, &victim).await;
@@ -67,7 +75,8 @@ impl Fault {
         }
     }
 
-    /// How the victim goes down, and the seed of the damage to its files. Both depend on no other fault.
+    /// Returns how the victim goes down, and the seed for the damage to its files. Neither depends on any
+    /// other fault.
     fn draw_crash(&self, sim: &Sim) -> (Crash, u64) {
         let seed = derive_seed(sim.seed(), ("crash", self.number));
         let drawn = if self.kind.is(FaultKind::PowerLoss) {
@@ -80,7 +89,7 @@ impl Fault {
         self.crash.unwrap_or((drawn, seed))
     }
 
-    /// Crashes the victim, unless a trap has done that already, and starts it again when the fault ends.
+    /// Crashes the victim unless a trap already has, and restarts it when the fault ends.
     async fn keep_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
         let (crash, seed) = self.draw_crash(sim);
         let effect = match crash {
@@ -88,15 +97,18 @@ impl Fault {
             Crash::Machine => "is down without its page cache",
             Crash::PowerLoss => "has no power",
         };
+
         sim.world.state.lock().coverage.budgeted_crashes +=
             usize::from(nemesis.max_down.is_some() && victim.is_node());
         let loses_disk = victim.is_node() && self.rng.f64() < nemesis.lost_disk_share;
         let loss = if loses_disk { " and loses its disk" } else { "" };
         self.record(sim, &format!("{victim} {effect}{loss}"));
+
         victim.go_down(crash, seed);
         if loses_disk {
             victim.lose_disk();
         }
+
         self.wait(self.lasts).await;
         if victim.status() == Status::Crashed {
             victim.start();
