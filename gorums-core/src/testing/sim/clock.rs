@@ -29,8 +29,8 @@ pub(super) struct Skew {
 
 impl Skew {
     fn micros_at(&self, now: Duration) -> i128 {
-        self.micros
-            + now.saturating_sub(self.since).as_micros().cast_signed() * i128::from(self.drift_ppm) / MILLION
+        let elapsed = now.saturating_sub(self.since).as_micros().cast_signed();
+        self.micros + elapsed * i128::from(self.drift_ppm) / MILLION
     }
 }
 

@@ -200,7 +200,8 @@ impl Coverage {
 
     pub(super) fn describe_undecided(&self) -> Option<String> {
         let shown: Vec<_> = self.undecided.iter().take(SHOWN_SEEDS).collect();
-        let (count, seeds) = (self.undecided.len(), names(&shown));
+        let count = self.undecided.len();
+        let seeds = names(&shown);
         (count > 0).then(|| {
             format!("the history is undecided in {count} of the seeds ({seeds}), so it may be wrong: {UNDECIDED_ADVICE}")
         })

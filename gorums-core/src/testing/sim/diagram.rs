@@ -53,7 +53,8 @@ pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<Op
     let width = MARGIN + trace.hosts.len().saturating_sub(1) * COLUMN + LAST_LABELS;
     let draw = |from: usize, to: usize| Drawing::new(trace, width, culprit).draw(&events[from..to]);
 
-    let (title, summary) = (escape(title), summary.lines().map(escape).collect::<Vec<_>>().join("\n"));
+    let title = escape(title);
+    let summary = summary.lines().map(escape).collect::<Vec<_>>().join("\n");
     let mut page = format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\
@@ -64,7 +65,8 @@ pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<Op
     );
 
     if earlier < recent {
-        let (count, drawing) = (recent - earlier, draw(earlier, recent));
+        let count = recent - earlier;
+        let drawing = draw(earlier, recent);
         page = format!("{page}<details><summary>{count} earlier events</summary>{drawing}</details>\n");
     }
     page + &draw(recent, end) + "</html>\n"
@@ -83,7 +85,8 @@ fn header(trace: &Trace, width: usize) -> String {
     }
 
     for (index, name) in trace.hosts.iter().enumerate() {
-        let (x, name) = (column(Some(HostId(index))), escape(name));
+        let x = column(Some(HostId(index)));
+        let name = escape(name);
         let _ = write!(svg, "<text x=\"{x}\" y=\"16\" text-anchor=\"middle\">{name}</text>");
     }
     svg + "</svg>\n"
@@ -107,8 +110,17 @@ struct Drawing<'a> {
 
 impl<'a> Drawing<'a> {
     fn new(trace: &'a Trace, width: usize, culprit: Option<OperationId>) -> Self {
-        let (in_flight, open, bars, arrows, labels) = Default::default();
-        Self { trace, width, culprit, y: 0, in_flight, open, bars, arrows, labels }
+        Self {
+            trace,
+            width,
+            culprit,
+            y: 0,
+            in_flight: HashMap::new(),
+            open: BTreeMap::new(),
+            bars: String::new(),
+            arrows: String::new(),
+            labels: String::new(),
+        }
     }
 
     fn draw(mut self, events: &[&Event]) -> String {
@@ -144,7 +156,8 @@ impl<'a> Drawing<'a> {
     }
 
     fn event(&mut self, event: &Event) {
-        let (x, y) = (column(event.host), self.y);
+        let x = column(event.host);
+        let y = self.y;
 
         match &event.kind {
             EventKind::Sent(message) => {
@@ -170,7 +183,8 @@ impl<'a> Drawing<'a> {
             }
             EventKind::Note(text) | EventKind::Log(text) => self.label(x + 8, "note", text),
             EventKind::Fault(text) => {
-                let (top, width) = (y + 4 - ROW, self.width);
+                let top = y + 4 - ROW;
+                let width = self.width;
                 let _ = writeln!(
                     self.bars,
                     "<rect class=\"fault\" y=\"{top}\" width=\"{width}\" height=\"{ROW}\"/>"
@@ -197,7 +211,8 @@ impl<'a> Drawing<'a> {
 
     fn arrow(&mut self, message: &Message, (x1, y1): (usize, usize), (x2, y2): (usize, usize)) {
         let label = message.label(self.trace);
-        let (class, fate) = (class_of(message), message.describe_fate());
+        let class = class_of(message);
+        let fate = message.describe_fate();
         let _ = writeln!(
             self.arrows,
             "<g><title>{} ({fate})</title><line class=\"{class}\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\"/></g>",
@@ -206,7 +221,9 @@ impl<'a> Drawing<'a> {
     }
 
     fn bar(&mut self, id: OperationId, x: usize, top: usize) {
-        let (class, x, height) = (self.operation_class(id), x - 4, self.y - top);
+        let class = self.operation_class(id);
+        let x = x - 4;
+        let height = self.y - top;
         let _ = writeln!(
             self.bars,
             "<rect class=\"{class}\" x=\"{x}\" y=\"{top}\" width=\"8\" height=\"{height}\"/>"
@@ -214,7 +231,8 @@ impl<'a> Drawing<'a> {
     }
 
     fn label(&mut self, x: usize, class: &str, text: &str) {
-        let (y, text) = (self.y, escape(text));
+        let y = self.y;
+        let text = escape(text);
         let _ = writeln!(self.labels, "<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>");
     }
 

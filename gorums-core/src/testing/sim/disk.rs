@@ -174,7 +174,8 @@ impl World {
     /// Returns the remaining stall time of the host's disk. Called when a sync is due; if the disk is
     /// stalled, counts that sync as stalled.
     pub(super) fn stall_sync(&self, host: HostId) -> Option<Duration> {
-        let (now, mut state) = (self.now(), self.state.lock());
+        let now = self.now();
+        let mut state = self.state.lock();
         let left = state.hosts[host.0].disk.stalled_until.checked_sub(now).filter(|left| !left.is_zero())?;
         state.coverage.disks.stalls += 1;
         Some(left)

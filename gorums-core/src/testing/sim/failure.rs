@@ -39,10 +39,10 @@ impl Failure {
             return Self::new(run, "");
         }
 
-        let again = runner.run(run.seed, run.reduction.clone());
-        if again.trace.fingerprint() != run.trace.fingerprint() {
+        let rerun = runner.run(run.seed, run.reduction.clone());
+        if rerun.trace.fingerprint() != run.trace.fingerprint() {
             let remark =
-                format!("The seed does not repeat exactly. {}\n", divergence(&run.trace, &again.trace));
+                format!("The seed does not repeat exactly. {}\n", divergence(&run.trace, &rerun.trace));
             return Self::new(run, &remark);
         }
         if !shrinks || run.reduction != Reduction::default() {
@@ -68,8 +68,8 @@ impl Failure {
     }
 
     /// Creates the failure for two runs of the same seed that produced different traces.
-    pub(super) fn of_divergence(mut run: Run, again: &Run) -> Self {
-        let text = format!("the seed does not repeat exactly. {}", divergence(&run.trace, &again.trace));
+    pub(super) fn of_divergence(mut run: Run, rerun: &Run) -> Self {
+        let text = format!("the seed does not repeat exactly. {}", divergence(&run.trace, &rerun.trace));
         run.problem = Some(Problem::new("divergence", text));
         Self::new(run, "")
     }
@@ -80,7 +80,8 @@ impl Failure {
     }
 
     fn new(run: Run, remark: &str) -> Self {
-        let (seed, test) = (run.seed, test_name());
+        let seed = run.seed;
+        let test = test_name();
         let reason = run.problem.as_ref().map(|problem| problem.text.clone()).unwrap_or_default();
         let faults = fault_lines(&run);
 
@@ -100,8 +101,15 @@ impl Failure {
 
         let printed = format!("{printed}{remark}\nrepeat:  {command}\n{files}");
 
-        let (seed, command) = (Some(seed), Some(command));
-        Self(Box::new(Details { seed, reason, faults, command, trace: run.trace, diagram, printed }))
+        Self(Box::new(Details {
+            seed: Some(seed),
+            reason,
+            faults,
+            command: Some(command),
+            trace: run.trace,
+            diagram,
+            printed,
+        }))
     }
 
     /// The lowest failing seed. `None` if all seeds passed but the sweep was inconclusive, for example because a state
@@ -181,7 +189,7 @@ pub(super) fn test_name() -> Option<String> {
 /// Returns the command that runs the current test, inferred from Cargo's environment variables.
 fn cargo_command(test: Option<&str>) -> String {
     let flags = if cfg!(tokio_unstable) { "RUSTFLAGS=\"--cfg tokio_unstable\" " } else { "" };
-    let is_release = build_folder().is_some_and(|folder| folder.ends_with("release"));
+    let is_release = build_directory().is_some_and(|directory| directory.ends_with("release"));
     let mut command = format!("{flags}cargo test{}", if is_release { " --release" } else { "" });
 
     if let Ok(package) = std::env::var("CARGO_PKG_NAME") {
@@ -206,22 +214,23 @@ fn integration_test() -> Option<String> {
 }
 
 /// Returns the Cargo profile directory, such as `target/debug`, if this is a test built by Cargo.
-fn build_folder() -> Option<PathBuf> {
+fn build_directory() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
-    Some(program.parent().filter(|folder| folder.ends_with("deps"))?.parent()?.to_owned())
+    Some(program.parent().filter(|directory| directory.ends_with("deps"))?.parent()?.to_owned())
 }
 
 /// Writes a run's diagram and trace to the `simulations` directory in Cargo's build directory.
 ///
 /// Returns a message with their paths or the write error, and the diagram's path if both files were written.
 pub(super) fn save(run: &Run, test: Option<&str>) -> (String, Option<PathBuf>) {
-    let folder = build_folder().unwrap_or_else(std::env::temp_dir).join("simulations");
+    let directory = build_directory().unwrap_or_else(std::env::temp_dir).join("simulations");
     let test = test.unwrap_or("simulation");
 
     // The fingerprint distinguishes several simulations in the same test.
     let stem = test.replace(|c: char| !c.is_alphanumeric(), "_");
     let name = format!("{stem}-{}-{:04x}", run.seed, run.trace.fingerprint() as u16);
-    let (diagram, trace) = (folder.join(format!("{name}.html")), folder.join(format!("{name}.txt")));
+    let diagram = directory.join(format!("{name}.html"));
+    let trace = directory.join(format!("{name}.txt"));
 
     let mut summary = run.problem.as_ref().map_or("The run has passed.", |problem| &problem.text).to_owned();
     if !run.faults.is_empty() {
@@ -230,7 +239,7 @@ pub(super) fn save(run: &Run, test: Option<&str>) -> (String, Option<PathBuf>) {
     let culprit = run.problem.as_ref().and_then(|problem| problem.operation);
     let page = diagram::page(&run.trace, &format!("{test}, seed {}", run.seed), &summary, culprit);
 
-    let written = std::fs::create_dir_all(&folder)
+    let written = std::fs::create_dir_all(&directory)
         .and_then(|()| std::fs::write(&diagram, page))
         .and_then(|()| std::fs::write(&trace, run.trace.to_string()));
     match written {

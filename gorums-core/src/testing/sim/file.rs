@@ -76,7 +76,8 @@ impl File {
 
     /// Fills the buffer from this offset. Fails if the file ends first.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let (content, end) = (self.open()?, end_of(offset, buffer.len())?);
+        let content = self.open()?;
+        let end = end_of(offset, buffer.len())?;
         if end > content.visible.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -115,9 +116,9 @@ impl File {
     ///
     /// If the future is dropped, nothing is synced.
     pub async fn sync(&self) -> io::Result<()> {
-        let changes = self.changes()?;
+        let changes = self.change_count()?;
         wait_for_sync().await;
-        self.sync_first(changes)
+        self.sync_up_to(changes)
     }
 
     /// Syncs without taking virtual time. Use it in code that cannot await, such as an embedded database's backend.
@@ -125,11 +126,11 @@ impl File {
     /// With [realistic disks](super::Simulation::realistic_disks), the nemesis may crash the file's host inside this call. The call
     /// then fails, and the simulation ignores the errors and panics that follow on that host.
     pub fn sync_blocking(&self) -> io::Result<()> {
-        let changes = self.changes()?;
+        let changes = self.change_count()?;
         if let Some(host) = World::current().and_then(|world| world.running_host()) {
             host.spring_trap(self);
         }
-        self.sync_first(changes)
+        self.sync_up_to(changes)
     }
 
     /// Loses or tears the unsynced changes, and closes all handles. A host does this to its files when it loses power.
@@ -194,7 +195,7 @@ impl File {
     }
 
     /// Makes the file's first `changes` changes durable. A sync that started later may already have done so.
-    fn sync_first(&self, changes: usize) -> io::Result<()> {
+    fn sync_up_to(&self, changes: usize) -> io::Result<()> {
         let mut content = self.open()?;
         let Content { durable, unsynced, synced_changes, .. } = &mut *content;
         for change in unsynced.drain(..changes.saturating_sub(*synced_changes)) {
@@ -208,7 +209,7 @@ impl File {
     }
 
     /// Returns the total number of changes so far, synced or not.
-    fn changes(&self) -> io::Result<usize> {
+    fn change_count(&self) -> io::Result<usize> {
         self.open().map(|content| content.synced_changes + content.unsynced.len())
     }
 

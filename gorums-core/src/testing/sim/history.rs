@@ -69,7 +69,8 @@ impl Sim {
     /// [undecided](NotLinearizable::is_undecided). Fewer undecided seeds, or an empty history, produce a warning.
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
-        let (checked, world) = (history.clone(), self.world.clone());
+        let checked = history.clone();
+        let world = self.world.clone();
 
         self.check_at_end(move || {
             count(OPERATIONS_STARTED, checked.len() as u64);

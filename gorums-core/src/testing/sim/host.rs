@@ -243,7 +243,8 @@ impl Host {
         stepper.jump_to(self.world.now());
 
         self.with_state(|host| {
-            (host.status, host.starts) = (Status::Running, starts + 1);
+            host.status = Status::Running;
+            host.starts = starts + 1;
             host.runtime = Some(stepper.handle().clone());
             host.sockets.power_on();
             host.unreachable.clear();
@@ -327,7 +328,8 @@ impl Host {
 
     fn stop(&self, status: Status, command: Command) {
         let _unused_hooks = self.with_state(|host| {
-            (host.status, host.runtime) = (status, None);
+            host.status = status;
+            host.runtime = None;
             host.sockets.close_all();
             take(&mut host.crash_hooks)
         });

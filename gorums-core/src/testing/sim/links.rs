@@ -53,8 +53,14 @@ struct Twins {
 
 impl Links {
     pub(super) fn new(latency: RangeInclusive<Duration>, seed: u64) -> Self {
-        let (faults, disturbances, names, twins) = Default::default();
-        Self { latency, seed, faults, disturbances, names, twins }
+        Self {
+            latency,
+            seed,
+            faults: BTreeMap::new(),
+            disturbances: BTreeMap::new(),
+            names: BTreeMap::new(),
+            twins: Vec::new(),
+        }
     }
 
     /// Returns the link between two hosts, oriented so that [`Direction::ToServer`] points from `from` to
@@ -98,8 +104,9 @@ impl Links {
 
     /// Ends all disturbances with this cause.
     pub(super) fn heal(&mut self, cause: Cause) {
-        let hit = self.disturbances.iter().filter(|(_, all)| all.iter().any(|(other, _)| *other == cause));
-        for (from, to) in hit.map(|(ends, _)| *ends).collect::<Vec<_>>() {
+        let affected =
+            self.disturbances.iter().filter(|(_, all)| all.iter().any(|(other, _)| *other == cause));
+        for (from, to) in affected.map(|(ends, _)| *ends).collect::<Vec<_>>() {
             self.heal_one(from, to, cause);
         }
     }
@@ -111,7 +118,8 @@ impl Links {
     }
 
     fn apply(&mut self, from: HostId, to: HostId) {
-        let (mut worst, mut jitter) = (Traffic::Forward, Duration::ZERO);
+        let mut worst = Traffic::Forward;
+        let mut jitter = Duration::ZERO;
         for (_, disturbance) in &self.disturbances[&(from, to)] {
             match *disturbance {
                 Disturbance::Traffic(traffic) => worst = combine(worst, traffic),
@@ -197,8 +205,9 @@ fn combine(one: Traffic, other: Traffic) -> Traffic {
         | (_, stop @ (Traffic::Hold | Traffic::StopReading)) => stop,
         (Traffic::Delay(one), Traffic::Delay(other)) => Traffic::Delay(one.max(other)),
         _ => {
-            let (one, other) = (delay_and_rate(one), delay_and_rate(other));
-            Traffic::Link { delay: one.0.max(other.0), bits_per_second: one.1.min(other.1) }
+            let (one_delay, one_rate) = delay_and_rate(one);
+            let (other_delay, other_rate) = delay_and_rate(other);
+            Traffic::Link { delay: one_delay.max(other_delay), bits_per_second: one_rate.min(other_rate) }
         }
     }
 }
@@ -208,8 +217,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_narrow_link_keeps_its_delay_and_a_cut_beats_both() {
-        let (short, long) = (Duration::from_millis(5), Duration::from_secs(1));
+    fn overlapping_disturbances_combine_to_worst_case() {
+        let short = Duration::from_millis(5);
+        let long = Duration::from_secs(1);
 
         // The longer delay and the lower rate both apply.
         let both = combine(Traffic::Delay(long), Traffic::Link { delay: short, bits_per_second: 9_000 });

@@ -192,9 +192,9 @@ impl Nemesis {
     /// sleep that long, then undo it.
     pub fn custom(mut self, name: impl Into<String>, fault: impl AsyncFn(Host, Duration) + 'static) -> Self {
         let fault = Rc::new(fault);
-        let fault: CustomFault = Rc::new(move |host, lasts| {
+        let fault: CustomFault = Rc::new(move |host, duration| {
             let fault = fault.clone();
-            Box::pin(async move { fault(host, lasts).await })
+            Box::pin(async move { fault(host, duration).await })
         });
         self.kinds.push(Kind::Custom(name.into(), fault));
         self
@@ -242,7 +242,8 @@ impl Sim {
     }
 
     async fn cause_faults(&self, nemesis: Nemesis) {
-        let (hosts, now) = (self.hosts(), self.world.now());
+        let hosts = self.hosts();
+        let now = self.world.now();
         self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
 
         let mut schedule = nemesis.draw(self);

@@ -89,7 +89,8 @@ pub(super) fn shortened(text: &str, characters: usize) -> String {
 }
 
 fn status(bytes: &[u8]) -> String {
-    let (mut code, mut text) = (tonic::Code::Ok, String::new());
+    let mut code = tonic::Code::Ok;
+    let mut text = String::new();
     for (number, value) in fields(bytes).0 {
         match (number, value) {
             (field::STATUS_CODE, Value::Number(number)) => code = tonic::Code::from(number as i32),
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payloads_are_shown_by_field_numbers_or_as_bytes() {
+    fn formats_payloads_by_field_number_or_as_bytes() {
         assert_eq!(message(b"\x0a\x02hi\x10\x07\x1a\x02\x08\x01", true), r#"{1: "hi", 2: 7, 3: {1: 1}}"#);
         assert_eq!(message(b"\x0a\x09cut", false), r#"{1: "cut"}"#);
         assert_eq!(message(b"\x0a\x09cut", true), r#"b"\n\tcut""#);
@@ -192,7 +193,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_give_a_short_label(head in proptest::collection::vec(any::<u8>(), 0..256)) {
+        fn label_length_is_bounded_for_arbitrary_bytes(head in proptest::collection::vec(any::<u8>(), 0..256)) {
             let printer = Printer { is_protobuf: true, ..Printer::default() };
             prop_assert!(describe(&head, head.len(), &printer).chars().count() <= MAX_CHARACTERS + 1);
         }

@@ -29,13 +29,14 @@ pub(super) fn command() -> Option<String> {
 }
 
 fn cargo_run(program: &Path, name: &str) -> Option<String> {
-    let (package, mut folder) = (env::var("CARGO_PKG_NAME").ok()?, program.parent()?);
-    let is_example = folder.ends_with("examples");
+    let package = env::var("CARGO_PKG_NAME").ok()?;
+    let mut directory = program.parent()?;
+    let is_example = directory.ends_with("examples");
     if is_example {
-        folder = folder.parent()?;
+        directory = directory.parent()?;
     }
 
-    let profile = match folder.file_name()?.to_str()? {
+    let profile = match directory.file_name()?.to_str()? {
         "debug" => String::new(),
         "release" => " --release".to_owned(),
         other => format!(" --profile {other}"),

@@ -20,7 +20,8 @@ pub(super) fn show_during<T>(
         return work();
     }
 
-    let (test, started) = (test.unwrap_or("simulation"), Instant::now());
+    let test = test.unwrap_or("simulation");
+    let started = Instant::now();
     std::thread::scope(|scope| {
         // Dropping the sender stops the printing thread.
         let (_working, done) = channel::<()>();

@@ -38,9 +38,9 @@ impl Reduction {
             None => _ = self.faults.get_or_insert_default().insert(word.parse().ok()?),
             Some(("ms", range)) => {
                 let (start, end) = range.split_once("..")?;
-                self.window = Some(
-                    Duration::from_millis(start.parse().ok()?)..Duration::from_millis(end.parse().ok()?),
-                );
+                let start = Duration::from_millis(start.parse().ok()?);
+                let end = Duration::from_millis(end.parse().ok()?);
+                self.window = Some(start..end);
             }
             Some(("idle", client)) => _ = self.idle_clients.insert(client.parse().ok()?),
             Some(("timing", timing)) => self.timing = timing.parse().ok()?,
@@ -87,13 +87,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_read_as_people_type_them_and_as_they_are_printed() {
+    fn reductions_parse_and_round_trip() {
         let faults = |text: &str| text.parse::<Reduction>().map(|reduction| reduction.faults);
         assert_eq!(faults("2, 5"), Ok(Some([2, 5].into())));
         assert_eq!(faults("none"), Ok(Some([].into())));
 
-        for wrong in ["2;5", "ms=3", "time=1", "idle=x"] {
-            assert!(faults(wrong).unwrap_err().contains(wrong));
+        for invalid in ["2;5", "ms=3", "time=1", "idle=x"] {
+            assert!(faults(invalid).unwrap_err().contains(invalid));
         }
 
         for text in ["2,5,ms=300..900,idle=1,idle=4,timing=7", "none,idle=2", "ms=0..20"] {

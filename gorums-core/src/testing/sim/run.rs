@@ -72,7 +72,8 @@ impl Runner {
         let world = Arc::new(World::new(seed, self.latency.clone(), reduction, self.has_realistic_disks));
 
         let (done, ended) = sync_channel::<()>(0);
-        let (runner, shared) = (self.clone(), world.clone());
+        let runner = self.clone();
+        let shared = world.clone();
         let work = move || {
             runner.run_here(&shared);
             drop(done);
@@ -90,7 +91,8 @@ impl Runner {
             }
         }
 
-        let (trace, state) = (world.trace.lock().clone(), world.state.lock());
+        let trace = world.trace.lock().clone();
+        let state = world.state.lock();
         Run {
             seed,
             reduction: world.reduction.clone(),
@@ -103,8 +105,9 @@ impl Runner {
     }
 
     fn run_here(&self, world: &Arc<World>) {
-        let (seed, for_jobs) = (derive_seed(world.seed, "runtime"), Arc::downgrade(world));
-        let stepper = Stepper::new(seed, move || World::set_current(for_jobs.upgrade()));
+        let seed = derive_seed(world.seed, "runtime");
+        let weak_world = Arc::downgrade(world);
+        let stepper = Stepper::new(seed, move || World::set_current(weak_world.upgrade()));
         world.runtime.get_or_init(|| stepper.handle().clone());
         World::set_current(Some(world.clone()));
 
@@ -155,9 +158,9 @@ fn install_panic_hook() {
 }
 
 fn describe(world: &World, panic: &PanicHookInfo<'_>) -> Problem {
-    let place = panic.location().map(ToString::to_string).unwrap_or_default();
+    let location = panic.location().map(ToString::to_string).unwrap_or_default();
     // The panicking code may be holding the lock.
     let host = world.trace.try_lock().map(|trace| trace.running_name().to_owned()).unwrap_or_default();
-    let text = format!("{host} panicked at {place}:\n{}", panic_text(panic.payload()));
-    Problem::new(place, text)
+    let text = format!("{host} panicked at {location}:\n{}", panic_text(panic.payload()));
+    Problem::new(location, text)
 }

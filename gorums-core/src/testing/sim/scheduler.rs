@@ -69,11 +69,11 @@ impl Scheduler {
         script: LocalBoxFuture<'static, ()>,
         latency: &RangeInclusive<Duration>,
     ) -> Self {
-        let finishing = sim.clone();
+        let handle = sim.clone();
         let main = async move {
             script.await;
-            finishing.join_clients().await;
-            finishing.check_histories();
+            handle.join_clients().await;
+            handle.check_histories();
         };
         let script = Process::new(&sim.world, stepper, main, derive_seed(sim.seed(), "jitter"));
 
@@ -97,7 +97,8 @@ impl Scheduler {
                 return;
             }
 
-            if self.now.saturating_sub(self.sim.world.state.lock().time_limit_start) >= time_limit {
+            let limit_start = self.sim.world.state.lock().time_limit_start;
+            if self.now.saturating_sub(limit_start) >= time_limit {
                 return self.sim.world.fail(self.out_of_time(time_limit));
             }
             self.advance();
@@ -152,13 +153,15 @@ impl Scheduler {
             }
             (Command::Doze(until), Some(host)) => host.dozes_until = until,
             (Command::AwaitSync(until), Some(host)) => {
-                (host.dozes_until, host.syncs_until) = (Duration::ZERO, host.syncs_until.max(until));
+                host.dozes_until = Duration::ZERO;
+                host.syncs_until = host.syncs_until.max(until);
             }
         }
     }
 
     fn stop(&mut self, id: HostId, has_crashed: bool, hooks: Vec<CrashHook>) {
-        let (world, Some(mut host)) = (&self.sim.world, self.hosts[id.0].take()) else { return };
+        let world = &self.sim.world;
+        let Some(mut host) = self.hosts[id.0].take() else { return };
 
         // Tokio drops tasks in an order that the seed does not control, so their destructors must not be
         // traced.
@@ -181,8 +184,10 @@ impl Scheduler {
     }
 
     fn start(&mut self, stepper: Stepper, id: HostId) {
-        let (host, program) = (Host::new(&self.sim.world, id), self.sim.program(id));
-        let (starts, is_client) = (host.starts(), host.is_client());
+        let host = Host::new(&self.sim.world, id);
+        let program = self.sim.program(id);
+        let starts = host.starts();
+        let is_client = host.is_client();
         let jitter_seed = derive_seed(self.sim.seed(), ("jitter", host.name(), starts));
 
         let main = async move {
@@ -214,7 +219,8 @@ impl Scheduler {
         let mut next = end_of_step(self.now, LONGEST_STEP);
         // These flags are expensive to compute and rarely change, so only refresh them once per longest step.
         if self.now + LONGEST_STEP == next {
-            let (nodes_talk, state) = (self.sim.world.nodes_talk(), self.sim.world.state.lock());
+            let nodes_talk = self.sim.world.nodes_talk();
+            let state = self.sim.world.state.lock();
             self.nodes_only_answer = state.coverage.has_workload() && !nodes_talk;
             self.has_long_steps = state.delays_messages && nodes_talk;
         }
@@ -292,7 +298,8 @@ impl Process {
         main: impl Future<Output = ()> + 'static,
         seed: u64,
     ) -> Self {
-        let (world, last_woken) = (world.clone(), stepper.clock());
+        let world = world.clone();
+        let last_woken = stepper.clock();
         let main = AssertUnwindSafe(main).catch_unwind().map(move |ended| {
             // Usually, the panic hook has already failed the run, and included the panic's location.
             if let Err(panic) = ended

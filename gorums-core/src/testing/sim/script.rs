@@ -73,7 +73,8 @@ impl Sim {
     /// Panics if the id is 0 or in use.
     #[track_caller]
     pub fn twins(&self, id: impl AsNodeId, program: impl AsyncFn(Host) -> Result + 'static) -> [Host; 2] {
-        let (id, program) = (node_id(id), shared(Box::new(program)));
+        let id = node_id(id);
+        let program = shared(Box::new(program));
 
         let first = self.add(&format!("node{id}"), Role::Node(id), program.clone());
         let second = self.add(&format!("node{id}-twin"), Role::Twin(id), program);
@@ -163,7 +164,8 @@ impl Sim {
         first: impl IntoIterator<Item = &'a Host>,
         second: impl IntoIterator<Item = &'a Host>,
     ) {
-        let (first, second): (Vec<_>, Vec<_>) = (first.into_iter().collect(), second.into_iter().collect());
+        let first: Vec<_> = first.into_iter().collect();
+        let second: Vec<_> = second.into_iter().collect();
         self.world.announce(format_args!("{} cut off from {}", names(&first), names(&second)));
 
         let mut links = self.world.links.lock();

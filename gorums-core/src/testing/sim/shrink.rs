@@ -20,7 +20,9 @@ use super::world::FaultRecord;
 /// This many faults are easy to follow, so removing more is not worth a long search.
 const FEW_FAULTS: usize = 4;
 /// With at most [`FEW_FAULTS`] faults left, the search ends after this many rounds without progress.
-const PATIENCE: (u32, u32) = (2, 12);
+const PATIENCE_WITH_FEW_FAULTS: u32 = 2;
+/// With more faults left, the search ends after this many rounds without progress.
+const PATIENCE: u32 = 12;
 /// Without a workload, every attempt runs for the full duration, so new timings are not worth trying.
 const PATIENCE_WITHOUT_WORKLOAD: u32 = 1;
 /// The window lengths to try before the failure, in milliseconds. They range from one round to several
@@ -48,9 +50,11 @@ pub(super) struct Shrunk {
 
 /// Reduces the run for as long as it still fails in the same way.
 pub(super) fn shrink(runner: &Runner, run: Run, test: Option<&str>) -> Shrunk {
-    let (progress, seed) = (Progress::default(), run.seed);
+    let progress = Progress::default();
+    let seed = run.seed;
     let describe = || {
-        let [attempts, faults] = [&progress.attempts, &progress.faults].map(|count| count.load(Relaxed));
+        let attempts = progress.attempts.load(Relaxed);
+        let faults = progress.faults.load(Relaxed);
         format!("seed {seed} has failed; shrinking has made {attempts} attempts, and {faults} faults remain")
     };
     show_during(test, describe, || Attempts::new(runner, run, &progress).search())
@@ -66,8 +70,8 @@ impl Attempts<'_> {
             let before = self.best.faults.len();
             let patience = match self.best.timeline {
                 None => PATIENCE_WITHOUT_WORKLOAD,
-                Some(_) if before <= FEW_FAULTS => PATIENCE.0,
-                Some(_) => PATIENCE.1,
+                Some(_) if before <= FEW_FAULTS => PATIENCE_WITH_FEW_FAULTS,
+                Some(_) => PATIENCE,
             };
             if before == 0 || stale_rounds >= patience {
                 break;
@@ -89,7 +93,7 @@ impl Attempts<'_> {
             stale_rounds = if self.best.faults.len() < before { 0 } else { stale_rounds + 1 };
         }
 
-        let has_given_up = self.has_many_faults() || self.is_budget_spent() && self.best.faults.len() > 1;
+        let has_given_up = self.has_many_faults() || (self.is_budget_spent() && self.best.faults.len() > 1);
         self.leave_out_clients();
 
         // Make the reproduction command list only the faults that actually occurred.
@@ -111,10 +115,8 @@ impl Attempts<'_> {
         let end =
             timeline.place_of(failure_time(&self.best)).max(timeline.window.start) + Duration::from_millis(1);
         if end < timeline.window.end {
-            self.first_success([(
-                Timing::Same,
-                self.changed(|reduction| reduction.window = Some(timeline.window.start..end)),
-            )]);
+            let reduction = self.changed(|reduction| reduction.window = Some(timeline.window.start..end));
+            self.first_success([(Timing::Same, reduction)]);
         }
     }
 
@@ -190,7 +192,8 @@ impl Attempts<'_> {
     }
 
     fn leave_out_clients(&mut self) {
-        for client in (1..=self.best.timeline.as_ref().map_or(0, |timeline| timeline.clients)).rev() {
+        let clients = self.best.timeline.as_ref().map_or(0, |timeline| timeline.clients);
+        for client in (1..=clients).rev() {
             let reduction = self.changed(|reduction| _ = reduction.idle_clients.insert(client));
             self.first_success(
                 [Timing::Same, Timing::New, Timing::New].map(|timing| (timing, reduction.clone())),

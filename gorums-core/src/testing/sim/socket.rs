@@ -35,14 +35,16 @@ impl Sockets {
     /// Returns a new socket, and the matching end that the link reads from and writes to.
     pub(super) fn open(&mut self) -> (Socket, LinkEnd) {
         let (own, link) = duplex(BUFFER);
-        let (stream, state) = (Arc::new(Mutex::new(Some(own))), Arc::default());
+        let stream = Arc::new(Mutex::new(Some(own)));
+        let state = Arc::default();
 
         self.open.retain(|socket| socket.strong_count() > 0);
         self.open.push(Arc::downgrade(&stream));
         self.ends.retain(|end| end.strong_count() > 0);
         self.ends.push(Arc::downgrade(&state));
 
-        (Socket { stream, shuffle: self.shuffle.clone(), is_waiting: false }, LinkEnd { stream: link, state })
+        let socket = Socket { stream, shuffle: self.shuffle.clone(), is_waiting: false };
+        (socket, LinkEnd { stream: link, state })
     }
 
     pub(super) fn shuffle_reads(&self, rng: Option<Rng>) {
@@ -66,7 +68,7 @@ impl Sockets {
     /// With `only_idle`, a peer that is waiting for a response must detect the loss by itself.
     pub(super) fn reset_orphans(&self, only_idle: bool) {
         self.change_phase(
-            |end| end.phase == Phase::Orphaned && !(only_idle && end.has_peer_spoken_last),
+            |end| end.phase == Phase::Orphaned && !(only_idle && end.peer_sent_last),
             Phase::Reset,
         );
     }
@@ -176,7 +178,7 @@ pub(super) struct LinkEnd {
 #[derive(Default)]
 struct EndState {
     phase: Phase,
-    has_peer_spoken_last: bool,
+    peer_sent_last: bool,
     /// The waker of the task that carries both directions, set while that task waits for the phase to change.
     link_task: Option<Waker>,
 }
@@ -209,12 +211,13 @@ impl AsyncRead for LinkEnd {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
 
-        let (mut state, has_ended) = (self.state.lock(), buf.filled().len() == before);
+        let mut state = self.state.lock();
+        let has_ended = buf.filled().len() == before;
         match state.phase {
             Phase::Unpowered | Phase::Orphaned if has_ended => state.wait(cx),
             Phase::Reset => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
             Phase::Normal | Phase::Unpowered | Phase::Orphaned => {
-                state.has_peer_spoken_last = false;
+                state.peer_sent_last = false;
                 Poll::Ready(Ok(()))
             }
         }
@@ -225,7 +228,7 @@ impl LinkEnd {
     /// Waits until the host can accept data from the peer.
     fn poll_powered(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state.lock();
-        state.has_peer_spoken_last = true;
+        state.peer_sent_last = true;
         match state.phase {
             Phase::Normal => Poll::Ready(Ok(())),
             Phase::Unpowered => state.wait(cx),

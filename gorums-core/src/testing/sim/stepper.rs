@@ -38,7 +38,8 @@ impl Stepper {
     /// jobs.
     #[cfg_attr(not(tokio_unstable), expect(unused_variables, reason = "stable Tokio takes no seed"))]
     pub(super) fn new(seed: u64, on_thread_start: impl Fn() + Send + Sync + 'static) -> Self {
-        let (signals, blocking) = (Arc::<Signals>::default(), Arc::<BlockingJobs>::default());
+        let signals = Arc::<Signals>::default();
+        let blocking = Arc::<BlockingJobs>::default();
 
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
@@ -53,7 +54,8 @@ impl Stepper {
             Instant::now()
         };
         signals.is_main_woken.store(true, SeqCst);
-        let (metrics, main_waker) = (runtime.metrics(), Waker::from(signals.clone()));
+        let metrics = runtime.metrics();
+        let main_waker = Waker::from(signals.clone());
 
         Self {
             runtime,
@@ -86,7 +88,8 @@ impl Stepper {
 
     /// Runs `main` and the tasks until all of them are idle. The clock does not advance.
     pub(super) fn run_until_idle(&mut self, main: &mut Main) {
-        let (signals, main_waker) = (&self.signals, &self.main_waker);
+        let signals = &self.signals;
+        let main_waker = &self.main_waker;
         self.has_due_tasks = false;
         signals.step.lock().goal = Goal::Idle;
 
@@ -192,9 +195,9 @@ enum Goal {
 
 impl Signals {
     fn install(self: &Arc<Self>, builder: &mut Builder) {
-        let (before, after) = (self.clone(), self.clone());
+        let signals = self.clone();
         builder.on_thread_park(move || {
-            let mut step = before.step.lock();
+            let mut step = signals.step.lock();
             if matches!(step.goal, Goal::Idle) {
                 if !std::mem::take(&mut step.needs_another) {
                     step.goal = Goal::Reached;
@@ -204,8 +207,9 @@ impl Signals {
             }
         });
 
+        let signals = self.clone();
         builder.on_thread_unpark(move || {
-            let mut step = after.step.lock();
+            let mut step = signals.step.lock();
             if matches!(step.goal, Goal::LaterThan(start) if Instant::now() > start) {
                 step.goal = Goal::Reached;
                 step.wake();
@@ -259,22 +263,24 @@ enum Phase {
 
 impl BlockingJobs {
     fn install(self: &Arc<Self>, builder: &mut Builder, on_start: impl Fn() + Send + Sync + 'static) {
-        let (spawning, starting, ending) = (self.clone(), self.clone(), self.clone());
         builder.max_blocking_threads(1).thread_keep_alive(Duration::ZERO);
 
         // This is the only hook that Tokio calls on the spawning thread, before `spawn_blocking` returns.
+        let jobs = self.clone();
         builder.thread_name_fn(move || {
-            spawning.change(Phase::NoJobs, Phase::Held);
+            jobs.change(Phase::NoJobs, Phase::Held);
             "simulated blocking job".to_owned()
         });
 
+        let jobs = self.clone();
         builder.on_thread_start(move || {
-            starting.wait_while(Phase::Held);
+            jobs.wait_while(Phase::Held);
             on_start();
         });
 
+        let jobs = self.clone();
         builder.on_thread_stop(move || {
-            ending.change(Phase::Running, Phase::NoJobs);
+            jobs.change(Phase::Running, Phase::NoJobs);
         });
     }
 

@@ -73,14 +73,16 @@ impl Simulation {
 
     /// Runs seeds 1 to `count`, unless the environment overrides them.
     pub fn seeds(mut self, count: u64) -> Self {
-        (self.seeds, self.follows_environment) = (1..count.saturating_add(1), true);
+        self.seeds = 1..count.saturating_add(1);
+        self.follows_environment = true;
         self
     }
 
     /// Runs these seeds regardless of `GORUMS_SEEDS`; `GORUMS_SEED` can only select one of them. Use it for a fixed
     /// scenario, or to keep a seed that once failed.
     pub fn fixed_seeds(mut self, seeds: Range<u64>) -> Self {
-        (self.seeds, self.follows_environment) = (seeds, false);
+        self.seeds = seeds;
+        self.follows_environment = false;
         self
     }
 
@@ -166,12 +168,9 @@ impl Simulation {
     ///
     /// Panics if an environment variable is invalid.
     pub fn try_run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Result<Report, Failure> {
-        self.run_and_judge(&Runner::new(
-            Box::new(script),
-            self.latency.clone(),
-            self.time_limit,
-            self.has_realistic_disks,
-        ))
+        let runner =
+            Runner::new(Box::new(script), self.latency.clone(), self.time_limit, self.has_realistic_disks);
+        self.run_and_judge(&runner)
     }
 
     fn run_and_judge(&self, runner: &Runner) -> Result<Report, Failure> {
@@ -179,18 +178,18 @@ impl Simulation {
         let report = self.sweep(runner, &selection)?;
 
         // Coverage is only required if the environment has not reduced the number of seeds.
-        let is_whole = selection.seeds.clone().count() >= self.seeds.clone().count();
+        let is_full_sweep = selection.seeds.clone().count() >= self.seeds.clone().count();
         let missed: Vec<_> = self.must_reach.iter().filter(|state| report.count(state) == 0).collect();
-        if is_whole && !missed.is_empty() {
+        if is_full_sweep && !missed.is_empty() {
             return Err(Failure::of_sweep(format!("no seed has reached {missed:?}\n{report}")));
         }
-        if is_whole && report.count(OPERATIONS_STARTED) > 0 && report.count(OPERATIONS_RETURNED) == 0 {
+        if is_full_sweep && report.count(OPERATIONS_STARTED) > 0 && report.count(OPERATIONS_RETURNED) == 0 {
             let advice = "run one seed with GORUMS_SEED=1, and read the errors in its trace";
             return Err(Failure::of_sweep(format!("all operations of all seeds have failed: {advice}")));
         }
 
         let coverage = &report.coverage;
-        if is_whole && coverage.has_workload() && !coverage.gaps().is_empty() {
+        if is_full_sweep && coverage.has_workload() && !coverage.gaps().is_empty() {
             return Err(Failure::of_sweep(coverage.gaps().join("\n")));
         }
         if coverage.undecided.len() as u64 * SEEDS_PER_UNDECIDED > report.seeds() {
@@ -206,20 +205,23 @@ impl Simulation {
     /// Runs the selected seeds. If any fail, returns the failure of the lowest one.
     fn sweep(&self, runner: &Runner, selection: &Selection) -> Result<Report, Failure> {
         let started = Instant::now();
-        let (next, end) = (AtomicU64::new(selection.seeds.start), AtomicU64::new(selection.seeds.end));
-        let (report, failed) = (Mutex::new(Report::default()), Mutex::new(BTreeMap::new()));
+        let next = AtomicU64::new(selection.seeds.start);
+        let end = AtomicU64::new(selection.seeds.end);
+        let report = Mutex::new(Report::default());
+        let failed = Mutex::new(BTreeMap::new());
 
         let work = || {
             let take_seed = |seed: u64| (seed < end.load(SeqCst)).then(|| seed + 1);
             while let Ok(seed) = next.fetch_update(SeqCst, SeqCst, take_seed) {
                 let run = runner.run(seed, selection.reduction.clone());
-                let repeats = self.checks_repeats && run.problem.is_none();
-                let again = repeats.then(|| runner.run(seed, selection.reduction.clone()));
-                let again = again.filter(|again| again.trace.fingerprint() != run.trace.fingerprint());
-                if run.problem.is_some() || again.is_some() {
+                let should_rerun = self.checks_repeats && run.problem.is_none();
+                let rerun = should_rerun.then(|| runner.run(seed, selection.reduction.clone()));
+                let divergent = rerun.filter(|rerun| rerun.trace.fingerprint() != run.trace.fingerprint());
+
+                if run.problem.is_some() || divergent.is_some() {
                     // Only the lowest failing seed is reported, so higher seeds need not run.
                     end.fetch_min(seed, SeqCst);
-                    failed.lock().insert(seed, (run, again));
+                    failed.lock().insert(seed, (run, divergent));
                 } else {
                     report.lock().add(&run);
                     if selection.is_single {
@@ -241,21 +243,23 @@ impl Simulation {
         });
 
         let mut report = report.into_inner();
-        (report.real_time, report.has_realistic_disks) = (started.elapsed(), self.has_realistic_disks);
+        report.real_time = started.elapsed();
+        report.has_realistic_disks = self.has_realistic_disks;
 
         match failed.into_inner().into_values().next() {
             Some((run, None)) => Err(Failure::of_run(runner, run, self.shrinks)),
-            Some((run, Some(again))) => Err(Failure::of_divergence(run, &again)),
+            Some((run, Some(rerun))) => Err(Failure::of_divergence(run, &rerun)),
             None => Ok(report),
         }
     }
 
     fn selection(&self) -> Result<Selection, String> {
         let variable = |name| std::env::var(name).ok().filter(|text| !text.trim().is_empty());
-        let many = variable("GORUMS_SEEDS").filter(|_| self.follows_environment);
-        let one = variable("GORUMS_SEED").map(|text| number("GORUMS_SEED", &text)).transpose()?;
-        let one = one.filter(|seed| self.follows_environment || self.seeds.contains(seed));
-        let seeds = match (one, many) {
+        let range = variable("GORUMS_SEEDS").filter(|_| self.follows_environment);
+        let single = variable("GORUMS_SEED").map(|text| parse_number("GORUMS_SEED", &text)).transpose()?;
+        let single = single.filter(|seed| self.follows_environment || self.seeds.contains(seed));
+
+        let seeds = match (single, range) {
             (Some(seed), _) => seed..seed + 1,
             (None, Some(text)) => parse_seeds(&text)?,
             (None, None) => self.seeds.clone(),
@@ -264,9 +268,9 @@ impl Simulation {
             return Err(format!("there is no seed in {seeds:?}: a simulation needs at least one"));
         }
 
-        let reduction =
-            one.and(variable("GORUMS_FAULTS")).map_or(Ok(Reduction::default()), |text| text.parse())?;
-        Ok(Selection { seeds, reduction, is_single: one.is_some(), test: super::failure::test_name() })
+        let faults = single.and(variable("GORUMS_FAULTS"));
+        let reduction = faults.map_or(Ok(Reduction::default()), |text| text.parse())?;
+        Ok(Selection { seeds, reduction, is_single: single.is_some(), test: super::failure::test_name() })
     }
 }
 
@@ -279,14 +283,14 @@ struct Selection {
     test: Option<String>,
 }
 
-fn number(variable: &str, text: &str) -> Result<u64, String> {
+fn parse_number(variable: &str, text: &str) -> Result<u64, String> {
     let number = text.trim().parse().ok().filter(|number| *number < u64::MAX);
     number
         .ok_or_else(|| format!("{variable} has {text:?} in place of a number: write digits only, such as 17"))
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
-    let number = |text| number("GORUMS_SEEDS", text);
+    let number = |text| parse_number("GORUMS_SEEDS", text);
     Ok(match (text.split_once("..="), text.split_once("..")) {
         (Some((first, last)), _) => number(first)?..number(last)? + 1,
         (None, Some((first, end))) => number(first)?..number(end)?,
@@ -299,7 +303,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_are_read_as_people_type_them() {
+    fn parses_seed_counts_and_ranges() {
         assert_eq!(parse_seeds("3"), Ok(1..4));
         assert_eq!(parse_seeds(" 500 .. 900\n"), Ok(500..900));
         assert_eq!(parse_seeds("5..=9"), Ok(5..10));

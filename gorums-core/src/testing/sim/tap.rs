@@ -98,7 +98,9 @@ impl StreamTap {
         self.message_start += PREFIX + len;
         let mut stream = self.stream.lock();
         let (own, peer) = own_and_peer(&mut stream, self.end);
-        let (from, to, head) = (own.caller.0, peer.caller.0, self.head[PREFIX..].to_vec());
+        let (from, _) = own.caller;
+        let (to, _) = peer.caller;
+        let head = self.head[PREFIX..].to_vec();
 
         let id = MessageId::from_wire(wire::Message::id_of_head(&head).unwrap_or(0));
         let is_reply = id.initiator() != self.end;
@@ -112,10 +114,11 @@ impl StreamTap {
         };
         let call = self.world.streams.lock().call_number(id, callers);
 
-        let (mut method, mut variant) = (payload::method(&head), None);
+        let mut method = payload::method(&head);
+        let mut variant = None;
         if is_reply {
-            if let Some(of_request) = peer.methods.get(&id.sequence()) {
-                (method, variant) = of_request.clone();
+            if let Some(request) = peer.methods.get(&id.sequence()) {
+                (method, variant) = request.clone();
             }
         } else if !is_signal {
             let Trace { variants, printers, .. } = &mut *self.world.trace.lock();
@@ -153,10 +156,11 @@ impl Tap for StreamTap {
         for mut piece in pieces.iter().map(|piece| &piece[..]) {
             while !piece.is_empty() {
                 // Once a message has been traced, the rest of its bytes are skipped.
-                let rest_of_traced = self.message_start.saturating_sub(self.bytes_sent);
+                let to_skip = self.message_start.saturating_sub(self.bytes_sent);
                 let wanted = PREFIX + self.message_len().map_or(0, |len| len.min(HEAD)) - self.head.len();
-                let taken = piece.len().min(if rest_of_traced > 0 { rest_of_traced } else { wanted });
-                if rest_of_traced == 0 {
+                let taken = piece.len().min(if to_skip > 0 { to_skip } else { wanted });
+
+                if to_skip == 0 {
                     self.head.extend_from_slice(&piece[..taken]);
                 }
                 self.bytes_sent += taken;
@@ -174,10 +178,10 @@ impl Tap for StreamTap {
         self.bytes_received += len;
         let mut stream = self.stream.lock();
         let (_, End { in_flight, .. }) = own_and_peer(&mut stream, self.end);
-        let whole = in_flight.iter().take_while(|(end, _)| *end <= self.bytes_received).count();
+        let complete = in_flight.iter().take_while(|(end, _)| *end <= self.bytes_received).count();
 
         let mut trace = self.world.trace.lock();
-        for (_, message) in in_flight.drain(..whole) {
+        for (_, message) in in_flight.drain(..complete) {
             message.fate.get_or_init(|| Fate::Arrived(trace.now));
             self.publish(&trace, &Action::Received(message.clone()));
             trace.push(EventKind::Received(message));

@@ -231,7 +231,8 @@ impl Trace {
                 if message.is_reply && !message.method.is_empty() {
                     // Users' tests match on `node1 -> alice: reply #1 ..`, so the method goes in front of
                     // that text.
-                    let (method, content) = (message.name(self), message.number_and_content(self));
+                    let method = message.name(self);
+                    let content = message.number_and_content(self);
                     format!("{method} at {host} -> {to}: reply {content}")
                 } else {
                     format!("{host} -> {to}: {}", message.label(self))

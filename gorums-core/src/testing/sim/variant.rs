@@ -84,7 +84,9 @@ fn is_only_method(printers: &Printers, method: &str) -> bool {
 /// Extracts the type and variant names from `Debug` output, except for `Some` and `None`. Strings, lists and
 /// maps are treated as data and skipped.
 fn names(mut text: &str) -> Vec<&str> {
-    let (mut names, mut skipped_depth, mut follows_name) = (Vec::new(), 0_usize, false);
+    let mut names = Vec::new();
+    let mut skipped_depth = 0_usize;
+    let mut follows_name = false;
 
     while let Some(first) = text.chars().next() {
         let len = match first {
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_leave_out_data() {
+    fn name_extraction_skips_strings_lists_and_maps() {
         for (text, expected) in [
             ("Paxos(Packet { to: 2, body: Prepare { n: 1 } })", &["Paxos", "Packet", "Prepare"][..]),
             (
@@ -147,8 +149,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_has_only_names_that_are_in_it(text in r#"[A-Ca_é"\\\[\]{}( ]{0,24}"#) {
-            prop_assert!(names(&text).iter().all(|name| text.contains(name) && name.starts_with(char::is_uppercase)));
+        fn extracted_names_are_capitalized_substrings(text in r#"[A-Ca_é"\\\[\]{}( ]{0,24}"#) {
+            for name in names(&text) {
+                prop_assert!(text.contains(name));
+                prop_assert!(name.starts_with(char::is_uppercase));
+            }
         }
     }
 }

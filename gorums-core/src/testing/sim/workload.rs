@@ -228,7 +228,8 @@ impl Sim {
         workload: Workload<M>,
         program: Box<dyn DynAsyncFn<Client<M>, Result>>,
     ) -> History<M> {
-        let (count, kinds) = (workload.clients, workload.reads.len() + workload.writes.len());
+        let count = workload.clients;
+        let kinds = workload.reads.len() + workload.writes.len();
         assert!(
             !self.hosts().is_empty(),
             "the workload has nothing to test: add the nodes before you await it"
@@ -257,7 +258,8 @@ impl Sim {
 
         let program = Rc::new(program);
         let add_client = |index: usize| {
-            let (shared, program) = (shared.clone(), program.clone());
+            let shared = shared.clone();
+            let program = program.clone();
             self.client(format!("client{}", index + 1), async move |host| {
                 if host.world.reduction.idle_clients.contains(&(index + 1)) {
                     shared.progress.borrow_mut()[index].is_done = true;

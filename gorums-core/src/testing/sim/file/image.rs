@@ -43,7 +43,8 @@ impl Image {
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
         self.resize(self.len.max(offset + bytes.len()));
         for (number, in_block, in_bytes) in pieces(offset, bytes.len()) {
-            let (block, piece) = (&mut self.blocks[number], &bytes[in_bytes]);
+            let block = &mut self.blocks[number];
+            let piece = &bytes[in_bytes];
             if block.is_some() || *piece != ZEROS[..piece.len()] {
                 block.get_or_insert_with(|| ZEROS.to_vec())[in_block].copy_from_slice(piece);
             }
@@ -66,7 +67,8 @@ impl Image {
 fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
     (offset / BLOCK..(offset + len).div_ceil(BLOCK)).map(move |number| {
         let start = number * BLOCK;
-        let (from, to) = (start.max(offset), (start + BLOCK).min(offset + len));
+        let from = start.max(offset);
+        let to = (start + BLOCK).min(offset + len);
         (number, from - start..to - start, from - offset..to - offset)
     })
 }

@@ -87,7 +87,8 @@ fn split(change: &Change) -> Vec<Part<'_>> {
     let Change::Write(start, bytes) = change else { return vec![Part::Whole(change)] };
     let end = start + bytes.len();
     let part = |sector: usize| {
-        let (from, to) = ((sector * SECTOR).max(*start), ((sector + 1) * SECTOR).min(end));
+        let from = (sector * SECTOR).max(*start);
+        let to = ((sector + 1) * SECTOR).min(end);
         Part::Sector { offset: from, bytes: &bytes[from - start..to - start] }
     };
     (start / SECTOR..end.div_ceil(SECTOR)).map(part).collect()
@@ -107,7 +108,8 @@ impl Part<'_> {
 /// Two rules take precedence over `survives`. A sector that misses one write also misses all later writes.
 /// And if a replacement of the file is lost, so are all changes to the new file.
 fn select(parts: &Parts<'_>, mut survives: impl FnMut(usize, &Part<'_>) -> bool) -> Survivors {
-    let (mut stopped, mut is_old_file) = (BTreeSet::new(), false);
+    let mut stopped = BTreeSet::new();
+    let mut is_old_file = false;
 
     let mut decide = |index: usize, part: &Part<'_>| {
         let is_stopped = is_old_file || part.sector().is_some_and(|sector| stopped.contains(&sector));
@@ -131,7 +133,9 @@ fn draw_plain(parts: &Parts<'_>, rng: &mut Rng) -> Survivors {
 /// Returns the surviving parts, and whether the new length survives. The kind of outcome is drawn first, so
 /// that it stays the same in a shrunk run.
 fn draw_realistic(parts: &Parts<'_>, rng: &mut Rng) -> (Survivors, bool) {
-    let (outcome, has_new_length, is_in_order) = (rng.f64(), rng.f64() < NEW_LENGTH_SHARE, rng.bool());
+    let outcome = rng.f64();
+    let has_new_length = rng.f64() < NEW_LENGTH_SHARE;
+    let is_in_order = rng.bool();
 
     if outcome < ALL_LOST_SHARE + ALL_KEPT_SHARE {
         return (select(parts, |_, _| outcome >= ALL_LOST_SHARE), false);

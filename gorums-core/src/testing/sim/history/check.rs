@@ -105,20 +105,20 @@ impl Debug for NotLinearizable {
 }
 
 pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizable> {
-    let mut verdict = Ok(());
     let mut by_key = BTreeMap::<u64, Vec<usize>>::new();
     for (index, record) in records.iter().enumerate() {
         by_key.entry(M::key(&record.op)).or_default().push(index);
     }
 
+    let mut verdict = Ok(());
     for indices in by_key.into_values() {
-        let own: Vec<_> = indices.iter().map(|index| &records[*index]).collect();
+        let key_records: Vec<_> = indices.iter().map(|index| &records[*index]).collect();
         let mut ends: Vec<_> =
             indices.iter().filter_map(|at| Some((records[*at].end.place()?, *at))).collect();
         ends.sort_unstable();
         let Some((last_end, _)) = ends.last() else { continue };
 
-        match search(&own, *last_end, MAX_STEPS) {
+        match search(&key_records, *last_end, MAX_STEPS) {
             Outcome::Found => {}
             // Keep checking, because another key may have a definite violation.
             Outcome::OutOfBudget => {
@@ -128,7 +128,8 @@ pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizab
             Outcome::Impossible { explained } => {
                 // The search may have failed early because of a later result, so search shorter histories to
                 // find the first wrong one.
-                let is_wrong = |(end, _): &&(i64, usize)| search(&own, *end, MAX_STEPS) != Outcome::Found;
+                let is_wrong =
+                    |(end, _): &&(i64, usize)| search(&key_records, *end, MAX_STEPS) != Outcome::Found;
                 let (_, wrong) = ends[explained..].iter().find(is_wrong).unwrap_or(&ends[explained]);
 
                 let lines = explain::lines(records, *wrong);

@@ -103,7 +103,9 @@ fn select<M: Model>(operations: &[&Record<M>], wrong: usize) -> BTreeSet<usize> 
     let culprit = operations[wrong];
 
     // Replay the operations in start order to find the writes, and the possible sources of the wrong result.
-    let (mut model, mut writes, mut sources) = (M::default(), Vec::new(), Vec::new());
+    let mut model = M::default();
+    let mut writes = Vec::new();
+    let mut sources = Vec::new();
     for index in (0..operations.len()).filter(|index| *index != wrong) {
         let before = model.clone();
         model.apply(&operations[index].op);

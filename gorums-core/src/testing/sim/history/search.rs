@@ -44,7 +44,8 @@ pub(super) enum Outcome {
 /// Searches the history up to position `until`. Operations that end later are treated as having an unknown
 /// outcome.
 pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: usize) -> Outcome {
-    let (mut known, mut unknown) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut unknown = Vec::new();
     for record in records.iter().copied().filter(|record| record.start < until) {
         match &record.end {
             End::Returned(end, output) if *end <= until => {
@@ -61,9 +62,17 @@ pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: us
         known[first..=index].iter_mut().for_each(|other| other.overlapping.push(index));
     }
 
-    let (prefixes, seen, queue) = Default::default();
-    Search { known: &known, unknown: &unknown, prefixes, seen, queue, furthest: 0, steps: 0, memory: 0 }
-        .run(max_steps)
+    let search = Search {
+        known: &known,
+        unknown: &unknown,
+        prefixes: Vec::new(),
+        seen: HashMap::new(),
+        queue: BinaryHeap::new(),
+        furthest: 0,
+        steps: 0,
+        memory: 0,
+    };
+    search.run(max_steps)
 }
 
 /// An operation that has returned.
@@ -143,7 +152,8 @@ impl<M: Model> Search<'_, M> {
     }
 
     fn try_known(&mut self, parent: usize, index: usize, cost: usize) {
-        let (parent, operation) = (&self.prefixes[parent], &self.known[index]);
+        let parent = &self.prefixes[parent];
+        let operation = &self.known[index];
         let mut model = parent.model.clone();
         self.steps += 1;
 
@@ -166,7 +176,8 @@ impl<M: Model> Search<'_, M> {
             self.steps += 1;
             model.apply(&self.unknown[index].op);
             if model != parent.model {
-                let (position, used) = (parent.position.clone(), [&parent.used[..], &[index]].concat());
+                let position = parent.position.clone();
+                let used = [&parent.used[..], &[index]].concat();
                 self.add(Prefix { position, model, used, cost: parent.cost + cost });
             }
         }
@@ -201,14 +212,15 @@ impl<M: Model> Search<'_, M> {
 
         let Position { next, early } = &prefix.position;
         let mut upcoming = (*next..self.known.len()).filter(|index| !early.contains(index)).take(LOOKAHEAD);
-        if !upcoming
-            .all(|index| prefix.model.may_return(&self.known[index].record.op, self.known[index].output))
-        {
+        let is_viable = upcoming
+            .all(|index| prefix.model.may_return(&self.known[index].record.op, self.known[index].output));
+        if !is_viable {
             return;
         }
 
         if *next > self.furthest {
-            (self.furthest, prefix.cost) = (*next, 0);
+            self.furthest = *next;
+            prefix.cost = 0;
         }
 
         let Some(due) = self.known.get(*next) else { return };

@@ -65,7 +65,7 @@ struct PowerCut {
     /// The unsynced data that the power cut waits for.
     unsynced: Unsynced,
     /// The minimum number of hosts that must have unsynced data.
-    least: usize,
+    min_hosts: usize,
     /// Whether blocking jobs that have not run yet count as unsynced data.
     counts_jobs: bool,
     waits_for_write: bool,
@@ -84,16 +84,19 @@ impl Blackout {
             .chain(power.map(|target| (target, Crash::PowerLoss)));
         let loss = rng.choice(losses.collect::<Vec<_>>())?;
 
-        let mut hosts: Vec<_> = loss.0.candidates.iter().filter(|host| !host.is_client()).cloned().collect();
+        let (loss_target, _) = loss;
+        let mut hosts: Vec<_> =
+            loss_target.candidates.iter().filter(|host| !host.is_client()).cloned().collect();
         rng.shuffle(&mut hosts);
 
-        let fault = |rng: &mut Rng, (target, crash), host: &Host, lasts, common_seed: Option<u64>| {
-            let mut fault = Fault::new(target, Victim::Host(host.clone()), lasts, rng);
+        let fault = |rng: &mut Rng, (target, crash), host: &Host, duration, common_seed: Option<u64>| {
+            let mut fault = Fault::new(target, Victim::Host(host.clone()), duration, rng);
             fault.crash = Some((crash, common_seed.unwrap_or_else(|| rng.u64(..))));
             fault
         };
 
-        let (pattern, file) = (*weighted(rng, &PATTERNS), rng.bool().then(|| rng.u16(..).into()));
+        let pattern = *weighted(rng, &PATTERNS);
+        let file = rng.bool().then(|| rng.u16(..).into());
         let kinds = match pattern {
             Pattern::MidWrite => vec![loss],
             Pattern::MidRecovery => vec![loss, loss],
@@ -102,7 +105,7 @@ impl Blackout {
         };
 
         // After an instant restart, callers resend their requests, which often repairs the damage.
-        let lasts = if rng.bool() { outage(rng).min(longest / 2) } else { Duration::ZERO };
+        let duration = if rng.bool() { outage(rng).min(longest / 2) } else { Duration::ZERO };
         let seeds = [(); 2].map(|()| (rng.f64() < SAME_DAMAGE_SHARE).then(|| rng.u64(..)));
 
         let mut interruptions = Vec::new();
@@ -112,7 +115,7 @@ impl Blackout {
                     kinds
                         .iter()
                         .zip(seeds)
-                        .map(|(kind, seed)| fault(rng, *kind, host, lasts, seed))
+                        .map(|(kind, seed)| fault(rng, *kind, host, duration, seed))
                         .collect(),
                 );
             }
@@ -134,7 +137,7 @@ impl Blackout {
                 .map(|host| (host.clone(), fault(rng, loss, host, Duration::ZERO, seeds[0])))
                 .collect(),
             unsynced: Unsynced { file, has_changes },
-            least: rng.usize(1..=hosts.len() / 2 + 1),
+            min_hosts: rng.usize(1..=hosts.len() / 2 + 1),
             counts_jobs: !is_inherited,
             waits_for_write: rng.f64() < AFTER_WRITE_SHARE,
             absence: longest,
@@ -153,7 +156,7 @@ impl Blackout {
         let Self { interruptions, moment, power_cut } = self;
         let interrupt = |faults: Vec<Fault>| async move {
             for fault in faults {
-                let latest = end.min(nemesis.end.saturating_sub(fault.lasts));
+                let latest = end.min(nemesis.end.saturating_sub(fault.duration));
                 let Some(patience) = latest.checked_sub(sim.world.now()) else { return };
                 fault.run_when_unsynced(sim, nemesis, moment, patience).await;
             }
@@ -166,10 +169,10 @@ impl Blackout {
 
 impl PowerCut {
     async fn run(self, sim: &Sim, nemesis: &Nemesis, end: Duration) {
-        let Self { mut crashes, unsynced, least, counts_jobs, waits_for_write, absence } = self;
+        let Self { mut crashes, unsynced, min_hosts, counts_jobs, waits_for_write, absence } = self;
         let is_unsynced = |host: &Host| {
             host.with_state(|host| {
-                counts_jobs && host.disk.has_late_jobs || host.disk.files_with(unsynced).next().is_some()
+                (counts_jobs && host.disk.has_late_jobs) || host.disk.files_with(unsynced).next().is_some()
             })
         };
 
@@ -186,7 +189,8 @@ impl PowerCut {
                 is_reply
             };
 
-            let is_due = is_success && crashes.iter().filter(|(host, _)| is_unsynced(host)).count() >= least;
+            let is_due =
+                is_success && crashes.iter().filter(|(host, _)| is_unsynced(host)).count() >= min_hosts;
             is_due.then(|| reply.as_ref().and_then(|reply| Cue::of(sim, reply)))
         });
 
@@ -195,10 +199,10 @@ impl PowerCut {
         // Hosts with unsynced data crash first, in case the budget allows only some of the crashes. A
         // minority of the hosts stays down, so that the next quorum must rely on the ones that lost data.
         crashes.sort_by_key(|(host, _)| !is_unsynced(host));
-        let (minority, left) =
-            (crashes.len().saturating_sub(1) / 2, nemesis.end.saturating_sub(sim.world.now()));
+        let minority = crashes.len().saturating_sub(1) / 2;
+        let remaining = nemesis.end.saturating_sub(sim.world.now());
         for (_, fault) in crashes.iter_mut().rev().take(minority) {
-            fault.lasts = absence.min(left);
+            fault.duration = absence.min(remaining);
         }
 
         let crash = |(_, mut fault): (Host, Fault)| {

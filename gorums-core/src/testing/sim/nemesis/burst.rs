@@ -110,7 +110,8 @@ impl Burst {
             |target: &&Target| target.kind.is(FaultKind::Pause) || target.kind.is(FaultKind::Hold);
         let absences: Vec<_> = all_targets.iter().filter(keeps_memory).map(|target| (1, target)).collect();
 
-        let (mut bursts, mut start) = (Vec::new(), part_of(rng, SLOWEST_PACE.min(nemesis.duration) / 4));
+        let mut bursts = Vec::new();
+        let mut start = part_of(rng, SLOWEST_PACE.min(nemesis.duration) / 4);
         while start < nemesis.duration && !targets.is_empty() {
             let strands = nemesis.prefers_bursts && rng.f64() < STRANDING_SHARE;
             let stranding = strands.then(|| Stranding::draw(rng, all_targets, &absences, nemesis.longest));
@@ -144,8 +145,8 @@ impl Burst {
     /// Fills part of the nemesis's duration with blackouts. The list is empty if the nemesis may not crash
     /// hosts.
     pub(super) fn draw_blackouts(rng: &mut Rng, nemesis: &Nemesis, targets: &[Target]) -> Vec<Self> {
-        let (length, share) =
-            (blackout::LENGTH.min(nemesis.duration), *weighted(rng, &blackout::TIME_SHARES));
+        let length = blackout::LENGTH.min(nemesis.duration);
+        let share = *weighted(rng, &blackout::TIME_SHARES);
 
         let starts =
             (0..).map(|index| length * index).take_while(|start| *start + length <= nemesis.duration);
@@ -204,13 +205,13 @@ async fn run_chain(mut steps: Vec<Step>, sim: &Sim, nemesis: &Nemesis, hosts: &[
         step.wait(sim, hosts, end).await;
         tokens[1].cancel();
 
-        let left = end.saturating_sub(sim.world.now());
+        let remaining = end.saturating_sub(sim.world.now());
         for fault in &mut step.faults {
-            fault.lasts = fault.lasts.min(left).min(nemesis.longest);
-            let spare = nemesis.end.saturating_sub(sim.world.now() + fault.lasts);
+            fault.duration = fault.duration.min(remaining).min(nemesis.longest);
+            let spare = nemesis.end.saturating_sub(sim.world.now() + fault.duration);
             fault.disk_wait.take_if(|wait| wait.patience + wait.outage > spare);
         }
-        if !left.is_zero() {
+        if !remaining.is_zero() {
             join_all(step.faults.into_iter().map(|fault| fault.run(sim, nemesis))).await;
         }
     });
@@ -250,7 +251,7 @@ fn draw_absence(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) ->
     let mut step = Step::draw(rng, targets, ABSENCE_PACE.min(nemesis.longest)).into_first(rng);
     step.trigger = Trigger::routine_reply();
     step.faults[0].victim = Victim::Coordinator;
-    let length = step.faults[0].lasts + FASTEST_PACE;
+    let length = step.faults[0].duration + FASTEST_PACE;
     (Plan::Chain(vec![step]), length)
 }
 
@@ -259,7 +260,7 @@ impl Step {
         let target = *weighted(rng, targets);
         let is_crash = matches!(target.kind, Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss));
         let is_instant = is_crash && rng.f64() < INSTANT_RESTART_SHARE;
-        let lasts = if is_instant { Duration::ZERO } else { whole_ms(pace / 2) + part_of(rng, pace) };
+        let duration = if is_instant { Duration::ZERO } else { whole_ms(pace / 2) + part_of(rng, pace) };
         let victims = if is_crash {
             crash_victims(rng, &target.candidates)
         } else {
@@ -272,7 +273,7 @@ impl Step {
             trigger: Trigger::follow_up(rng),
             patience: whole_ms(pace * 2 / 3),
             takes_over,
-            faults: victims.into_iter().map(|victim| Fault::new(target, victim, lasts, rng)).collect(),
+            faults: victims.into_iter().map(|victim| Fault::new(target, victim, duration, rng)).collect(),
         }
     }
 
@@ -301,11 +302,12 @@ impl Step {
 
     /// Waits for the step's event until `end` at the latest, and sets it as the cue of each fault.
     async fn wait(&mut self, sim: &Sim, hosts: &[Host], end: Duration) {
-        let left = || end.saturating_sub(sim.world.now());
-        sleep(self.delay.min(left())).await;
-        let mut cue = self.trigger.wait(sim, hosts, self.patience.min(left())).await;
+        let remaining = || end.saturating_sub(sim.world.now());
+        sleep(self.delay.min(remaining())).await;
+
+        let mut cue = self.trigger.wait(sim, hosts, self.patience.min(remaining())).await;
         if cue.is_none() {
-            cue = self.trigger.on_any_topic().wait(sim, hosts, FASTEST_PACE.min(left())).await;
+            cue = self.trigger.on_any_topic().wait(sim, hosts, FASTEST_PACE.min(remaining())).await;
         }
 
         for fault in &mut self.faults {

@@ -39,7 +39,7 @@ const MAX_DRIFT_PPM: i64 = 80_000;
 pub(super) struct Fault {
     /// Assigned once the whole schedule has been drawn.
     pub(super) number: usize,
-    pub(super) lasts: Duration,
+    pub(super) duration: Duration,
     /// The event that triggered the fault.
     pub(super) cue: Option<Cue>,
     /// Cancelling this token ends the fault early.
@@ -104,11 +104,12 @@ pub(super) enum Victim {
 }
 
 impl Fault {
-    pub(super) fn new(target: &Target, victim: Victim, lasts: Duration, rng: &mut Rng) -> Self {
-        let (Target { kind, candidates }, rng) = (target.clone(), rng.fork());
+    pub(super) fn new(target: &Target, victim: Victim, duration: Duration, rng: &mut Rng) -> Self {
+        let Target { kind, candidates } = target.clone();
+        let rng = rng.fork();
         Self {
             number: 0,
-            lasts,
+            duration,
             cue: None,
             early_end: None,
             disk_wait: None,
@@ -134,7 +135,7 @@ impl Fault {
         match self.kind.clone() {
             Kind::Custom(name, fault) => {
                 self.begin(sim, &format!("{name} at {victim}"));
-                fault(victim, self.lasts).await;
+                fault(victim, self.duration).await;
                 self.end(sim);
             }
             Kind::Skew(limit) => self.skew_clock(sim, &victim, limit).await,
@@ -190,7 +191,8 @@ impl Fault {
         let early_end = self.early_end.clone().filter(|_| !begins_anyway).unwrap_or_default();
         self.cue = timeout(patience, early_end.run_until_cancelled(work)).await.ok().flatten();
         if self.cue.is_some() {
-            (self.lasts, self.early_end) = (outage, None);
+            self.duration = outage;
+            self.early_end = None;
         }
         self.cue.is_some() || begins_anyway
     }
@@ -202,7 +204,7 @@ impl Fault {
                 self.record(sim, &format!("{victim} is paused"));
                 let starts = victim.starts();
                 victim.pause();
-                self.wait(self.lasts).await;
+                self.wait(self.duration).await;
                 // If the host has restarted in the meantime, any current pause belongs to another fault.
                 if victim.starts() == starts {
                     victim.resume();
@@ -223,13 +225,13 @@ impl Fault {
             }
             FaultKind::Hold => self.disturb_links(sim, victim, Traffic::Hold, "held").await,
             FaultKind::Delay => {
-                let delay = Duration::from_millis(whole(log_uniform(&mut self.rng, DELAY)));
+                let delay = Duration::from_millis(to_u64(log_uniform(&mut self.rng, DELAY)));
                 self.disturb_links(sim, victim, Traffic::Delay(delay), &format!("delayed by {delay:?}"))
                     .await;
             }
             FaultKind::Jitter => self.add_jitter(sim, victim).await,
             FaultKind::Narrow => {
-                let kilobits = whole(log_uniform(&mut self.rng, BANDWIDTH)) / 1_000;
+                let kilobits = to_u64(log_uniform(&mut self.rng, BANDWIDTH)) / 1_000;
                 let traffic = Traffic::Link { delay: Duration::ZERO, bits_per_second: kilobits * 1_000 };
                 self.disturb_links(sim, victim, traffic, &format!("limited to {kilobits} kbit/s")).await;
             }
@@ -241,9 +243,9 @@ impl Fault {
 
     async fn stall_disk(&mut self, sim: &Sim, victim: &Host) {
         self.begin(sim, &format!("the disk of {victim} stalls"));
-        let end = sim.world.now() + self.lasts;
+        let end = sim.world.now() + self.duration;
         victim.with_state(|host| host.disk.stalled_until = host.disk.stalled_until.max(end));
-        self.wait(self.lasts).await;
+        self.wait(self.duration).await;
         self.end(sim);
     }
 
@@ -267,7 +269,7 @@ impl Fault {
         for host in &self.candidates {
             host.with_state(|host| host.sockets.shuffle_reads(Some(self.rng.fork())));
         }
-        self.wait(self.lasts).await;
+        self.wait(self.duration).await;
         for host in &self.candidates {
             host.with_state(|host| host.sockets.shuffle_reads(None));
         }
@@ -277,17 +279,18 @@ impl Fault {
     /// Offsets the victim's clock, lets it drift towards another offset within `limit`, and finally corrects
     /// it.
     async fn skew_clock(&mut self, sim: &Sim, victim: &Host, limit: Duration) {
-        let [limit, lasts] =
-            [limit, self.lasts].map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
-        let [offset, last_offset] = [(); 2].map(|()| self.rng.i64(-limit..=limit));
-        let drift = last_offset.saturating_sub(offset).saturating_mul(1_000_000) / lasts.max(1);
+        let [limit, duration] =
+            [limit, self.duration].map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+        let offset = self.rng.i64(-limit..=limit);
+        let last_offset = self.rng.i64(-limit..=limit);
+        let drift = last_offset.saturating_sub(offset).saturating_mul(1_000_000) / duration.max(1);
         let drift = drift.clamp(-MAX_DRIFT_PPM, MAX_DRIFT_PPM) as i32;
 
         self.begin(sim, &format!("the clock of {victim} is off by {offset} ms, and drifts by {drift} ppm"));
         let clock = victim.clock();
         clock.set_offset_ms(offset);
         clock.set_drift_ppm(drift);
-        self.wait(self.lasts).await;
+        self.wait(self.duration).await;
 
         clock.set_offset_ms(0);
         clock.set_drift_ppm(0);
@@ -297,7 +300,7 @@ impl Fault {
     /// Adds jitter, usually only to the victim's outgoing traffic. Its requests then reach some nodes long
     /// before others, while the remaining hosts are fast enough to observe the difference.
     async fn add_jitter(&mut self, sim: &Sim, victim: &Host) {
-        let jitter = Duration::from_millis(whole(log_uniform(&mut self.rng, JITTER)));
+        let jitter = Duration::from_millis(to_u64(log_uniform(&mut self.rng, JITTER)));
         let senders = if self.rng.f64() < GENERAL_JITTER_SHARE {
             self.candidates.clone()
         } else {
@@ -339,8 +342,8 @@ impl Fault {
         let is_staggered = self.cue.is_some()
             && !matches!(self.victim, Victim::Isolated(_))
             && matches!(how, Disturbance::Traffic(Traffic::Hold));
-        let recovery = if is_staggered { part_of(&mut self.rng, self.lasts / 2) } else { Duration::ZERO };
-        self.wait(self.lasts.saturating_sub(recovery)).await;
+        let recovery = if is_staggered { part_of(&mut self.rng, self.duration / 2) } else { Duration::ZERO };
+        self.wait(self.duration.saturating_sub(recovery)).await;
 
         if is_staggered {
             self.rng.shuffle(&mut links);
@@ -369,7 +372,7 @@ impl Fault {
 
         self.record(sim, &format!("{peer} talks to {}", other()));
         sim.choose_twin(peer, &other());
-        self.wait(self.lasts).await;
+        self.wait(self.duration).await;
         sim.choose_twin(peer, &other());
     }
 
@@ -387,7 +390,7 @@ impl Fault {
         let now = sim.world.now();
         let text =
             self.cue.as_ref().map_or_else(|| text.to_owned(), |cue| format!("{text}, just as {}", cue.text));
-        let end = now.saturating_add(self.lasts);
+        let end = now.saturating_add(self.duration);
         let record = FaultRecord { start: now, end, text, kind: self.kind.built_in() };
         sim.world.state.lock().record_fault(self.number, record, self.cue.is_some());
     }
@@ -404,6 +407,6 @@ impl Fault {
 }
 
 #[expect(clippy::cast_sign_loss, reason = "all bounds are positive")]
-fn whole(number: f64) -> u64 {
+fn to_u64(number: f64) -> u64 {
     number as u64
 }

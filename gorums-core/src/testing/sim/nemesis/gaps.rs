@@ -80,7 +80,8 @@ impl Gaps {
 
         let mut numbers = (self.first_number..).take(Self::count(nemesis));
         let mut actions = sim.world.activity.lock().subscribe();
-        let (mut open, mut latest_calls) = (Vec::<Gap>::new(), BTreeMap::new());
+        let mut open = Vec::<Gap>::new();
+        let mut latest_calls = BTreeMap::new();
 
         while sim.world.now() < end {
             let next_end = open.iter().map(|gap| gap.latest_end).min().unwrap_or(end);
@@ -118,7 +119,8 @@ impl Gaps {
         call: &MessageInfo,
         end: Duration,
     ) -> Option<Gap> {
-        let (caller, mut rng) = (&call.from, derive_rng(sim.seed(), ("gap", number)));
+        let caller = &call.from;
+        let mut rng = derive_rng(sim.seed(), ("gap", number));
         if sim.world.nodes_talk() && rng.f64() >= SHARE_AMONG_NODES {
             return None;
         }
@@ -129,7 +131,8 @@ impl Gaps {
             prefer(&mut nodes, |node| *node == aimed);
         }
 
-        let (node, (traffic, effect)) = (rng.choice(&nodes)?, *rng.choice(&self.effects)?);
+        let node = rng.choice(&nodes)?;
+        let (traffic, effect) = *rng.choice(&self.effects)?;
         let (from, to) = if rng.f64() < REPLY_SHARE { (node, caller) } else { (caller, node) };
 
         let method = call.method.rsplit('.').next().unwrap_or_default().escape_debug();

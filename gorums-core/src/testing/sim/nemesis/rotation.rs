@@ -99,10 +99,10 @@ impl Rotation {
         let nodes: Vec<_> =
             kinds.first()?.1.candidates.iter().filter(|host| host.is_node()).cloned().collect();
 
-        let fault = |rng: &mut Rng, target, lasts| Fault::new(target, Victim::Any, lasts, rng);
+        let fault = |rng: &mut Rng, target, duration| Fault::new(target, Victim::Any, duration, rng);
         let turn = |_| {
-            let (absence, restart) =
-                (*weighted(rng, &kinds), weighted(rng, &RESTARTS).zip(find(FaultKind::Crash)));
+            let absence = *weighted(rng, &kinds);
+            let restart = weighted(rng, &RESTARTS).zip(find(FaultKind::Crash));
             RotationTurn {
                 onset: *weighted(rng, &ONSETS),
                 absences: (0..((nodes.len() - 1) / 2).max(1)).map(|_| fault(rng, absence, longest)).collect(),
@@ -121,30 +121,33 @@ impl Rotation {
 
     /// Runs the rotation. Does nothing unless the nodes call one another.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, end: Duration) {
-        let left = || end.saturating_sub(sim.world.now());
+        let remaining = || end.saturating_sub(sim.world.now());
 
         // Nodes may stay silent until their first election or their first write.
         while !sim.world.nodes_talk() {
-            if left() <= CHECK_PERIOD {
+            if remaining() <= CHECK_PERIOD {
                 return;
             }
             sleep(CHECK_PERIOD).await;
         }
 
         sim.world.activity.lock().rotations += 1;
-        self.take_turns(sim, nemesis, left).await;
+        self.take_turns(sim, nemesis, remaining).await;
         sim.world.activity.lock().rotations -= 1;
     }
 
     /// Runs the turns. A turn waits for its onset even if shrinking has removed its faults, so that later
     /// turns keep their timing.
-    async fn take_turns(self, sim: &Sim, nemesis: &Nemesis, left: impl Fn() -> Duration) {
-        let (mut away, mut faults) = (Vec::new(), Vec::<Fault>::new());
+    async fn take_turns(self, sim: &Sim, nemesis: &Nemesis, remaining: impl Fn() -> Duration) {
+        let mut away = Vec::new();
+        let mut faults = Vec::<Fault>::new();
 
         for turn in self.turns {
-            let (is_over, patience) = (CancellationToken::new(), LONGEST_TURN.min(left()));
+            let is_over = CancellationToken::new();
+            let patience = LONGEST_TURN.min(remaining());
             for fault in &mut faults {
-                (fault.lasts, fault.early_end) = (fault.lasts.min(patience), Some(is_over.clone()));
+                fault.duration = fault.duration.min(patience);
+                fault.early_end = Some(is_over.clone());
                 fault.disk_wait.iter_mut().for_each(|wait| wait.patience = wait.patience.min(patience));
             }
 
@@ -156,7 +159,7 @@ impl Rotation {
             let (_, cue) =
                 join(join_all(faults.into_iter().map(|fault| fault.run(sim, nemesis))), onset).await;
 
-            if left().is_zero() {
+            if remaining().is_zero() {
                 return;
             }
             faults = turn.assign(nemesis, &self.nodes, &mut away, cue.as_ref());
@@ -188,8 +191,8 @@ impl RotationTurn {
         }
 
         if let Some((restart, mut fault)) = self.restart {
-            let place = if matches!(restart, Restart::Leaving) { 0 } else { away.len() };
-            fault.victim = Victim::Host(nodes[place].clone());
+            let index = if matches!(restart, Restart::Leaving) { 0 } else { away.len() };
+            fault.victim = Victim::Host(nodes[index].clone());
             if matches!(restart, Restart::StayingAtWork) {
                 fault.disk_wait = Some(DiskWait::new(Moment::Unsynced, LONGEST_TURN));
             }
@@ -207,7 +210,9 @@ impl Onset {
     /// Waits for the onset event. The caller in the returned cue is the apparent leader.
     async fn wait(mut self, sim: &Sim, away: &[Host]) -> Cue {
         // The most recent reply to a client.
-        let (mut reply, mut leader) = (None::<Cue>, None);
+        let mut reply = None::<Cue>;
+        // The node that answered the most recent successful operation.
+        let mut leader = None;
         let writes_at = |cue: &Cue, leader: Option<&Host>| {
             leader == Some(&cue.server) && sim.world.activity.lock().writers.contains(&cue.caller.id)
         };

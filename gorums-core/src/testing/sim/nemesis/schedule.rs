@@ -81,9 +81,8 @@ impl Schedule {
     /// Numbers the new faults starting at `next`, and returns the first unused number.
     fn number_faults(&mut self, mut next: usize) -> usize {
         let timed = self.timed.iter_mut().map(|(_, fault)| fault);
-        for fault in
-            timed.chain(self.bursts.iter_mut().flat_map(Burst::faults_mut)).filter(|fault| fault.number == 0)
-        {
+        let in_bursts = self.bursts.iter_mut().flat_map(Burst::faults_mut);
+        for fault in timed.chain(in_bursts).filter(|fault| fault.number == 0) {
             fault.number = next;
             next += 1;
         }
@@ -96,13 +95,16 @@ impl Schedule {
         self.bursts.retain(|burst| burst.start < window.end && burst.start + burst.length > window.start);
         let start = self.bursts.iter().map(|burst| burst.start).fold(window.start, Duration::min);
         let end = self.bursts.iter().map(|burst| burst.start + burst.length).fold(window.end, Duration::max);
-        let (skipped, end) = (start.saturating_sub(WARM_UP), end.min(self.time.end));
+        let skipped = start.saturating_sub(WARM_UP);
+        let end = end.min(self.time.end);
 
         self.bursts.iter_mut().for_each(|burst| burst.start -= skipped);
         self.timed.retain_mut(|(at, fault)| {
-            let latest_end = *at + fault.lasts + fault.disk_wait.map_or(Duration::ZERO, |wait| wait.patience);
-            let (overlaps, own_start) = (*at < window.end && latest_end >= window.start, skipped.max(*at));
-            fault.lasts = end.min(*at + fault.lasts).saturating_sub(own_start);
+            let latest_end =
+                *at + fault.duration + fault.disk_wait.map_or(Duration::ZERO, |wait| wait.patience);
+            let overlaps = *at < window.end && latest_end >= window.start;
+            let own_start = skipped.max(*at);
+            fault.duration = end.min(*at + fault.duration).saturating_sub(own_start);
             *at = own_start.saturating_sub(skipped);
             overlaps
         });
@@ -131,9 +133,8 @@ impl Nemesis {
 
         for skew in targets.iter().filter(|target| matches!(target.kind, Kind::Skew(_))) {
             let first_number = sim.world.state.lock().faults_drawn + 1;
-            schedule
-                .timed
-                .extend(self.draw_skews(&mut derive_rng(sim.seed(), ("clocks", first_number)), skew));
+            let mut rng = derive_rng(sim.seed(), ("clocks", first_number));
+            schedule.timed.extend(self.draw_skews(&mut rng, skew));
             sim.world.state.lock().faults_drawn = schedule.number_faults(first_number) - 1;
         }
         schedule
@@ -149,8 +150,10 @@ impl Nemesis {
         }
 
         let mut timed = self.draw_timed(&mut rng, targets.to_vec());
-        let (mut bursts, mut gaps) = (Vec::new(), None);
-        if rng.f64() < if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE } || timed.is_empty() {
+        let mut bursts = Vec::new();
+        let mut gaps = None;
+        let burst_share = if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE };
+        if rng.f64() < burst_share || timed.is_empty() {
             bursts = Burst::draw_all(&mut rng.fork(), self, targets);
             if self.prefers_bursts && rng.f64() < GAP_SHARE {
                 gaps = Gaps::new(targets);
@@ -167,7 +170,7 @@ impl Nemesis {
 
         if self.prefers_bursts && !bursts.is_empty() {
             timed.retain(|(_, fault)| {
-                let is_background = fault.lasts == self.duration;
+                let is_background = fault.duration == self.duration;
                 is_background || !matches!(fault.kind, Kind::BuiltIn(_)) || rng.f64() < THINNED_SHARE
             });
         }
@@ -228,21 +231,22 @@ impl Nemesis {
             let target = &targets[rng.usize(..targets.len())];
             // Take the longer of two draws, because most protocols do not notice a short fault at a random
             // time.
-            let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST, self.longest));
-            let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
-            (start, Fault::new(target, Victim::Any, lasts, rng))
+            let one = duration_between(rng, SHORTEST, self.longest);
+            let other = duration_between(rng, SHORTEST, self.longest);
+            let duration = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
+            (start, Fault::new(target, Victim::Any, duration, rng))
         };
         starts.into_iter().map(draw).collect()
     }
 
     /// Skews each node's clock once. A skew rarely does harm on its own, so it lasts long enough to overlap other faults.
     fn draw_skews(&self, rng: &mut Rng, target: &Target) -> Vec<(Duration, Fault)> {
-        let lasts = whole_ms(self.longest.min(self.duration));
+        let duration = whole_ms(self.longest.min(self.duration));
         let draw = |node: &Host| {
-            let start = part_of(rng, self.duration.saturating_sub(lasts));
-            (start, Fault::new(target, Victim::Host(node.clone()), lasts, rng))
+            let start = part_of(rng, self.duration.saturating_sub(duration));
+            (start, Fault::new(target, Victim::Host(node.clone()), duration, rng))
         };
-        target.candidates.iter().filter(|host| host.is_node() && !lasts.is_zero()).map(draw).collect()
+        target.candidates.iter().filter(|host| host.is_node() && !duration.is_zero()).map(draw).collect()
     }
 
     /// Draws the disk stalls. Half of them hit one host, and the rest hit a random group, as when hosts share
@@ -251,8 +255,9 @@ impl Nemesis {
         let mut faults = Vec::new();
         for _ in 0..rng.usize(STALL_COUNT) {
             let start = part_of(rng, self.duration);
-            let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST_STALL, self.longest));
-            let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
+            let one = duration_between(rng, SHORTEST_STALL, self.longest);
+            let other = duration_between(rng, SHORTEST_STALL, self.longest);
+            let duration = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
 
             let victims: Vec<_> = if rng.bool() {
                 vec![Victim::Any]
@@ -262,7 +267,8 @@ impl Nemesis {
                 hosts.truncate(rng.usize(hosts.len().min(2)..=hosts.len()));
                 hosts.into_iter().map(Victim::Host).collect()
             };
-            faults.extend(victims.into_iter().map(|victim| (start, Fault::new(target, victim, lasts, rng))));
+            faults
+                .extend(victims.into_iter().map(|victim| (start, Fault::new(target, victim, duration, rng))));
         }
         faults
     }
@@ -272,7 +278,8 @@ impl Nemesis {
     fn draw_ambushes(&self, rng: &mut Rng, targets: &[Target]) -> Vec<(Duration, Fault)> {
         let Some(target) = Target::find(targets, FaultKind::PowerLoss) else { return Vec::new() };
 
-        let (mut faults, mut start) = (Vec::new(), part_of(rng, AMBUSH_PERIOD));
+        let mut faults = Vec::new();
+        let mut start = part_of(rng, AMBUSH_PERIOD);
         while start + AMBUSH_PERIOD < self.duration {
             for node in target.candidates.iter().filter(|host| host.is_node()) {
                 let mut fault = Fault::new(target, Victim::Host(node.clone()), Duration::ZERO, rng);

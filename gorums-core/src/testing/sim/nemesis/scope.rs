@@ -90,7 +90,8 @@ impl Scope {
             [(1, Shape::Isolation), (6, Shape::Minority), (1, Shape::Call), (2, Shape::Random)];
         let shape = *weighted(rng, if victim.is_client() { &shapes_at_client } else { &shapes });
 
-        let (direction, spares_clients) = (rng.usize(0..6), rng.f64() < CLIENTS_SPARED_SHARE);
+        let direction = rng.usize(0..6);
+        let spares_clients = rng.f64() < CLIENTS_SPARED_SHARE;
         if spares_clients && matches!(shape, Shape::Isolation | Shape::Minority) {
             prefer(&mut peers, |peer| !peer.is_client());
         }

@@ -56,7 +56,8 @@ impl Stranding {
         }
 
         let crash = Target::find(targets, FaultKind::Crash).filter(|_| !absences.is_empty())?;
-        let (outage, absence) = (outage(rng).min(longest), *weighted(rng, absences));
+        let outage = outage(rng).min(longest);
+        let absence = *weighted(rng, absences);
         let fault = |host: &Host| Fault::new(crash, Victim::Host(host.clone()), outage, rng);
         let crashes = crash.candidates.iter().map(fault).collect();
         let separation = Fault::new(absence, Victim::Server, LONGEST_SEPARATION.min(longest), rng);
@@ -66,7 +67,7 @@ impl Stranding {
     /// Returns the burst's expected length. The next write usually ends the separation within half of its
     /// maximum duration.
     pub(super) fn length(&self) -> Duration {
-        PATIENCE + self.outage + self.separation.lasts / 2
+        PATIENCE + self.outage + self.separation.duration / 2
     }
 
     pub(super) fn faults_mut(&mut self) -> impl Iterator<Item = &mut Fault> {
@@ -77,10 +78,11 @@ impl Stranding {
     /// nemesis.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, hosts: &[Host]) {
         let Self { trigger, outage, mut crashes, mut separation } = self;
-        let left = || nemesis.end.saturating_sub(sim.world.now());
-        // A late start leaves the separation at least a quarter of its time within this burst.
-        let patience = left().saturating_sub(outage).min(PATIENCE + separation.lasts / 4);
-        let Some(mut cue) = trigger.wait(sim, hosts, patience).await.filter(|_| left() > outage) else {
+        let remaining = || nemesis.end.saturating_sub(sim.world.now());
+
+        // Even after a late start, at least a quarter of the separation's duration falls within this burst.
+        let patience = remaining().saturating_sub(outage).min(PATIENCE + separation.duration / 4);
+        let Some(mut cue) = trigger.wait(sim, hosts, patience).await.filter(|_| remaining() > outage) else {
             return;
         };
 
@@ -94,16 +96,20 @@ impl Stranding {
             cue.text = format!("the outage ends that began as {}", cue.text);
         } else if sim.world.nodes_talk() {
             // The receiving node forwards the write, so it acts as the coordinator.
-            (separation.victim, cue) = (Victim::Coordinator, cue.at_server());
+            separation.victim = Victim::Coordinator;
+            cue = cue.at_server();
         }
 
-        let (written, lasts) = (CancellationToken::new(), separation.lasts.min(left()));
-        (separation.cue, separation.early_end, separation.lasts) = (Some(cue), Some(written.clone()), lasts);
+        let written = CancellationToken::new();
+        let duration = separation.duration.min(remaining());
+        separation.cue = Some(cue);
+        separation.early_end = Some(written.clone());
+        separation.duration = duration;
 
         let write = sim.next_action(|action| {
             matches!(action, Action::Returned { is_write: true }).then(|| written.cancel())
         });
         // If no write succeeds, the separation ends on its own.
-        let ((), _) = join(separation.run(sim, nemesis), timeout(lasts, write)).await;
+        let ((), _) = join(separation.run(sim, nemesis), timeout(duration, write)).await;
     }
 }

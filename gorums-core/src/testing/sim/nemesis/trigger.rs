@@ -105,7 +105,7 @@ impl Trigger {
 
     /// Waits for the event at one of `hosts`. Returns `None` if it does not occur within `patience`.
     pub(super) async fn wait(self, sim: &Sim, hosts: &[Host], patience: Duration) -> Option<Cue> {
-        let (mut skips, nodes_talk) = (self.skips, sim.world.nodes_talk());
+        let nodes_talk = sim.world.nodes_talk();
         let is_one_way = nodes_talk && !sim.world.activity.lock().have_nodes_replied;
         let wanted = match self.stage {
             Stage::ReplySent if is_one_way => Stage::RequestSent,
@@ -113,6 +113,7 @@ impl Trigger {
             stage => stage,
         };
 
+        let mut skips = self.skips;
         let mut calls = BTreeSet::new();
         let event = sim.next_action(|action| {
             if stage_of(action).is_some_and(|stage| stage != wanted) || !self.has_topic(sim, action) {
@@ -122,9 +123,8 @@ impl Trigger {
             let cue = Cue::of(sim, action)?;
             let ends = [&cue.caller, &cue.server];
             let is_external = nodes_talk && ends.iter().any(|host| host.is_client());
-            if is_external && matches!(self.topic, Topic::Internal | Topic::Routine)
-                || !ends.iter().any(|end| hosts.contains(end))
-            {
+            let wants_internal = matches!(self.topic, Topic::Internal | Topic::Routine);
+            if (is_external && wants_internal) || !ends.iter().any(|end| hosts.contains(end)) {
                 return None;
             }
 

@@ -54,8 +54,16 @@ struct Outcome {
 impl<'a> Attempts<'a> {
     pub(super) fn new(runner: &'a Runner, run: Run, progress: &'a Progress) -> Self {
         progress.faults.store(run.faults.len(), Relaxed);
-        let (longest, spent) = (run.trace.now, Duration::ZERO);
-        Self { runner, progress, best: run, longest, spent, tried: Vec::new(), ahead: Vec::new() }
+        let longest = run.trace.now;
+        Self {
+            runner,
+            progress,
+            best: run,
+            longest,
+            spent: Duration::ZERO,
+            tried: Vec::new(),
+            ahead: Vec::new(),
+        }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -106,14 +114,15 @@ impl<'a> Attempts<'a> {
     /// Runs the first reduction regardless of the budget, and some of the others speculatively. Returns
     /// whether the first one produced a better run.
     pub(super) fn run_first(&mut self, reductions: &[Reduction]) -> bool {
-        let place = |ahead: &[Outcome]| ahead.iter().position(|outcome| outcome.reduction == reductions[0]);
-        if place(&self.ahead).is_none() {
+        let find = |ahead: &[Outcome]| ahead.iter().position(|outcome| outcome.reduction == reductions[0]);
+        if find(&self.ahead).is_none() {
             self.run_ahead(reductions);
         }
 
-        let place = place(&self.ahead).expect("the first reduction has run");
-        let Outcome { time, run, .. } = self.ahead.swap_remove(place);
-        (self.longest, self.spent) = (self.longest.max(time), self.spent + time);
+        let index = find(&self.ahead).expect("the first reduction has run");
+        let Outcome { time, run, .. } = self.ahead.swap_remove(index);
+        self.longest = self.longest.max(time);
+        self.spent += time;
 
         let Some(run) = run else { return false };
         self.progress.faults.store(run.faults.len(), Relaxed);
@@ -126,7 +135,8 @@ impl<'a> Attempts<'a> {
 
     /// Runs the first reduction, plus one untried reduction on each remaining core.
     fn run_ahead(&mut self, reductions: &[Reduction]) {
-        let (mut batch, cores) = (vec![&reductions[0]], cores());
+        let mut batch = vec![&reductions[0]];
+        let cores = cores();
         for reduction in reductions {
             let has_run = self.tried.contains(reduction)
                 || self.ahead.iter().any(|outcome| outcome.reduction == *reduction);
@@ -135,7 +145,8 @@ impl<'a> Attempts<'a> {
             }
         }
 
-        let (runner, seed) = (self.runner, self.best.seed);
+        let runner = self.runner;
+        let seed = self.best.seed;
         let runs: Vec<_> = std::thread::scope(|scope| {
             let start = |reduction: &Reduction| {
                 let reduction = reduction.clone();
@@ -151,7 +162,8 @@ impl<'a> Attempts<'a> {
         let kind = |run: &Run| run.problem.as_ref().map(|problem| problem.kind.clone());
         for run in runs {
             let is_better = kind(&run) == kind(&self.best) && run.faults.len() <= self.best.faults.len();
-            let (reduction, time) = (run.reduction.clone(), run.trace.now);
+            let reduction = run.reduction.clone();
+            let time = run.trace.now;
             self.ahead.push(Outcome { reduction, time, run: is_better.then_some(run) });
         }
     }

@@ -108,14 +108,17 @@ impl<M: Model> Client<M> {
     ) -> Result {
         self.update(|progress| progress.in_setup_since = None);
 
-        let (habit, workload) = (HABITS[self.index % HABITS.len()], &self.shared.workload);
+        let habit = HABITS[self.index % HABITS.len()];
+        let workload = &self.shared.workload;
         let kinds = |access| workload.generators(self.index, access);
-        let (reads, writes) = (kinds(Access::Read), kinds(Access::Write));
+        let reads = kinds(Access::Read);
+        let writes = kinds(Access::Write);
 
         let is_eager =
             || habit.write_share >= EAGER_WRITE_SHARE && self.host.world.activity.lock().rotations > 0;
         let write_interval = LONGEST_WRITE_INTERVAL.min(workload.recovery_time / WRITES_PER_RECOVERY_TIME);
-        let (mut failures, mut last_write) = (0, Duration::ZERO);
+        let mut failures = 0;
+        let mut last_write = Duration::ZERO;
 
         while !self.shared.is_calm.get() {
             let idle_reader = self.shared.idle_reader.borrow().clone();
@@ -174,7 +177,8 @@ impl<M: Model> Client<M> {
     /// Otherwise, one operation would repair the damage done to a concurrent one, and their overlap would
     /// make most results linearizable.
     async fn in_turn<T>(&self, operation: impl Future<Output = T>) -> T {
-        let (world, mut operation) = (&self.host.world, pin!(operation));
+        let world = &self.host.world;
+        let mut operation = pin!(operation);
 
         let has_gaps = world.state.lock().has_gaps;
         if has_gaps && !world.nodes_talk() {
@@ -208,7 +212,8 @@ impl<M: Model> Client<M> {
         kind @ (access, index): OperationKind,
         execute: &mut impl AsyncFnMut(M::Op) -> std::result::Result<M::Output, E>,
     ) -> bool {
-        let (history, check) = (&self.shared.history, self.shared.check.borrow().clone());
+        let history = &self.shared.history;
+        let check = self.shared.check.borrow().clone();
         let make = &self.shared.workload.generators(self.index, access)[index];
         let op = make(history.len() as u64 + 1);
         let description = format!("{op:?}");
@@ -219,7 +224,8 @@ impl<M: Model> Client<M> {
         });
 
         let invoked = history.invoke_as(op.clone(), access);
-        let (activity, is_write) = (&self.host.world.activity, access == Access::Write);
+        let activity = &self.host.world.activity;
+        let is_write = access == Access::Write;
         if is_write {
             activity.lock().writers.insert(self.host.id);
         }

@@ -38,12 +38,12 @@ fn describe_last_call(trace: &Trace, client: &Host, since: Duration) -> Option<S
         _ => None,
     })?;
 
-    let mut asked = BTreeSet::new();
+    let mut recipients = BTreeSet::new();
     let mut replied = BTreeSet::new();
     for event in events() {
         match &event.kind {
             EventKind::Sent(message) if message.call == last.call && is_request(message) => {
-                asked.extend(message.to);
+                recipients.extend(message.to);
             }
             EventKind::Received(message) if message.call == last.call && message.is_reply => {
                 replied.extend(message.from);
@@ -53,6 +53,6 @@ fn describe_last_call(trace: &Trace, client: &Host, since: Duration) -> Option<S
     }
 
     let call = format!("last call: {} at {:.3} s", last.label(trace), sent_at.as_secs_f64());
-    let silent: Vec<_> = asked.difference(&replied).map(|host| trace.name(Some(*host))).collect();
+    let silent: Vec<_> = recipients.difference(&replied).map(|host| trace.name(Some(*host))).collect();
     Some(if silent.is_empty() { call } else { format!("{call}, with no reply from {}", names(&silent)) })
 }

@@ -22,8 +22,9 @@ const PROCESS_CRASH_SHARE: f64 = 0.3;
 
 impl Fault {
     pub(super) async fn take_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
-        let (asked, budget) = (sim.world.now(), nemesis.max_down.filter(|_| victim.is_node()));
-        let spare = nemesis.end.saturating_sub(asked.saturating_add(self.lasts));
+        let requested_at = sim.world.now();
+        let budget = nemesis.max_down.filter(|_| victim.is_node());
+        let spare = nemesis.end.saturating_sub(requested_at.saturating_add(self.duration));
         let has_room = match budget {
             Some(max_down) => wait_for_room(sim, max_down, victim, spare).await,
             None => true,
@@ -35,7 +36,7 @@ impl Fault {
         }
 
         // If the crash had to wait for room, its cue no longer describes when it happened.
-        self.cue.take_if(|_| sim.world.now() > asked);
+        self.cue.take_if(|_| sim.world.now() > requested_at);
         self.keep_down(sim, nemesis, victim).await;
     }
 
@@ -52,8 +53,10 @@ impl Fault {
             return;
         }
 
-        let (victim, sprung) = (self.choose_victim(nemesis), CancellationToken::new());
-        let (max_down, (crash, seed)) = (nemesis.max_down.filter(|_| victim.is_node()), self.draw_crash(sim));
+        let victim = self.choose_victim(nemesis);
+        let sprung = CancellationToken::new();
+        let max_down = nemesis.max_down.filter(|_| victim.is_node());
+        let (crash, seed) = self.draw_crash(sim);
         let trap = victim.set_trap(Trap { unsynced, skips, max_down, crash, seed, sprung: sprung.clone() });
 
         let mut moments = BTreeSet::new();
@@ -109,7 +112,7 @@ impl Fault {
             victim.lose_disk();
         }
 
-        self.wait(self.lasts).await;
+        self.wait(self.duration).await;
         if victim.status() == Status::Crashed {
             victim.start();
         }
