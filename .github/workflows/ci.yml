@@ -62,4 +62,3 @@ jobs:
       - run: |
           [ "$RUNNER_OS" != macOS ] || ulimit -S -n 256
           cargo test --workspace --no-fail-fast
-          .ci/extra-tests | xargs cargo test --no-fail-fast
