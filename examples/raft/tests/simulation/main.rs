@@ -5,7 +5,6 @@
 //! `RUSTFLAGS="--cfg tokio_unstable"`, because of openraft. Even then, traces list the members of a message in any order.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
-#[path = "simulation/operation.rs"]
 mod operation;
 
 use std::rc::Rc;

@@ -2,11 +2,8 @@
 //! there, are XML, and say in words what they show. The modules check that what the pages quote agrees with the code.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
-#[path = "links/limits.rs"]
 mod limits;
-#[path = "links/messages.rs"]
 mod messages;
-#[path = "links/source.rs"]
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,6 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used)]
 
-#[path = "processes/disasters.rs"]
 mod disasters;
 
 use std::process::{Command, Output, Stdio};

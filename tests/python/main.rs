@@ -3,7 +3,6 @@
 //! Needs `pip install -r tests/python/requirements.txt`. `PYTHON` is the interpreter, `python3` if it is not set.
 #![allow(clippy::unwrap_used)]
 
-#[path = "python/interop.rs"]
 mod interop;
 
 use std::collections::HashMap;

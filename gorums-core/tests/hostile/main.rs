@@ -8,29 +8,19 @@
 //! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test hostile -- --ignored --test-threads=1 --nocapture`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-#[path = "hostile/calling.rs"]
 mod calling;
+#[path = "../common/mod.rs"]
 mod common;
-#[path = "hostile/connections.rs"]
 mod connections;
-#[path = "hostile/http2.rs"]
 mod http2;
-#[path = "hostile/memory.rs"]
 mod memory;
-#[path = "hostile/messages.rs"]
 mod messages;
-#[path = "hostile/node.rs"]
 mod node;
-#[path = "hostile/peer.rs"]
 mod peer;
-#[path = "hostile/raw.rs"]
 mod raw;
-#[path = "hostile/scene.rs"]
 mod scene;
-#[path = "hostile/stopwatch.rs"]
 mod stopwatch;
-#[path = "hostile/streams.rs"]
 mod streams;
-#[path = "soak/tools.rs"]
+#[path = "../soak/tools.rs"]
 #[allow(dead_code)]
 mod tools;

@@ -6,11 +6,8 @@
 
 extern crate gorums_core as gorums;
 
-#[path = "idle_resources/grpc.rs"]
 mod grpc;
-#[path = "idle_resources/peers.rs"]
 mod peers;
-#[path = "idle_resources/shutdown.rs"]
 mod shutdown;
 
 use std::alloc::System;

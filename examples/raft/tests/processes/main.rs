@@ -1,0 +1,16 @@
+//! The program: nodes as processes, and what it says.
+#![cfg(unix)]
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod addresses;
+mod cluster;
+mod commands;
+mod disasters;
+mod local;
+mod losses;
+mod operations;
+mod tls;
+mod troubles;
