@@ -1,21 +1,13 @@
 //! Options that a call ignores are reported. Each warning comes once in a process, so these tests have a program of their own.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
-#[path = "common/log.rs"]
-mod log;
-
-use std::time::Duration;
-
 use gorums_core::membership::Members;
 use gorums_core::testing::Cluster;
 use gorums_core::{
     CallOptions, Configuration, MetadataMap, NodeError, QuorumError, Retry, Server, Stage, Status,
 };
+use test_support::{Log, SECOND};
 use tokio::time::sleep;
-
-use self::log::Log;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 #[gorums_macros::service(crate = "::gorums_core")]
 trait Store {
@@ -65,13 +57,13 @@ async fn ignored_options_warn_once_and_defaults_never() {
         nodes.work(0).staged(Stage::adaptive()).majority().await.unwrap();
         nodes.each(|node| node.work(0)).staged(Stage::adaptive()).majority().await.unwrap();
     }
-    assert_eq!(log.lines(""), [""; 0]);
+    assert_eq!(log.take_lines(""), [""; 0]);
 
     for expected in [1, 0] {
         fail_over(&of_b, CallOptions::new(), 0).await.unwrap();
-        assert_eq!(log.lines("such as `tenant`: pass the same options to the call").len(), expected);
+        assert_eq!(log.take_lines("such as `tenant`: pass the same options to the call").len(), expected);
         nodes.nodes()[0].work(0).retry(Retry::up_to(3)).failover(&nodes).await.unwrap();
-        assert_eq!(log.lines("add `.rounds()`").len(), expected);
+        assert_eq!(log.take_lines("add `.rounds()`").len(), expected);
     }
 }
 

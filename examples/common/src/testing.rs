@@ -20,11 +20,16 @@ mod terminal;
 pub mod troubles;
 pub mod upgrade;
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
+
+use rcgen::CertificateParams;
+pub use test_support::soak::{alone, alone_blocking, is_soak, length};
+use test_support::{Ca, node_uri};
+pub use test_support::{MS, Process, SECOND, raise_open_file_limit};
 
 pub use self::disk::{Disk, DiskBackend};
 pub use self::faults::{MachineFaults, exit_if_disk_failed};
@@ -33,25 +38,6 @@ pub use self::served::Served;
 pub use self::storm::{Figures, Storm};
 #[cfg(unix)]
 pub use self::terminal::Terminal;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
-use tokio::sync::{Mutex, MutexGuard};
-
-/// A millisecond.
-pub const MS: Duration = Duration::from_millis(1);
-/// A second.
-pub const SECOND: Duration = Duration::from_secs(1);
-
-static ALONE: Mutex<()> = Mutex::const_new(());
-
-/// Keeps tests that measure from running at the same time as others of their program.
-pub async fn alone() -> MutexGuard<'static, ()> {
-    ALONE.lock().await
-}
-
-/// Like [`alone`], for a test without a runtime.
-pub fn alone_blocking() -> MutexGuard<'static, ()> {
-    ALONE.blocking_lock()
-}
 
 /// Prints the figures of a test.
 pub fn report(what: &str, figures: &str) {
@@ -62,16 +48,6 @@ pub fn report(what: &str, figures: &str) {
 pub fn percentile(durations: &mut [Duration], part: usize) -> Duration {
     durations.sort_unstable();
     durations[(durations.len() - 1) * part / 100]
-}
-
-/// Whether tests run for their full length, because `GORUMS_SOAK` is set.
-pub fn is_soak() -> bool {
-    std::env::var_os("GORUMS_SOAK").is_some()
-}
-
-/// Returns `full` in soak tests, and `short` otherwise.
-pub fn length<T>(short: T, full: T) -> T {
-    if is_soak() { full } else { short }
 }
 
 /// Removes options from the environment, such as `STORAGE_NODES` for the prefix `STORAGE_`.
@@ -101,49 +77,11 @@ pub fn http(address: &str, path: &str) -> Option<(u16, String)> {
     Some((code, text.split_once("\r\n\r\n")?.1.to_owned()))
 }
 
-/// A process that is killed when this is dropped, even if it was paused with SIGSTOP.
-#[derive(Debug)]
-pub struct Process(pub Child);
-
-impl Process {
-    /// Waits until the process prints this as its first line. Its stdout must be piped.
-    ///
-    /// # Panics
-    ///
-    /// If it prints something else.
-    #[must_use]
-    pub fn wait_for(mut self, line: &str) -> Self {
-        let mut said = String::new();
-        BufReader::new(self.0.stdout.as_mut().unwrap()).read_line(&mut said).unwrap();
-        assert_eq!(said, format!("{line}\n"));
-        self
-    }
-
-    /// Kills it with SIGKILL.
-    pub fn kill(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
-
-    /// Sends a signal, named as for the command `kill`, for example `-STOP`.
-    pub fn signal(&self, name: &str) {
-        assert!(Command::new("kill").args([name, &self.0.id().to_string()]).status().unwrap().success());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// A CA, and a directory with its certificates.
 #[derive(Debug)]
 pub struct Certificates {
     directory: PathBuf,
-    issuer: Issuer<'static, KeyPair>,
+    ca: Ca,
 }
 
 impl Certificates {
@@ -151,11 +89,10 @@ impl Certificates {
     pub fn new(directory: impl AsRef<Path>) -> Self {
         let directory = directory.as_ref().to_owned();
         std::fs::create_dir_all(&directory).unwrap();
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
-        std::fs::write(directory.join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Self { directory, issuer: Issuer::new(params, key) }
+
+        let ca = Ca::new("ca");
+        std::fs::write(directory.join("ca.pem"), &ca.pem).unwrap();
+        Self { directory, ca }
     }
 
     fn path(&self, name: &str) -> String {
@@ -174,14 +111,16 @@ impl Certificates {
         id: Option<usize>,
         adjust: impl FnOnce(&mut CertificateParams),
     ) -> Vec<String> {
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-        adjust(&mut params);
-        let uri = id.map(|id| SanType::URI(format!("gorums://node/{id}").try_into().unwrap()));
-        params.subject_alt_names.extend(uri);
-        let key = KeyPair::generate().unwrap();
-        let (certificate, key_file) = (self.path(&format!("{name}.pem")), self.path(&format!("{name}.key")));
-        std::fs::write(&certificate, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
-        std::fs::write(&key_file, key.serialize_pem()).unwrap();
+        let issued = match id {
+            Some(id) => self.ca.issue_with(&["127.0.0.1", &node_uri(id)], adjust),
+            None => self.ca.issue_with(&["127.0.0.1"], adjust),
+        };
+
+        let certificate = self.path(&format!("{name}.pem"));
+        let key_file = self.path(&format!("{name}.key"));
+        std::fs::write(&certificate, issued.certificate).unwrap();
+        std::fs::write(&key_file, issued.key).unwrap();
+
         ["--tls-ca", &self.path("ca.pem"), "--tls-cert", &certificate, "--tls-key", &key_file]
             .map(str::to_owned)
             .into()

@@ -38,8 +38,8 @@ async fn behind(kind: Kind) {
         let mut node = without_environment(Command::new(env!("CARGO_BIN_EXE_raft")), "RAFT_");
         node.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--nodes", &list.join(",")]);
         node.args(["--listen", &proxy.back.address(), "--data", &format!("{data}/{id}")]);
-        let node = node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        Process(node).wait_for(&format!("listening on {}", proxy.back.address()))
+        node.stdin(Stdio::piped()).stdout(Stdio::piped());
+        Process::spawn(&mut node).expect_line(&format!("listening on {}", proxy.back.address()))
     };
     let _running: Vec<_> = (1..).zip(&proxies).map(start).collect();
     let client = || Client::builder().nodes(nodes.clone());

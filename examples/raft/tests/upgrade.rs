@@ -1,40 +1,35 @@
 //! Clusters with nodes of the last release and of the working tree.
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
-use std::time::Instant;
-
 use common::testing::upgrade::Cluster;
 use common::testing::upgrade::Version::{New, Old};
 use common::testing::{MS, SECOND};
 use gorums::ClusterId;
 use raft::Client;
+use test_support::Polling;
+use tokio::runtime::Runtime;
 
 fn cluster() -> Cluster {
     Cluster::new(env!("CARGO_BIN_EXE_raft"))
 }
 
-/// Asks one node until it has an answer.
-fn eventually<T>(cluster: &Cluster, node: u32, ask: impl AsyncFn(Client) -> Option<T>) -> T {
-    let begun = Instant::now();
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        loop {
-            let client =
-                Client::builder().nodes(cluster.nodes().filter(|(id, _)| *id == node)).build().unwrap();
-            if let Some(answer) = ask(client).await {
-                return answer;
-            }
-            assert!(begun.elapsed() < 60 * SECOND, "node {node} has no answer");
-            tokio::time::sleep(100 * MS).await;
-        }
-    })
+/// Repeats a request to one node until it yields a result.
+fn ask_until_answered<T>(cluster: &Cluster, node: u32, ask: impl AsyncFn(Client) -> Option<T>) -> T {
+    let attempt = async || {
+        let only_node = cluster.nodes().filter(|(id, _)| *id == node);
+        ask(Client::builder().nodes(only_node).build().unwrap()).await
+    };
+
+    let polling = Polling { interval: 100 * MS, limit: 60 * SECOND };
+    Runtime::new().unwrap().block_on(polling.until(&format!("node {node} answers"), attempt))
 }
 
 fn cluster_id(cluster: &Cluster, node: u32) -> ClusterId {
-    eventually(cluster, node, async |client| client.cluster_id().await.ok()?)
+    ask_until_answered(cluster, node, async |client| client.cluster_id().await.ok()?)
 }
 
 fn lead(cluster: &Cluster, node: u32) {
-    eventually(cluster, node, async |client| {
+    ask_until_answered(cluster, node, async |client| {
         client.transfer(node).await.ok()?;
         client.status(node).await.ok()?.confirmed.then_some(())
     });
@@ -45,7 +40,7 @@ fn assert_agreement(cluster: &Cluster, id: ClusterId, key: &'static str) {
     let written = cluster.run(Old, &format!("put {key} v"));
     for node in 1..=3 {
         assert_eq!(cluster_id(cluster, node), id);
-        let revision = eventually(cluster, node, async |client| {
+        let revision = ask_until_answered(cluster, node, async |client| {
             let found = client.get(key, raft::Consistency::Stale).await.ok()?;
             found.value.map(|_| found.revision)
         });

@@ -35,7 +35,7 @@ async fn storm() {
         "10ms",
     ]);
     stress.args(["--duration", "60m"]).env_clear();
-    let mut stress = Process(stress.stdout(Stdio::piped()).spawn().unwrap());
+    let mut stress = Process::spawn(stress.stdout(Stdio::piped()));
 
     let served = Served::default();
     let asking = tokio::spawn(ask(
@@ -49,9 +49,9 @@ async fn storm() {
         storm.calm()
     });
     asking.abort();
-    stress.signal("-INT");
-    let (mut out, mut stdout) = (String::new(), stress.0.stdout.take().unwrap());
-    let judged = block_in_place(|| stdout.read_to_string(&mut out).and_then(|_| stress.0.wait()));
+    stress.signal("INT");
+    let (mut out, mut stdout) = (String::new(), stress.child.stdout.take().unwrap());
+    let judged = block_in_place(|| stdout.read_to_string(&mut out).and_then(|_| stress.child.wait()));
     assert!(judged.unwrap().success(), "{figures}: {out}");
     report("partitions of the oracle", &format!("{figures}; {}", out.lines().next().unwrap()));
 }

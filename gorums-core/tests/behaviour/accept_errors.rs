@@ -6,16 +6,14 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Incoming, Server};
+use test_support::Log;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use crate::common::MS;
-use crate::common::log::Log;
-use crate::observability::share_spans;
 
 #[tokio::test(start_paused = true)]
 async fn failed_connections_neither_delay_others_nor_flood_the_log() {
-    share_spans();
     let (log, _guard) = Log::capture(Level::WARN);
     for kind in [
         ErrorKind::ConnectionAborted,
@@ -33,7 +31,7 @@ async fn failed_connections_neither_delay_others_nor_flood_the_log() {
             Configuration::builder().nodes(["node:1"]).connector(network.clone()).connect().await.unwrap();
         }
         assert_eq!(start.elapsed(), Duration::ZERO, "{kind}");
-        assert_eq!(log.lines("could not accept a connection").len(), 20, "{kind}");
+        assert_eq!(log.take_lines("could not accept a connection").len(), 20, "{kind}");
     }
 }
 

@@ -10,6 +10,7 @@ use gorums_core::{
     BoxedIo, CallType, Configuration, ConfigurationBuilder, GrpcPeer, Health, MembersOnly, Method,
     MountedServer, Server, ServerBuilder, Service, Status, System, wire,
 };
+use test_support::Ca;
 use tokio::io::duplex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -22,7 +23,6 @@ use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 use tower::ServiceExt;
 
 use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, answering, spawn, text, within};
-use crate::tls::pki::Ca;
 
 const SECOND: Duration = Duration::from_secs(1);
 const WHO: Method<(), String> = Method::prost("test.Who.Who", CallType::QuorumCall);

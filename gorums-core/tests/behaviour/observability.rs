@@ -9,7 +9,7 @@ mod passed_on;
 mod snapshot;
 mod spans;
 
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use crate::common::{ECHO, OnConfiguration, ServiceFn, Text, answering, servers};
 use gorums_core::testing::Cluster;
@@ -35,14 +35,6 @@ async fn relay(
     let next = Arc::new(OnceLock::new());
     let services = [next.clone(), Arc::default()].map(relaying);
     (Cluster::in_memory(2, servers(server, &services)).await, next)
-}
-
-/// To be called before a test takes spans. While there is one subscriber alone, the crate tracing asks the thread that comes
-/// by a span first whether anybody wants it, and remembers that for all: here, it may be the thread of another test.
-pub(crate) fn share_spans() {
-    static OTHER: LazyLock<tracing::Dispatch> =
-        LazyLock::new(|| tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()));
-    LazyLock::force(&OTHER);
 }
 
 fn plain() -> ServerBuilder {

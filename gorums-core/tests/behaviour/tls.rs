@@ -7,7 +7,6 @@ mod identity;
 mod limits;
 mod material;
 mod members;
-pub(crate) mod pki;
 mod reload;
 mod revocation;
 mod scene;

@@ -5,8 +5,8 @@ use std::iter::successors;
 
 use gorums::testing::Cluster;
 use gorums::{CallType, Cbor, Clients, MetadataMap, Method, NodeError, NodeTarget, Server, Status};
+use test_support::Log;
 
-use crate::log::Log;
 use crate::round_trip::routes::{Api, Route, TEXTS, World};
 
 const TEXT: &str = "grüße \"a\"\nforged\r\u{1b}[2J\u{85}\u{2028}\u{202e}";
@@ -40,7 +40,7 @@ async fn in_the_refusal_of_a_stream() {
     let mut cluster = Cluster::in_memory(1, server).await;
     let nodes = cluster.configuration();
     let error = NodeTarget::rpc(&nodes.nodes()[0], &TEXTS.unary, String::new()).await.unwrap_err();
-    let lines = log.lines("forged");
+    let lines = log.take_lines("forged");
     assert!(!lines.is_empty() && lines.iter().all(|line| line.contains(ESCAPED)), "{lines:#?}");
     assert_escaped(&error);
     assert_eq!(error.stream_status().unwrap().message(), TEXT);

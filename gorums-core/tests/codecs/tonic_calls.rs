@@ -203,6 +203,6 @@ async fn a_hosted_service_finds_the_address_where_tonic_puts_it() {
     let incoming =
         network.listen("node:1").map_ok(|client| Incoming::new(client.into_io(), "192.0.2.1:7".parse().ok()));
     tokio::spawn(Server::builder().add_grpc_service(service).serve_with_incoming(incoming));
-    let mut client = HealthClient::new(crate::tonic_client::channel(network, "node:1"));
+    let mut client = HealthClient::new(test_support::tonic_client::channel(network, "node:1"));
     assert_eq!(client.check(HealthCheckRequest::default()).await.unwrap_err().message(), "Some(192.0.2.1:7)");
 }

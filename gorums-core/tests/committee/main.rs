@@ -6,8 +6,6 @@ extern crate gorums_core as gorums;
 mod bans;
 mod changes;
 mod formats;
-#[path = "../common/kit.rs"]
-mod kit;
 mod limits;
 mod metrics;
 mod openssl;
@@ -16,12 +14,10 @@ mod pinned;
 mod proofs;
 mod rates;
 mod resumption;
-#[path = "../common/seeds.rs"]
-mod seeds;
 mod service;
 mod world;
 
-use kit::{MIB, MS, SECOND};
+use test_support::{MIB, MS, SECOND};
 
 #[track_caller]
 fn assert_says(error: impl std::fmt::Display, text: &str) {

@@ -3,10 +3,10 @@
 use fastrand::Rng;
 use gorums::{ClientTls, NodeError, PrivateKey, PublicKey, Server, ServerTls, TlsError};
 use rcgen::{BasicConstraints, IsCa};
+use test_support::seeds;
 
 use crate::assert_says;
 use crate::proofs::{Certified, certify};
-use crate::seeds::seeds;
 use crate::service::{CallsNodeClient, CallsServer, Journal};
 use crate::world::{World, address};
 

@@ -11,12 +11,12 @@ use gorums::{
     ServerTls,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use test_support::for_tonic;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 
-use crate::kit::for_tonic;
 use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
 use crate::world::{World, address, claiming, id, key, members_only, public, settle};
 use crate::{SECOND, assert_says};

@@ -5,8 +5,8 @@ use gorums::{
     Committee, Configuration, ConfigurationBuilder, MembersOnly, Node, NodeId, PrivateKey, PublicKey, Server,
     ServerBuilder, System,
 };
+use test_support::{SECOND, for_tonic};
 
-use crate::kit::{SECOND, for_tonic};
 use crate::service::{CallsServer, Journal};
 
 pub fn id(number: u32) -> NodeId {

@@ -1,12 +1,9 @@
-//! A service by hand, and clusters of it.
+//! A handwritten test service, and clusters that run it.
 #![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
 
-mod kit;
-pub mod log;
 pub mod rng;
 pub mod talk;
 
-use std::future::IntoFuture;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,9 +13,7 @@ use gorums_core::{
     CallType, Configuration, Method, Methods, Multicast, NodeTarget, QuorumCall, QuorumTarget, Rpc, Server,
     ServerContext, ServerHandle, Service, Status, StreamingCall, Unicast, Updates, Versioned,
 };
-
-#[allow(unused_imports)]
-pub use self::kit::*;
+pub use test_support::*;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Text {
@@ -340,28 +335,5 @@ impl Cluster {
 
     pub fn seen(&self, index: usize) -> Vec<u64> {
         self.nodes[index].seen.numbers.lock().unwrap().clone()
-    }
-}
-
-/// Waits until a condition holds. The limit only turns a hang into a failure.
-pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::task::yield_now().await;
-        }
-    };
-    within(what, wait).await;
-}
-
-pub async fn within<T>(what: &str, future: impl IntoFuture<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.unwrap_or_else(|_| panic!("{what}: hangs"))
-}
-
-/// Looks every few milliseconds whether a condition holds, for up to `limit`.
-pub async fn soon(what: &str, limit: Duration, condition: impl Fn() -> bool) {
-    let start = std::time::Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < limit, "{what}: not within {limit:?}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -7,13 +7,14 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use gorums_core::wire::{Envelope, RpcStatus};
 use gorums_core::{BoxedIo, Code, Configuration, NodeErrorKind, Server};
+use test_support::soak::{length, report, resident_bytes};
+use test_support::{MS, SECOND};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{COUNT, ECHO, OnConfiguration, OnNode, SAFE, Test, number, text, within};
 use crate::node::{Conversation, Mallory};
 use crate::peer::{ECHO as ECHO_NAME, HIGH_BIT, framed, message, request};
 use crate::stopwatch::{Stopwatch, alone};
-use crate::tools::{MS, SECOND, length, report, resident_bytes};
 
 /// A configuration of a healthy node, 1, and of one that means harm, 2.
 struct Both {

@@ -8,13 +8,14 @@ use gorums_core::testing::Network;
 use gorums_core::{Configuration, Connector, Server, ServerStats};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
+use test_support::soak::length;
+use test_support::{MS, SECOND};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{ECHO, OnNode, Test, number, soon};
 use crate::raw::{PREFACE, Raw, SETTINGS, frame};
 use crate::scene::{Scene, connections};
 use crate::stopwatch::alone;
-use crate::tools::{MS, SECOND, length};
 
 /// Sockets that this process can open besides those that it has; a connection takes two.
 fn spare_connections() -> usize {

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use gorums_core::Server;
 use h2::Reason;
+use test_support::soak::length;
+use test_support::{MS, SECOND};
 
 use crate::common::Test;
 use crate::peer::{ECHO, Ended, Peer, message, request};
@@ -12,7 +14,6 @@ use crate::raw::{
 };
 use crate::scene::Scene;
 use crate::stopwatch::alone;
-use crate::tools::length;
 
 const FLOOD: [usize; 2] = [5_000, 20_000];
 const LONG_FLOOD: [usize; 2] = [250_000, 1_000_000];
@@ -37,7 +38,7 @@ async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
             let chunk = frame(kind, 0, 0, payload).repeat(10_000);
             for _ in 0..count / 100 {
                 let write = tokio::io::AsyncWriteExt::write_all(&mut raw.io, &chunk);
-                if tokio::time::timeout(crate::tools::MS * 200, write).await.is_err() {
+                if tokio::time::timeout(MS * 200, write).await.is_err() {
                     return;
                 }
             }
@@ -310,7 +311,7 @@ async fn lean_frames() {
             raw.write(&frame(DATA, 0, 1, b"x")).await;
             raw.next_of(RST_STREAM).await.expect("the end of the stream");
             raw.write(&frame(CREDIT, 0, 1, &[])).await;
-            raw.drained(2 * crate::tools::SECOND).await;
+            raw.drained(2 * SECOND).await;
         })
         .await;
 }

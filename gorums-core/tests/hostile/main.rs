@@ -21,6 +21,3 @@ mod raw;
 mod scene;
 mod stopwatch;
 mod streams;
-#[path = "../soak/tools.rs"]
-#[allow(dead_code)]
-mod tools;

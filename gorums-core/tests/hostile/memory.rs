@@ -5,13 +5,14 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use gorums_core::wire::{CANCEL, Entry, Envelope, RpcStatus};
 use gorums_core::{CallType, Method, Server};
+use test_support::SECOND;
+use test_support::soak::{length, report, resident_bytes};
 use tokio::sync::Barrier;
 
 use crate::common::{Test, Text, answering, soon, within};
 use crate::peer::{ECHO, HIGH_BIT, Peer, Stream, message, open, request};
 use crate::scene::{Scene, total_allocated_bytes};
 use crate::stopwatch::alone;
-use crate::tools::{SECOND, length, report, resident_bytes};
 
 /// A stream on which the first request keeps the turn, and all others wait.
 async fn with_hung_handler(scene: &Scene) -> (Peer, Stream) {

@@ -6,10 +6,10 @@ use gorums_core::wire::{CANCEL, Entry, Envelope, RpcStatus};
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
+use test_support::soak::length;
 
 use crate::peer::{ECHO, Ended, HIGH_BIT, Peer, Stream, framed, message, open, request};
 use crate::scene::Scene;
-use crate::tools::length;
 
 const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use gorums_core::{Configuration, Node, NodeError, Server, ServerBuilder, ServerHandle, ServerStats};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use test_support::soak::{is_soak, median, report, resident_bytes};
+use test_support::{MS, SECOND};
 use tokio::task::JoinHandle;
 
 use crate::common::{ECHO, OnNode, Test, number, soon, within};
 use crate::stopwatch::{Stopwatch, alone};
-use crate::tools::{MS, SECOND, is_soak, median, report, resident_bytes};
 
 /// How much more memory the process may have after the larger attack than after the smaller one. What the allocator
 /// keeps varies by as much; what is kept of each of some thousand messages would be more.

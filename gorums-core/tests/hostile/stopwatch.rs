@@ -5,9 +5,9 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
+use test_support::SECOND;
+use test_support::soak::{self, length};
 use tokio::sync::MutexGuard;
-
-use crate::tools::{self, SECOND, length};
 
 /// A scene that runs, with no other beside it.
 pub(crate) struct Stopwatch {
@@ -18,7 +18,7 @@ pub(crate) struct Stopwatch {
 
 /// Waits until no other scene runs, and starts the clock.
 pub(crate) async fn alone() -> Stopwatch {
-    let guard = tools::alone().await;
+    let guard = soak::alone().await;
     // Several times what all scenes need together, so that a busy machine does not reach it.
     let bound = length(300, 3_600) * SECOND;
     let (name, start) = (thread::current().name().unwrap_or("a scene").to_owned(), Instant::now());

@@ -2,11 +2,12 @@
 
 use gorums_core::Code;
 use http::Method;
+use test_support::SECOND;
+use test_support::soak::length;
 
 use crate::common::{ECHO as ECHO_METHOD, OnNode, number, soon, within};
 use crate::peer::{Ended, Peer, open};
 use crate::scene::Scene;
-use crate::tools::{SECOND, length};
 
 const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];

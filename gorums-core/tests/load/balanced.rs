@@ -6,10 +6,10 @@ mod replicas;
 use std::time::Duration;
 
 use gorums_core::QuorumTarget;
+use test_support::{MS, SECOND, spawn};
 use tokio::time::sleep;
 
 use self::replicas::{Behaviour, Choice, READ_TIME, Replicas, Shape, WRITE};
-use crate::kit::{MS, SECOND, spawn};
 
 const QUICK_SHAPE: Shape = Shape { needed: 2, nodes: 5, clients: 10 };
 

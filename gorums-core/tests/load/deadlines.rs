@@ -7,9 +7,9 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use gorums_core::Configuration;
 use gorums_core::testing::Traffic;
+use test_support::{ServiceFn, answering, cluster_of};
 use tokio::time::{Instant, advance, sleep};
 
-use crate::kit::{ServiceFn, answering, cluster_of};
 use crate::world::{Log, MS, SECOND, SERIAL, World, call};
 
 #[tokio::test(start_paused = true)]

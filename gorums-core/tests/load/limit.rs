@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::join_all;
 use gorums_core::testing::Cluster;
 use gorums_core::{CallType, Method, Next, NodeTarget, Server, ServerCall};
+use test_support::{ServiceFn, service_fn};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::kit::{ServiceFn, service_fn};
 use crate::world::{MS, SECOND};
 
 /// All take a second.

@@ -10,13 +10,9 @@
 mod balanced;
 mod deadlines;
 mod distance;
-#[path = "../common/kit.rs"]
-mod kit;
 mod limit;
 mod operations;
 mod overload;
-#[path = "../common/seeds.rs"]
-mod seeds;
 mod shapes;
 mod slow_minority;
 mod slow_node;

@@ -11,10 +11,10 @@ use futures_util::stream;
 use gorums_core::quorum::matching;
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Requests, Server, ServerContext, Status};
+use test_support::seeds;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::seeds::seeds;
 use crate::world::{self, Log, MS, Outcome, SECOND, World};
 
 #[gorums_macros::service(package = "load", crate = "::gorums_core")]

@@ -8,11 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use gorums_core::testing::{Faults, Network};
 use gorums_core::{CallType, Configuration, Method, QuorumCall, QuorumTarget, Server, Service};
+use test_support::service_fn;
+pub use test_support::{MS, SECOND};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-
-use crate::kit::service_fn;
-pub use crate::kit::{MS, SECOND};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Work {

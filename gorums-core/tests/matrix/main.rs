@@ -5,8 +5,6 @@
 
 mod calls;
 mod hung_backend;
-#[path = "../common/kit.rs"]
-mod kit;
 mod route;
 mod service;
 mod world;

@@ -14,12 +14,11 @@ use h2::client::SendRequest;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
+use test_support::for_tonic;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-
-use crate::kit::for_tonic;
 
 /// Between the front and the server, in each direction.
 const LATENCY: Duration = Duration::from_millis(4);

@@ -29,13 +29,6 @@ mod redial;
 mod resets;
 mod revocation;
 mod service;
-#[path = "../common/tonic_client.rs"]
-mod tonic_client;
 mod verdict;
 
-use std::time::Duration;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const KIB: usize = 1 << 10;
-const MIB: usize = 1 << 20;
+use test_support::{KIB, MIB, MS, SECOND};

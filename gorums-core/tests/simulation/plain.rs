@@ -9,6 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use gorums::testing::catalog::ServerSetting;
 use gorums::testing::sim::{self, Host};
 use gorums::{Code, Requests, ServerContext, ServiceError, Status, Updates};
+use test_support::tonic_client;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
 use tonic::transport::Channel;
@@ -19,7 +20,7 @@ use crate::oracle::{INCOMPLETE_STREAM, NOT_EQUAL, UNEXPLAINED};
 use crate::plan::BUSY;
 use crate::record::Scene;
 use crate::resets::ResetFilter;
-use crate::{MS, SECOND, tonic_client};
+use crate::{MS, SECOND};
 
 pub const PLAIN_CALLS: usize = 8;
 /// The messages of a stream or an upload, and the time that each takes.

@@ -12,7 +12,7 @@ use gorums::{
     Backoff, CallOptions, ClientTls, Configuration, NodeId, PeerCertificates, Server, ServerContext,
     ServerTls, Status,
 };
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ED25519, SanType};
+use test_support::Ca;
 use tokio::time::sleep;
 
 use crate::draw::{chance, millis, one_of};
@@ -66,9 +66,7 @@ fn revoked_and_misidentified_nodes_never_vote() {
 }
 
 async fn script(sim: Sim) {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, new_key()).unwrap();
+    let ca = Ca::ed25519("ca");
     let run = Arc::<Mutex<Run>>::default();
     let hosts = NODES.map(|id| {
         let name = if id == MISCONFIGURED { one_of(&["1", "web"]).to_owned() } else { id.to_string() };
@@ -83,18 +81,12 @@ async fn script(sim: Sim) {
     }
 }
 
-/// Ed25519 signatures have a fixed length, so random keys do not change the course of a seed.
-fn new_key() -> KeyPair {
-    KeyPair::generate_for(&PKCS_ED25519).unwrap()
-}
+fn issue(ca: &Ca, name: &str) -> (ServerTls, ClientTls) {
+    // The default serial number is derived from the random key, so its length could vary between runs.
+    let issued = ca.issue_with(&[&format!("{PREFIX}{name}")], |params| params.serial_number = Some(1.into()));
 
-fn issue(ca: &CertifiedIssuer<'_, KeyPair>, name: &str) -> (ServerTls, ClientTls) {
-    let (mut params, key) = (CertificateParams::default(), new_key());
-    params.serial_number = Some(1.into());
-    params.subject_alt_names = vec![SanType::URI(format!("{PREFIX}{name}").try_into().unwrap())];
-    let pem = params.signed_by(&key, ca).unwrap().pem() + &key.serialize_pem();
-    let server = ServerTls::from_pem(&pem, &pem).unwrap().client_ca_pem(ca.pem()).unwrap();
-    let client = ClientTls::from_ca_pem(ca.pem()).unwrap().identity_pem(&pem, &pem).unwrap();
+    let server = issued.server().client_ca_pem(&ca.pem).unwrap();
+    let client = ca.client_as(&issued);
     (server.identify(node_id), client.identify(node_id).skip_hostname_check())
 }
 

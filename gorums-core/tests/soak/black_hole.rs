@@ -11,6 +11,8 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use gorums_core::testing::{Faults, Traffic};
 use gorums_core::{Configuration, Node, NodeErrorKind, NodeState, QuorumErrorKind, Server};
+use test_support::soak::{alone, length, median, percentile, report};
+use test_support::{MS, SECOND};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::common::{OnConfiguration, OnNode, cluster_of, within};

@@ -5,12 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use futures_util::StreamExt;
 use gorums_core::{Configuration, NodeState};
+use test_support::SECOND;
+use test_support::soak::{alone, length, report};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use crate::common::within;
 use crate::namespaces::{self, Role, SERVERS, Servers};
-use crate::tools::*;
 
 const PORT: u16 = 7_101;
 

@@ -2,6 +2,8 @@
 
 use futures_util::future::join_all;
 use gorums_core::{Configuration, Overflow};
+use test_support::SECOND;
+use test_support::soak::{alone, length, report};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 

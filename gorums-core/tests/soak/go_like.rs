@@ -11,6 +11,8 @@ use gorums_core::wire::{Envelope, Messages, NODE_STREAM};
 use gorums_core::{CallType, Configuration, MailboxOverflow, Method, Server};
 use h2::{RecvStream, SendStream};
 use prost::Message as _;
+use test_support::SECOND;
+use test_support::soak::{alone, length, report};
 use tokio::time::Instant;
 
 use crate::common::{OnConfiguration, OnNode, within};

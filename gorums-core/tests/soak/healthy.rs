@@ -9,10 +9,11 @@ use futures_util::future::join_all;
 use gorums_core::{
     CallType, Configuration, Method, Methods, Server, ServerContext, ServerHandle, Service, System,
 };
+use test_support::soak::{alone, is_soak, length, median, report, resident_bytes, take_peak_mib};
+use test_support::{MS, SECOND};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{OnConfiguration, eventually, spawn_tcp};
-use crate::tools::{MS, SECOND, alone, is_soak, length, median, report, resident_bytes, take_peak_mib};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Value {

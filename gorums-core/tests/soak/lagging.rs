@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::{Configuration, NodeErrorKind, NodeState, Server};
+use test_support::soak::{alone, length, median, report, take_peak_mib};
+use test_support::{MS, SECOND};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{OnConfiguration, soon, spawn_tcp, within};
 use crate::healthy::{Store, WRITE, value};
-use crate::tools::{MS, SECOND, alone, length, median, report, take_peak_mib};
 
 const CALLERS: usize = 64;
 /// A block with the slow node is this many times as long as one without it.

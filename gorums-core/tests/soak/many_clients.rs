@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::common::{NOTE, OnConfiguration, OnNode, SAFE, Test, service_fn, text, within};
-use crate::tools::{MS, SECOND, length, report, resident_bytes};
 use futures_util::stream::select;
 use gorums_core::testing::{Faults, Network, Proxy, Traffic};
 use gorums_core::{Configuration, NodeErrorKind, Replies, Server, ServerHandle, ServerStats, Service};
+use test_support::soak::{alone, length, report, resident_bytes};
+use test_support::{MS, SECOND};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -117,7 +118,7 @@ fn with_clients(clients: usize, calls: usize) -> ServerStats {
 /// Every client gets one multicast; half of them vanish without closing, with a call to each in flight; what the
 /// server has of them is gone within the keepalive time, and what it has of the others is not touched.
 async fn half_vanish(world: World, count: usize) -> Duration {
-    let _alone = crate::tools::alone().await;
+    let _alone = alone().await;
     let mut clients = world.clients(count).await;
     let server = world.server.clone();
     let everybody = server.clients();
@@ -210,7 +211,7 @@ enum Leave {
 
 /// Clients come, are called, and go, again and again: nothing of them is left.
 async fn come_and_go(world: World, rounds: usize, at_once: usize) {
-    let _alone = crate::tools::alone().await;
+    let _alone = alone().await;
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let server = world.server.clone();
     let mut resident = Vec::new();

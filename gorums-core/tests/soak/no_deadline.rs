@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use gorums_core::testing::Cluster;
 use gorums_core::{Code, NodeError, NodeErrorKind, NodeId, QuorumErrorKind, Server};
+use test_support::soak::{alone, length, report};
+use test_support::{MS, SECOND};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use gorums_core::testing::{Direction, Traffic};
 use gorums_core::{Configuration, NodeErrorKind, Overflow, Server};
+use test_support::soak::{alone, length, median, report, resident_bytes};
+use test_support::{MS, SECOND};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::common::{OnConfiguration, OnNode, within};

@@ -1,4 +1,4 @@
-//! What the long tests share: a service that keeps little, one test at a time, and figures.
+//! The service that the long tests share, which uses little memory.
 #![allow(missing_docs, unreachable_pub)]
 
 use std::collections::HashMap;
@@ -10,24 +10,7 @@ use gorums_core::testing::Cluster;
 use gorums_core::{
     CallType, Configuration, Method, Methods, Server, ServerBuilder, ServerContext, Service, Status,
 };
-
-pub use crate::common::{MS, SECOND};
-
-/// Whether the tests run for their full length: `GORUMS_SOAK` is set.
-pub fn is_soak() -> bool {
-    std::env::var_os("GORUMS_SOAK").is_some()
-}
-
-/// The short or the full length of something.
-pub fn length<T>(short: T, full: T) -> T {
-    if is_soak() { full } else { short }
-}
-
-/// Keeps tests that measure from running beside others of this file.
-pub async fn alone() -> tokio::sync::MutexGuard<'static, ()> {
-    static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    ALONE.lock().await
-}
+use test_support::SECOND;
 
 /// 16 bytes without padding.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -165,39 +148,4 @@ pub fn assert_counters_add_up(configuration: &Configuration) {
         let sum = counts.sent + counts.dropped + counts.failed + counts.queued;
         assert_eq!(counts.offered, sum, "{node}: {counts:?}");
     }
-}
-
-/// The value below which so many of a hundred values are.
-pub fn percentile<T: Copy + PartialOrd>(values: &mut [T], percent: usize) -> T {
-    values.sort_by(|a, b| a.partial_cmp(b).unwrap());
-    let index = values.len() * percent / 100;
-    values[index.min(values.len() - 1)]
-}
-
-pub fn median<T: Copy + PartialOrd>(values: &mut [T]) -> T {
-    percentile(values, 50)
-}
-
-/// Bytes of memory that this process has; `None` where that cannot be told.
-pub fn resident_bytes() -> Option<u64> {
-    memory("VmRSS:")
-}
-
-/// The most resident memory since this was last called, in MiB. `None` where the system does not tell.
-pub fn take_peak_mib() -> Option<u64> {
-    let peak = memory("VmHWM:")?;
-    std::fs::write("/proc/self/clear_refs", "5").ok()?;
-    Some(peak >> 20)
-}
-
-fn memory(field: &str) -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-    let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kibibytes << 10)
-}
-
-/// One line of what was measured.
-pub fn report(test: &str, figures: &str) {
-    println!("{test}: {figures}");
 }

@@ -10,10 +10,10 @@ use gorums_core::testing::Traffic;
 use gorums_core::{
     CallType, Code, MailboxOverflow, Method, NodeError, NodeErrorKind, NodeTarget, QuorumTarget, UploadMethod,
 };
+use test_support::{ServiceFn, cluster_of, connect, service_fn};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::kit::{ServiceFn, cluster_of, connect, service_fn};
 use crate::world::{MIB, PING, Part, REMOTE, SECOND, WAYS, Way, World, part, parts};
 
 /// Takes the lock for a moment, in its turn.

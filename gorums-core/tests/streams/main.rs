@@ -2,10 +2,6 @@
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 mod control;
-#[path = "../common/kit.rs"]
-mod kit;
-#[path = "../common/log.rs"]
-mod log;
 mod patience;
 mod peers;
 mod refusals;

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, ConfigurationBuilder, Requests, Status};
+use test_support::{MIB, MS, SECOND, answering, cluster_of};
 use tokio::time::{Instant, sleep};
-
-use crate::kit::{MIB, MS, SECOND, answering, cluster_of};
 
 const HANGS: Duration = Duration::from_secs(3_600);
 /// What a healthy disk needs for a block.

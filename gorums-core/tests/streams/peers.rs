@@ -7,9 +7,9 @@ use gorums_core::{BoxedIo, Code, Configuration, NodeErrorKind, Server, ServerBui
 use gorums_core::{CallType, Method, Status, testing::Network};
 use h2::{RecvStream, SendStream};
 use prost::Message;
+use test_support::service_fn;
 use tokio::time::{sleep, timeout};
 
-use crate::kit::service_fn;
 use crate::world::{Blobs, GET, MIB, PING, PUT, SECOND, get, part};
 
 const OPENING: &[u8] = b"\x07gorums.Upload";

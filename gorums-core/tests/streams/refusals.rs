@@ -8,13 +8,12 @@ use gorums_core::testing::Cluster;
 use gorums_core::{
     CallType, Configuration, Method, Next, Node, NodeTarget, Server, ServerCall, Service, Status,
 };
+use test_support::{Log, ServiceFn, service_fn};
 use tokio::sync::Notify;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 use tracing::Level;
 
-use crate::kit::{ServiceFn, service_fn};
-use crate::log::Log;
 use crate::world::{SECOND, WAYS, World};
 
 static NOTE: Method<u64, ()> = Method::prost("test.Notes.Note", CallType::Unicast);
@@ -47,7 +46,7 @@ async fn refused_messages_are_missed_and_warned_of_at_a_limited_rate() {
             }
             sleep(60 * SECOND).await;
             assert_eq!(node.stats().missed, missed);
-            let warnings = log.lines("refused a one-way message");
+            let warnings = log.take_lines("refused a one-way message");
             assert!(matches!(&warnings[..], [one] if one.contains(method.name())), "{warnings:?}");
         }
     }

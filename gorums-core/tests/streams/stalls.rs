@@ -9,11 +9,10 @@ use gorums_core::testing::{Cluster, Network};
 use gorums_core::{
     Backoff, CallType, Configuration, Connector, Method, Node, NodeError, NodeTarget, Server, ServerBuilder,
 };
+use test_support::{Log, ServiceFn, service_fn};
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
-use crate::kit::{ServiceFn, service_fn};
-use crate::log::Log;
 use crate::world::{Blobs, PING, SECOND, WAYS, World};
 
 static HANG: Method<(), ()> = Method::prost("test.Stalls.Hang", CallType::Rpc);
@@ -65,7 +64,7 @@ async fn a_timeout_behind_a_turn_names_the_handler_and_the_node_warns_of_it() {
             let error = NodeTarget::rpc(node, &PING, ()).timeout(timeout).await.unwrap_err();
             assert_names(&error, &[HANG.name(), "`concurrent`", "ctx.release()"]);
         }
-        assert_eq!(log.lines(HANG.name()).len(), 1);
+        assert_eq!(log.take_lines(HANG.name()).len(), 1);
     }
 }
 

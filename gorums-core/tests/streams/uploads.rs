@@ -9,10 +9,10 @@ use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{
     CallType, Code, Method, NodeErrorKind, NodeTarget, QuorumError, Server, Status, UploadMethod,
 };
+use test_support::{cluster_of, service_fn};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::kit::{cluster_of, service_fn};
 use crate::world::{
     Blobs, DIALLED, MIB, PING, PUT, Part, REMOTE, SECOND, WAYS, World, cluster, part, parts, ping, put,
 };

@@ -11,10 +11,10 @@ use gorums_core::{
     CallOptions, CallType, Code, Configuration, Method, Methods, Next, Node, QuorumTarget, QuorumUpload,
     RequestStream, Requests, Server, ServerCall, ServerHandle, Service, Status, StreamingCall, UploadMethod,
 };
+pub use test_support::{MIB, SECOND};
+use test_support::{ServiceFn, cluster_of, connect};
 use tokio::sync::watch;
 
-pub use crate::kit::{MIB, SECOND};
-use crate::kit::{ServiceFn, cluster_of, connect};
 use crate::route::{Front, Route};
 
 /// Replies with `number` parts that have the data of the request. Never releases its turn itself.

@@ -21,7 +21,4 @@ mod snapshots;
 mod stable;
 mod store;
 
-use std::time::Duration;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
+use test_support::{MS, SECOND};

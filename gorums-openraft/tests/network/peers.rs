@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use gorums::{ClientTls, NodeId, PinnedKeys, PrivateKey, Server, ServerTls};
 use openraft::{BasicNode, ChangeMembers, Config};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
+use test_support::{Ca, node_uri};
 use tokio::time::sleep;
 
 use crate::SECOND;
@@ -13,21 +13,11 @@ use crate::store::Store;
 
 /// Mutual TLS, with certificates that name the nodes.
 fn certified() -> Cluster {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name.push(rcgen::DnType::CommonName, "ca");
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    let ends = [1, 2, 3].map(|id| {
-        let (mut params, key) =
-            (CertificateParams::new([format!("node{id}")]).unwrap(), KeyPair::generate().unwrap());
-        params.subject_alt_names.push(SanType::URI(format!("gorums://node/{id}").try_into().unwrap()));
-        let (pem, key) = (params.signed_by(&key, &ca).unwrap().pem(), key.serialize_pem());
-        let server = ServerTls::from_pem(&pem, &key).unwrap().client_ca_pem(ca.pem()).unwrap();
-        (server, ClientTls::from_ca_pem(ca.pem()).unwrap().identity_pem(&pem, &key).unwrap())
-    });
-    let clients = ends.clone().map(|(_, client)| client);
+    let ca = Ca::new("ca");
+    let clients = [1, 2, 3].map(|id| ca.client_named(&[&format!("node{id}"), &node_uri(id)]));
+
     Cluster::with(
-        |id, server| server.tls(ends[id as usize - 1].0.clone()),
+        |id, server| server.tls(ca.mutual(&[&format!("node{id}"), &node_uri(id)])),
         move |id, builder| builder.tls(clients[id as usize - 1].clone()),
     )
 }

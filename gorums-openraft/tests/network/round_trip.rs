@@ -3,10 +3,11 @@
 use gorums_openraft::check_command;
 use openraft::{EntryPayload, RaftLogReader};
 use serde::{Deserialize, Serialize};
+use test_support::seeds;
 
 use crate::cluster::{Cluster, member};
 use crate::command::{Command, SHAPE};
-use crate::shapes::{Sample, assert_none, seeds};
+use crate::shapes::{Sample, assert_none};
 use crate::store::Store;
 
 #[tokio::test(start_paused = true)]

@@ -8,15 +8,14 @@ use futures_util::stream;
 use gorums::membership::{Change, Member, Members, Memory, View};
 use gorums::testing::{Network, Traffic};
 use gorums::{
-    BoundSystem, CallType, ClientTls, Code, Configuration, ConfigurationBuilder, Method, Node, NodeErrorKind, NodeTarget,
+    BoundSystem, CallType, Code, Configuration, ConfigurationBuilder, Method, Node, NodeErrorKind, NodeTarget,
     QuorumError, Server, ServerBuilder, ServerTls, System, SystemBuilder,
 };
 use guide::{RegisterClient, RegisterServer, value};
 use hyper_util::rt::TokioIo;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+use test_support::{Ca, Issued, MINUTE, node_uri};
 use tokio::time::{sleep, timeout};
 
-const MINUTE: Duration = Duration::from_secs(60);
 const VIEW: Method<(), ()> = Method::prost("gorums.Membership.View", CallType::Rpc);
 static GUARDED: [Method<(), ()>; 4] = [
     Method::prost("gorums.Membership.Change", CallType::Rpc),
@@ -157,33 +156,28 @@ async fn assert_not_offered_as_plain_grpc(network: Network, address: &'static st
 /// A network, and the CA of all who are on it.
 struct World {
     network: Network,
-    ca: String,
-    issuer: Issuer<'static, KeyPair>,
+    ca: Ca,
 }
 
 impl World {
     fn new() -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "ca");
-        Self { network: Network::new(), ca: params.self_signed(&key).unwrap().pem(), issuer: Issuer::new(params, key) }
+        Self { network: Network::new(), ca: Ca::new("ca") }
     }
 
-    /// A certificate and its key.
-    fn issue(&self, host: &str, id: Option<u32>) -> (String, String) {
-        let (mut params, key) = (CertificateParams::new([host.into()]).unwrap(), KeyPair::generate().unwrap());
-        params.subject_alt_names.extend(id.map(|id| SanType::URI(format!("gorums://node/{id}").try_into().unwrap())));
-        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
+    /// Issues a certificate for a host. Given an id, it also identifies that node.
+    fn issue(&self, host: &str, id: Option<u32>) -> Issued {
+        match id {
+            Some(id) => self.ca.issue(&[host, &node_uri(id)]),
+            None => self.ca.issue(&[host]),
+        }
     }
 
     fn server_tls(&self, host: &str, id: Option<u32>) -> ServerTls {
-        let (certificate, key) = self.issue(host, id);
-        ServerTls::from_pem(certificate, key).unwrap().client_ca_pem(&self.ca).unwrap()
+        self.issue(host, id).server().client_ca_pem(&self.ca.pem).unwrap()
     }
 
     fn dialling(&self, id: Option<u32>, from: &str) -> ConfigurationBuilder {
-        let (certificate, key) = self.issue("client", id);
-        let tls = ClientTls::from_ca_pem(&self.ca).unwrap().identity_pem(certificate, key).unwrap();
+        let tls = self.ca.client_as(&self.issue("client", id));
         Configuration::builder().tls(tls).connector(self.network.from(from)).jitter_seed(1)
     }
 

@@ -7,10 +7,9 @@ use std::time::Duration;
 use gorums::{Configuration, ConfigurationBuilder, NodeId, Server, System};
 use guide::{Memory, RegisterClient, RegisterServer};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, IsCa, KeyPair, SanType,
-};
+use rcgen::{DistinguishedName, IsCa, KeyUsagePurpose};
 use tempfile::TempDir;
+use test_support::Ca;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
@@ -62,7 +61,7 @@ pub fn run() {
 }
 
 struct World {
-    ca: CertifiedIssuer<'static, KeyPair>,
+    ca: Ca,
     /// tonic's `peer_certs` works only over TCP.
     listeners: [TcpListener; 3],
     is_mounted: bool,
@@ -70,24 +69,22 @@ struct World {
 
 impl World {
     fn new(is_mounted: bool) -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        Self { ca, listeners: [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap()), is_mounted }
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        Self { ca: Ca::new("ca"), listeners, is_mounted }
     }
 
     /// Writes the files of an SVID that has neither a subject nor a DNS name.
     fn issue(&self, uris: &[&str]) -> TempDir {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
-        params.distinguished_name = DistinguishedName::new();
-        params.subject_alt_names = uris.iter().map(|&uri| SanType::URI(uri.try_into().unwrap())).collect();
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ServerAuth, ClientAuth];
-        let (svid, directory) = (params.signed_by(&key, &self.ca).unwrap(), tempfile::tempdir().unwrap());
-        for (file, pem) in
-            [("svid.pem", svid.pem()), ("svid.key", key.serialize_pem()), ("bundle.pem", self.ca.pem())]
-        {
+        let svid = self.ca.issue_with(uris, |params| {
+            params.distinguished_name = DistinguishedName::new();
+            params.is_ca = IsCa::ExplicitNoCa;
+            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+            params.extended_key_usages = vec![ServerAuth, ClientAuth];
+        });
+
+        let directory = tempfile::tempdir().unwrap();
+        let files = [("svid.pem", &svid.certificate), ("svid.key", &svid.key), ("bundle.pem", &self.ca.pem)];
+        for (file, pem) in files {
             fs::write(directory.path().join(file), pem).unwrap();
         }
         directory
@@ -106,7 +103,7 @@ impl World {
             let read = |file| fs::read(files.path().join(file)).unwrap();
             let tls = ServerTlsConfig::new().identity(Identity::from_pem(read("svid.pem"), read("svid.key")));
             let host = transport::Server::builder()
-                .tls_config(tls.client_ca_root(Certificate::from_pem(self.ca.pem())));
+                .tls_config(tls.client_ca_root(Certificate::from_pem(&self.ca.pem)));
             let host = host.unwrap().add_service(InterceptedService::new(mounted, identify_caller));
             listener.set_nonblocking(true).unwrap();
             tokio::spawn(host.serve_with_incoming(TcpIncoming::from(

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::{MS, Process, fixtures, http};
+use test_support::Polling;
+
+use super::{Process, fixtures, http};
 use crate::Directory;
 use crate::options::node_list;
 use crate::processes::free_addresses;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const POLLING: Polling = Polling { interval: Duration::from_millis(20), limit: Duration::from_secs(60) };
 const SECOND_CLUSTER: &str = "could found a second cluster";
 
 /// A program with its README, and a client of it. The client's methods get a list for `--nodes`.
@@ -80,8 +82,9 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     site.running.remove(&1);
     fs::remove_dir_all(site.machine(1).join(S::NAME)).unwrap();
     restart(&mut site, 1);
-    let empty = &mut site.running.get_mut(&1).unwrap().0;
-    assert_eq!(eventually("the exit of the empty node", || empty.try_wait().unwrap()).code(), Some(1));
+    let empty = &mut site.running.get_mut(&1).unwrap().child;
+    let status = POLLING.until_blocking("the exit of the empty node", || empty.try_wait().unwrap());
+    assert_eq!(status.code(), Some(1));
     assert!(site.log(1).contains("raft member replace"), "{}", site.log(1));
     subject.verify(&site.nodes);
 }
@@ -128,7 +131,9 @@ impl Site {
     }
 
     fn wait_until_ready(&self, id: usize) {
-        eventually("a ready node", || http(&self.pages[id - 1], "/ready").filter(|(code, _)| *code == 200));
+        POLLING.until_blocking("a ready node", || {
+            http(&self.pages[id - 1], "/ready").filter(|(code, _)| *code == 200)
+        });
     }
 
     /// The words of a command, with the addresses and paths of this site.
@@ -164,8 +169,7 @@ impl Site {
                 serve.args(&words[1..]).args(["--until-stdin-closes", "--http", &self.pages[id - 1]]);
                 serve.envs((!self.nodes.is_empty()).then_some((variable, &self.nodes)));
                 serve.stderr(File::create(self.machine(id).with_extension("log")).unwrap());
-                self.running
-                    .insert(id, Process(serve.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap()));
+                self.running.insert(id, Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null())));
             }
             _ => drop(self.recover::<S>(id, line)),
         }
@@ -189,16 +193,5 @@ impl Site {
         let entry = report.lines().find_map(|line| line.strip_prefix("last entry: term ")).unwrap();
         let (term, index) = entry.split_once(", index ").unwrap();
         (term.parse().unwrap(), index.parse().unwrap())
-    }
-}
-
-fn eventually<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = find() {
-            return found;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{what}: not after {PATIENCE:?}");
-        std::thread::sleep(20 * MS);
     }
 }

@@ -21,7 +21,7 @@ pub fn follow_advice(program: impl Fn() -> Command, commands: [&[&str]; 2]) -> [
         let mut serve = program();
         serve.args([&nodes, "serve", "--until-stdin-closes", "--id", id]).args(flag);
         serve.arg("--data").arg(data.path().join(id)).stderr(File::create(log(id)).unwrap());
-        Process(serve.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
+        Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()))
     };
     let run = |command: &[&str]| {
         let output = program().args([&nodes, "--timeout=60s"]).args(command).output().unwrap();

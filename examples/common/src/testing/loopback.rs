@@ -23,7 +23,7 @@ pub fn check_warning(program: impl Fn() -> Command) {
         serve.arg("--data").arg(directory.path().join("data"));
         serve.args(has_listen.then(|| format!("--listen={name}")));
         serve.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(fs::File::create(&log).unwrap());
-        let _node = Process(serve.spawn().unwrap()).wait_for(&format!("listening on {address}"));
+        let _node = Process::spawn(&mut serve).expect_line(&format!("listening on {address}"));
 
         let log = fs::read_to_string(log).unwrap();
         let warns = log.lines().any(|line| line.contains("loopback address") && line.contains("--listen"));

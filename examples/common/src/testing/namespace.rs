@@ -137,7 +137,7 @@ impl Hosts {
             command.args(["--listen", &address(id)]);
         }
         command.args(&self.options).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
-        let node = Process(command.spawn().unwrap()).wait_for(&format!("listening on {}", address(id)));
+        let node = Process::spawn(&mut command).expect_line(&format!("listening on {}", address(id)));
         host.node = Some(node);
     }
 
@@ -178,9 +178,8 @@ impl Host {
     fn new(id: u32) -> Self {
         let mut command = Command::new("unshare");
         command.args(["--net", "sh", "-c", "echo made; exec cat"]);
-        let keeper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let keeper = Process(keeper).wait_for("made");
-        let (pid, ip) = (keeper.0.id(), ip(id));
+        let keeper = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).expect_line("made");
+        let (pid, ip) = (keeper.child.id(), ip(id));
         shell(&format!(
             "ip link add port{id} type veth peer name uplink netns {pid} && ip link set port{id} master bridge up && \
              nsenter -t {pid} -n sh -c 'ip link set lo up && ip addr add {ip}/24 dev uplink && ip link set uplink up'"
@@ -192,7 +191,7 @@ impl Host {
     /// A program on this host. Of the environment, it gets only the path.
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
-        command.args(["-t", &self.keeper.0.id().to_string(), "-n", program]).env_clear();
+        command.args(["-t", &self.keeper.child.id().to_string(), "-n", program]).env_clear();
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command
     }

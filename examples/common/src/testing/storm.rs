@@ -174,7 +174,7 @@ impl<'a> Storm<'a> {
         self.note(&format!("{spared:?} are well and connected"));
         for id in spared {
             if self.paused.remove(id) {
-                self.hosts.node(*id).as_ref().unwrap().signal("-CONT");
+                self.hosts.node(*id).as_ref().unwrap().signal("CONT");
             }
             if self.hosts.node(*id).is_none() {
                 self.hosts.spawn(*id);
@@ -206,11 +206,11 @@ impl<'a> Storm<'a> {
             }
             _ if self.paused.remove(&victim) => {
                 self.note(&format!("{victim} goes on"));
-                self.hosts.node(victim).as_ref().unwrap().signal("-CONT");
+                self.hosts.node(victim).as_ref().unwrap().signal("CONT");
             }
             _ => {
                 if let Some(node) = self.hosts.node(victim) {
-                    node.signal("-STOP");
+                    node.signal("STOP");
                     self.figures.pauses += 1;
                     self.paused.insert(victim);
                     self.note(&format!("{victim} is paused"));

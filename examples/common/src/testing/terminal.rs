@@ -39,7 +39,7 @@ impl Terminal {
         let (path, flags) = (ptsname(&master, []).unwrap(), OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC);
         let open = || rustix::fs::open(&path, flags, Mode::empty()).unwrap();
         program.env("TERM", "xterm").stdin(open()).stdout(open()).stderr(open()).process_group(0);
-        let (process, keyboard) = (Process(program.spawn().unwrap()), File::from(master));
+        let (process, keyboard) = (Process::spawn(&mut program), File::from(master));
         let (mut output, (shown, screen)) = (keyboard.try_clone().unwrap(), mpsc::channel());
         thread::spawn(move || {
             let mut bytes = [0; 4096];
@@ -63,7 +63,7 @@ impl Terminal {
 
     /// Sends SIGINT to the process group of the program, as Ctrl-C does while a command runs.
     pub fn interrupt(&self) {
-        kill_process_group(Pid::from_child(&self.process.0), Signal::INT).unwrap();
+        kill_process_group(Pid::from_child(&self.process.child), Signal::INT).unwrap();
     }
 
     /// Waits until the program reads the next line.

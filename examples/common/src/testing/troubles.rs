@@ -34,7 +34,7 @@ impl LoneNode {
             .args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--http", &pages, "--data"])
             .arg(&data)
             .args(options);
-        let process = Process(limited(&serve, "umask 0").spawn().unwrap());
+        let process = Process::spawn(&mut limited(&serve, "umask 0"));
         let node = Self { _process: process, program, nodes, pages, data, _directory: directory };
         node.wait_for_page("/ready", 200);
         node

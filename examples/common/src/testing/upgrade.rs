@@ -64,20 +64,20 @@ impl Cluster {
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--data"]);
         command.arg(self.data.path().join(id.to_string())).stdin(Stdio::piped()).stdout(Stdio::piped());
         let listening = format!("listening on {}", self.addresses[id - 1]);
-        self.running.lock().unwrap()[id - 1] = Some(Process(command.spawn().unwrap()).wait_for(&listening));
+        self.running.lock().unwrap()[id - 1] = Some(Process::spawn(&mut command).expect_line(&listening));
     }
 
     /// Stops a node with SIGTERM.
     pub fn stop(&self, id: usize) {
         let mut process = self.running.lock().unwrap()[id - 1].take().unwrap();
-        process.signal("-TERM");
-        assert!(process.0.wait().unwrap().success(), "node {id} has failed");
+        process.signal("TERM");
+        assert!(process.wait().success(), "node {id} has failed");
     }
 
     /// Kills a node with SIGKILL.
     pub fn kill(&self, id: usize) {
         let mut process = self.running.lock().unwrap()[id - 1].take().unwrap();
-        assert_eq!(process.0.try_wait().unwrap(), None, "node {id} has failed");
+        assert_eq!(process.child.try_wait().unwrap(), None, "node {id} has failed");
         process.kill();
     }
 

@@ -13,7 +13,7 @@ use protocols::commit::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{HEALED, eventually, impatient, maybe_cancel, pause};
+use crate::{HEALED, RECOVERY, impatient, maybe_cancel, pause};
 
 const PARTICIPANTS: usize = 3;
 const COORDINATORS: [u32; 2] = [1, 2];
@@ -56,19 +56,21 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     });
 
     sim.nemesis(Nemesis::during(HEALED).crash_clients()).await;
-    eventually("each coordinator commits again", async || {
-        world.lock().unwrap().recovered.len() == COORDINATORS.len()
-    })
-    .await;
+    RECOVERY
+        .until("each coordinator commits again", async || {
+            world.lock().unwrap().recovered.len() == COORDINATORS.len()
+        })
+        .await;
 
     world.lock().unwrap().is_stopping = true;
-    eventually("all transactions have finished", async || {
-        let in_doubt = join_all(stores.iter().map(Participant::in_doubt)).await;
-        world.lock().unwrap().idle.len() == COORDINATORS.len()
-            && in_doubt.into_iter().all(|ids| ids.unwrap().is_empty())
-            && coordinators.iter().all(|host| SimLog::read(&host.file("log")).unwrap().commits.is_empty())
-    })
-    .await;
+    RECOVERY
+        .until("all transactions have finished", async || {
+            let in_doubt = join_all(stores.iter().map(Participant::in_doubt)).await;
+            world.lock().unwrap().idle.len() == COORDINATORS.len()
+                && in_doubt.into_iter().all(|ids| ids.unwrap().is_empty())
+                && coordinators.iter().all(|host| SimLog::read(&host.file("log")).unwrap().commits.is_empty())
+        })
+        .await;
 
     world.lock().unwrap().check();
     for key in (0..KEYS).map(|key| key.to_string()) {

@@ -11,7 +11,7 @@ use protocols::erasure::{Chunk, Client, Fetched, Node, Shards, ShardsServer, Ver
 use tokio::time::sleep;
 
 use crate::abd::{Op, Register};
-use crate::{HEALED, MS, RECOVERY_TIME, eventually, impatient, maybe_cancel};
+use crate::{HEALED, MS, RECOVERY, RECOVERY_TIME, impatient, maybe_cancel};
 
 const NODES: usize = 5;
 const DATA_SHARDS: usize = 3;
@@ -69,10 +69,11 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
         Ok(())
     });
     sim.join_clients().await;
-    eventually("each node has only the committed version", async || {
-        versions(&drives).await.iter().all(|node| node.stored == Vec::from_iter(node.committed))
-    })
-    .await;
+    RECOVERY
+        .until("each node has only the committed version", async || {
+            versions(&drives).await.iter().all(|node| node.stored == Vec::from_iter(node.committed))
+        })
+        .await;
 }
 
 async fn execute(client: &Client, op: Op) -> Result<u64, Box<dyn Error>> {

@@ -11,7 +11,7 @@ use gorums::testing::sim::{self, File, Host, Nemesis, Sim, Simulation, chance, e
 use protocols::lock::{Client, Disk, Fence, Grant, Guard, LocksServer, Node};
 use tokio::time::sleep;
 
-use crate::{HEALED, MS, eventually, impatient, maybe_cancel, pause};
+use crate::{HEALED, MS, RECOVERY, impatient, maybe_cancel, pause};
 
 const LEASE: Duration = Duration::from_millis(400);
 /// Longer than a whole run, so that only an unlock can free the lock.
@@ -83,7 +83,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     }
     let changes_hands = async |what| {
         let before = world.borrow().holders;
-        eventually(what, async || world.borrow().holders >= before + 2).await;
+        RECOVERY.until(what, async || world.borrow().holders >= before + 2).await;
     };
 
     sim.nemesis(Nemesis::during(HEALED).crash_clients()).await;

@@ -15,13 +15,15 @@ use std::time::Duration;
 
 use gorums::ConfigurationBuilder;
 use gorums::testing::sim::{chance, random};
+use test_support::{MS, Polling};
 use tokio::time::{sleep, timeout};
 
-const MS: Duration = Duration::from_millis(1);
 /// From then on nothing is broken any more.
 const HEALED: Duration = Duration::from_secs(4);
 /// How long a protocol may take to make progress after the faults.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
+/// Waits for that progress.
+const RECOVERY: Polling = Polling { interval: Duration::from_millis(50), limit: RECOVERY_TIME };
 
 /// Options that notice within half a second that a peer is gone.
 fn impatient(nodes: ConfigurationBuilder) -> ConfigurationBuilder {
@@ -40,14 +42,4 @@ async fn maybe_cancel<T>(ms: u64, operation: impl Future<Output = T>) -> Option<
     } else {
         Some(operation.await)
     }
-}
-
-/// Waits until the condition holds, and fails the test if that takes longer than [`RECOVERY_TIME`].
-async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !condition().await {
-            sleep(50 * MS).await;
-        }
-    };
-    assert!(timeout(RECOVERY_TIME, poll).await.is_ok(), "timed out waiting until {what}");
 }

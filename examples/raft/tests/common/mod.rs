@@ -2,14 +2,8 @@
 #![allow(missing_docs, unreachable_pub, dead_code, unused_imports, clippy::unwrap_used)]
 
 pub use ::common::testing::{MS, Process, SECOND, alone, alone_blocking, length, percentile, report};
-use futures_util::FutureExt;
 use raft::Node;
-use tokio::task::JoinHandle;
-
-/// Spawns a task in a box, so that tokio's code is compiled once for each output type instead of each task.
-pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(task.boxed())
-}
+pub use test_support::spawn;
 
 /// A metric of a node, by its name in the text and with its labels.
 pub fn metric(node: &Node, name: &str) -> u64 {

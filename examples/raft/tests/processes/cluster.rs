@@ -1,12 +1,12 @@
 //! Nodes as processes, on free ports of the loopback address.
 
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::common::testing::without_environment;
 pub use ::common::testing::{Process, http};
+pub use test_support::blocking::eventually;
 
 /// How long something may take before a test fails.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -38,18 +38,6 @@ pub fn end_of(command: &mut Command) -> Run {
         out: String::from_utf8(output.stdout).unwrap(),
         err: String::from_utf8(output.stderr).unwrap(),
         code: output.status.code(),
-    }
-}
-
-/// Waits until something holds.
-pub fn eventually<T>(what: &str, mut holds: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(value) = holds() {
-            return value;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{what}: not after {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -127,19 +115,16 @@ impl Processes {
     pub fn spawn_with(&mut self, id: usize, mut command: Command) {
         let log = self.directory.join(format!("{id}.log"));
         let log = std::fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
-        let mut child = command.stderr(log).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-        assert_eq!(line, format!("listening on {}\n", self.addresses[id - 1]));
-        self.running[id - 1] = Some(Process(child));
+        let listening = format!("listening on {}", self.addresses[id - 1]);
+        self.running[id - 1] = Some(Process::spawn(command.stderr(log)).expect_line(&listening));
     }
 
     /// Stops a node in good order.
     pub fn stop(&mut self, id: usize) {
         let mut process = self.running[id - 1].take().unwrap();
         // It ends when its stdin does.
-        drop(process.0.stdin.take());
-        assert!(process.0.wait().unwrap().success());
+        drop(process.child.stdin.take());
+        assert!(process.wait().success());
     }
 
     /// Kills a node with SIGKILL.

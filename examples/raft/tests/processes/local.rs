@@ -119,15 +119,15 @@ fn ctrl_c_between_two_commands_ends_their_paste() {
 #[test]
 fn no_node_outlives_the_prompt() {
     // A terminal that is closed sends SIGHUP.
-    for end in ["exit\n", "-TERM", "-HUP", "-KILL"] {
+    for end in ["exit\n", "TERM", "HUP", "KILL"] {
         let mut terminal = prompt(&directory("raft-outlived"), "data");
         terminal.wait_for("--nodes 1=");
         let address = terminal.wait_for("\r\n");
         TcpStream::connect(&address).unwrap();
-        if end.starts_with('-') {
-            terminal.process.signal(end);
-        } else {
+        if end.ends_with('\n') {
             terminal.press(end);
+        } else {
+            terminal.process.signal(end);
         }
         eventually(end, || TcpStream::connect(&address).err());
     }

@@ -5,14 +5,13 @@ use std::process::{Command, Stdio};
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-use ::common::testing::{late_founder, limited};
+use ::common::testing::{MS, SECOND, late_founder, length, limited, report};
 use futures_util::future::join_all;
 use gorums::Configuration;
 use raft::proto::{AdminNodeClient, StatusRequest};
 use raft::{Client, Consistency};
 
 use crate::cluster::{PATIENCE, Processes, Run, end_of, free_addresses, http};
-use crate::common::{MS, SECOND, length, report};
 
 /// Tries to start a node that is to refuse.
 fn refused(cluster: &Processes, id: usize) -> Run {
@@ -152,7 +151,7 @@ mod sustained {
             }
             assert!(served < 90, "all was in memory");
         });
-        let status = cluster.running[0].as_mut().unwrap().0.wait().unwrap();
+        let status = cluster.running[0].as_mut().unwrap().wait();
         assert_eq!(status.code(), Some(1));
     }
 
@@ -169,7 +168,7 @@ mod sustained {
         let value = "x".repeat(100_000);
         let failed = (0..1_000).map(|key| cluster.run(&["put", &key.to_string(), &value, "--timeout", "1s"]));
         assert!(failed.into_iter().any(|run| run.code != Some(0)), "the limit is not reached");
-        let status = cluster.running[0].as_mut().unwrap().0.wait().unwrap();
+        let status = cluster.running[0].as_mut().unwrap().wait();
         assert_eq!(status.code(), Some(1));
     }
 

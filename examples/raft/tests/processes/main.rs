@@ -2,9 +2,6 @@
 #![cfg(unix)]
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod addresses;
 mod cluster;
 mod commands;

@@ -21,15 +21,15 @@ fn health_metrics_and_a_watch() {
 
     let mut watch = program();
     watch.args(["--nodes", &cluster.nodes(), "watch", "a/", "--count", "2"]).stdout(Stdio::piped());
-    let mut watch = Process(watch.spawn().unwrap());
-    let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines();
+    let mut watch = Process::spawn(&mut watch);
+    let mut lines = BufReader::new(watch.child.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "watching after revision 0");
     assert_eq!(cluster.ok(&["put", "a/k", "v"]), "ok, revision 1\n");
     assert_eq!(cluster.ok(&["put", "b/k", "v"]), "ok, revision 2\n");
     assert_eq!(cluster.ok(&["delete", "a/k"]), "deleted\n");
     assert_eq!(lines.next().unwrap().unwrap(), "1 a/k = v");
     assert_eq!(lines.next().unwrap().unwrap(), "3 a/k deleted");
-    assert!(watch.0.wait().unwrap().success());
+    assert!(watch.wait().success());
 
     let (code, metrics) = http(&cluster.https[leader - 1], "/metrics").unwrap();
     assert_eq!(code, 200);
@@ -122,10 +122,10 @@ fn a_node_ends_in_good_order_when_it_is_asked_to() {
     let mut cluster = Processes::start("term", 1, 0, |_| Vec::new());
     cluster.ok(&["put", "k", "v"]);
     let mut process = cluster.running[0].take().unwrap();
-    let pid = process.0.id().to_string();
+    let pid = process.child.id().to_string();
     assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     let begun = std::time::Instant::now();
-    assert!(process.0.wait().unwrap().success());
+    assert!(process.wait().success());
     // A busy machine can take longer, so only the soak has the short limit.
     assert!(begun.elapsed() < length(PATIENCE, PATIENCE / 3), "{:?}", begun.elapsed());
     cluster.spawn(1);
@@ -139,12 +139,12 @@ fn a_leader_hands_over_before_it_ends() {
     let mut process = cluster.running[leader - 1].take().unwrap();
     assert!(
         std::process::Command::new("kill")
-            .args(["-TERM", &process.0.id().to_string()])
+            .args(["-TERM", &process.child.id().to_string()])
             .status()
             .unwrap()
             .success()
     );
-    assert!(process.0.wait().unwrap().success());
+    assert!(process.wait().success());
     let log = std::fs::read_to_string(cluster.directory(leader).with_extension("log")).unwrap();
     let (_, since) = log.rsplit_once("this node leads in term").unwrap();
     assert!(since.contains(" leads in term"), "it has not seen its successor: {log}");

@@ -2,16 +2,16 @@
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write, copy, sink};
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use ::common::testing::{limited, without_environment};
 use gorums::membership::Members;
 use gorums::{CallOptions, Configuration, Retry};
 use storage::Store;
+use test_support::Process;
 
 pub fn program() -> Command {
     let mut program = without_environment(Command::new(env!("CARGO_BIN_EXE_storage")), "STORAGE_");
@@ -30,15 +30,6 @@ pub struct Run {
 #[track_caller]
 pub fn refused(run: &Run, reason: &str) {
     assert!(run.code == Some(1) && run.err.contains(reason), "{run:?}");
-}
-
-#[track_caller]
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
-        thread::sleep(Duration::from_millis(20));
-    }
 }
 
 impl From<Output> for Run {
@@ -71,64 +62,9 @@ pub fn piped(arguments: &[&str], input: &[u8]) -> Output {
     child.wait_with_output().unwrap()
 }
 
-/// A process that is killed when the test ends.
-pub struct Process {
-    pub child: Child,
-    pub out: BufReader<ChildStdout>,
-}
-
-impl Process {
-    pub fn start(arguments: &[&str]) -> Self {
-        let mut program = program();
-        program.args(arguments);
-        Self::spawn(program)
-    }
-
-    pub fn spawn(mut program: Command) -> Self {
-        let mut child =
-            program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let out = BufReader::new(child.stdout.take().unwrap());
-        Self { child, out }
-    }
-
-    pub fn line(&mut self) -> String {
-        let mut line = String::new();
-        self.out.read_line(&mut line).unwrap();
-        line.trim_end().to_owned()
-    }
-
-    /// Reads the log of the process until it contains `what`, and discards the rest.
-    pub fn wait_for_log(&mut self, what: &str) {
-        let mut log = BufReader::new(self.child.stderr.take().unwrap());
-        let mut line = String::new();
-        while !line.contains(what) {
-            line.clear();
-            assert_ne!(log.read_line(&mut line).unwrap(), 0, "the process ended and did not log {what:?}");
-        }
-        thread::spawn(move || copy(&mut log, &mut sink()));
-    }
-
-    pub fn signal(&self, signal: &str) {
-        let kill = format!("kill -{signal} {}", self.child.id());
-        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
-    }
-
-    pub fn wait(&mut self) -> ExitStatus {
-        self.child.wait().unwrap()
-    }
-
-    pub fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.wait();
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// Starts the program with stdin, stdout and stderr piped.
+pub fn spawn_program(arguments: &[&str]) -> Process {
+    Process::spawn_piped(program().args(arguments))
 }
 
 /// A server process that accepts calls.
@@ -140,14 +76,14 @@ pub struct Server {
 impl Server {
     /// Starts a server with these options of `serve`.
     pub fn start(options: &[&str]) -> Self {
-        Self::listening(Process::start(&[&["serve"], options].concat()))
+        Self::listening(spawn_program(&[&["serve"], options].concat()))
     }
 
     /// Starts a server in a shell that first sets limits.
     pub fn limited(options: &[&str], limits: &str) -> Self {
         let mut program = program();
         program.arg("serve").args(options);
-        Self::listening(Process::spawn(limited(&program, limits)))
+        Self::listening(Process::spawn_piped(&mut limited(&program, limits)))
     }
 
     fn listening(mut process: Process) -> Self {

@@ -5,8 +5,9 @@ use std::io::read_to_string;
 use std::net::TcpListener;
 
 use ::common::testing::fixtures::contents;
+use test_support::Process;
 
-use crate::common::{Cluster, Process, Server, free_addresses};
+use crate::common::{Cluster, Server, free_addresses, spawn_program};
 
 const RELOCATE: &str = "export STORAGE_RELOCATE=true";
 
@@ -14,7 +15,7 @@ const RELOCATE: &str = "export STORAGE_RELOCATE=true";
 fn serve(cluster: &Cluster, id: usize, options: &[&str]) -> Result<Process, String> {
     let (data, id) = (cluster.data.join(id.to_string()), id.to_string());
     let own = ["serve", "-q", "--id", &id, "--data", data.to_str().unwrap()];
-    let mut node = Process::start(&[&own, options].concat());
+    let mut node = spawn_program(&[&own, options].concat());
     if node.line().starts_with("listening on ") {
         return Ok(node);
     }

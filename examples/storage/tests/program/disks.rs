@@ -6,8 +6,9 @@ use ::common::monitor::{RESERVE, Usage};
 use ::common::testing::http;
 use gorums::testing::Traffic;
 use storage::Options;
+use test_support::Process;
 
-use crate::common::{Cluster, Process, Server, free_addresses, refused, run};
+use crate::common::{Cluster, Server, free_addresses, refused, run};
 use crate::world::World;
 
 #[tokio::test(start_paused = true)]
@@ -66,7 +67,7 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
     let (directory, mut shell) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
     shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_storage")]).arg(directory.path());
     shell.env("STORAGE_NODES", &free_addresses(1)[0]).env("STORAGE_TIMEOUT", "20s");
-    let mut shell = Process::spawn(shell);
+    let mut shell = Process::spawn_piped(&mut shell);
     // The node runs until this is closed.
     let _stdin = shell.child.stdin.take();
     assert_eq!(shell.wait().code(), Some(0));
@@ -115,7 +116,7 @@ mod sustained {
             "-p",
         ]);
         strace.arg(hung.process.child.id().to_string());
-        let mut strace = Process::spawn(strace);
+        let mut strace = Process::spawn_piped(&mut strace);
         strace.wait_for_log("attached");
         cluster.ok(&["put", "k", "w"]);
         hung.process.wait_for_log("the disk hangs");

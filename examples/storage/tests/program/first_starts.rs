@@ -4,8 +4,9 @@ use std::fs;
 use std::net::TcpListener;
 
 use ::common::testing::http;
+use test_support::blocking::eventually;
 
-use crate::common::{Cluster, Server, eventually, free_addresses, refused, run};
+use crate::common::{Cluster, Server, free_addresses, refused, run};
 
 #[test]
 fn a_wrong_id_does_not_claim_an_unused_directory() {

@@ -8,10 +8,11 @@ use futures_util::future::try_join_all;
 use gorums::membership::View;
 use gorums::{Next, ServerCall, Status, System};
 use storage::{Disk, Node, Options};
+use test_support::Process;
 use tokio::sync::Notify;
 
 use crate::backups::all;
-use crate::common::{Cluster, Process, Server, store};
+use crate::common::{Cluster, Server, spawn_program, store};
 
 /// A node in this process, which refuses a method after some calls.
 struct Gated {
@@ -54,7 +55,7 @@ async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
     for some in expected.chunks(50) {
         try_join_all(some.iter().cloned().map(|(key, value)| client.put(key, value))).await.unwrap();
     }
-    let load = Process::start(&[
+    let load = spawn_program(&[
         "--nodes",
         &old.addresses.join(","),
         "bench",
@@ -74,7 +75,7 @@ async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
     let founders = View::first((1_u32..).zip(&new.addresses));
     let second = Gated::start(&new.addresses, &founders, "storage.Registers.Write", 1).await;
     let _first = new.start(1, "true");
-    let mut restore = Process::start(&["--nodes", &new.addresses.join(","), "-t", "20s", "restore", &file]);
+    let mut restore = spawn_program(&["--nodes", &new.addresses.join(","), "-t", "20s", "restore", &file]);
     restore.wait_for_log("waiting: no answer from nodes [2]");
     restore.kill();
     assert!((1..600).contains(&second.node.reporter()().unwrap().keys));
@@ -90,7 +91,7 @@ async fn stalled_join(cluster: &Cluster) -> ([Server; 3], Process) {
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
     let addresses = [cluster.addresses.clone(), crate::common::free_addresses(1)].concat();
     let new = Gated::start(&addresses, &View::default(), "storage.Registers.CatchUp", 0).await;
-    let join = Process::start(&[
+    let join = spawn_program(&[
         "--nodes",
         &cluster.addresses.join(","),
         "-t",

@@ -1,6 +1,8 @@
 //! A member that starts on an empty disk is told so, even if its node list differs from the initial one.
 
-use crate::common::{Cluster, Process, Server, eventually, free_addresses};
+use test_support::blocking::eventually;
+
+use crate::common::{Cluster, Server, free_addresses, spawn_program};
 
 #[test]
 fn replacement_node_detects_its_lost_disk() {
@@ -50,7 +52,7 @@ fn start(cluster: &Cluster) -> [Server; 3] {
 
 /// Starts a node without data, and checks that it exits with this message.
 fn assert_fails(id: &str, nodes: &str, message: &str) {
-    let mut node = Process::start(&["serve", "--id", id, "--nodes", nodes, "--quiet"]);
+    let mut node = spawn_program(&["serve", "--id", id, "--nodes", nodes, "--quiet"]);
     eventually("the node exits", || node.child.try_wait().unwrap().is_some());
 
     let log = std::io::read_to_string(node.child.stderr.take().unwrap()).unwrap();

@@ -5,9 +5,10 @@ use std::fs;
 use ::common::testing::fixtures::contents;
 use gorums::membership::Change;
 use storage::Options;
+use test_support::blocking::eventually;
 use tokio::time::{sleep, timeout};
 
-use crate::common::{Cluster, Run, Server, eventually, free_addresses, program, refused, run, script, store};
+use crate::common::{Cluster, Run, Server, free_addresses, program, refused, run, script, store};
 use crate::world::{SECOND, World, address};
 
 fn start(cluster: &Cluster) -> [Server; 3] {

@@ -9,8 +9,9 @@ use ::common::testing::http;
 use gorums::membership::View;
 use gorums::{Next, ServerCall, Status, System};
 use storage::{Disk, Node, Options};
+use test_support::blocking::eventually;
 
-use crate::common::{Cluster, Process, Run, Server, eventually, free_addresses, on, program, run, store};
+use crate::common::{Cluster, Run, Server, free_addresses, on, program, run, spawn_program, store};
 
 /// An empty directory.
 fn directory(name: &str) -> PathBuf {
@@ -243,7 +244,7 @@ fn load_and_a_live_view() {
         bench.code == Some(0) && bench.out.contains("writes") && bench.out.contains("failed  0"),
         "{bench:?}"
     );
-    let mut top = Process::start(&["--nodes", &node.address, "top", "--every", "50ms"]);
+    let mut top = spawn_program(&["--nodes", &node.address, "top", "--every", "50ms"]);
     assert!(top.line().contains("/s\t"), "the first table");
     assert!(top.line().contains("/s\t"), "the next one");
 }

@@ -3,7 +3,9 @@
 use std::io::Read;
 use std::net::TcpListener;
 
-use crate::common::{Process, Server, free_addresses, on, run};
+use test_support::Process;
+
+use crate::common::{Server, free_addresses, on, run, spawn_program};
 
 #[test]
 fn a_majority_answers_and_less_does_not() {
@@ -58,7 +60,7 @@ fn a_majority_answers_and_less_does_not() {
 fn a_client_outlives_the_servers() {
     let mut servers = Server::cluster(3);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.clone()).collect();
-    let mut client = Process::start(&["--connect", &addresses.join(",")]);
+    let mut client = spawn_program(&["--connect", &addresses.join(",")]);
     let mut stdin = client.child.stdin.take().unwrap();
     let mut ask = |command: &str| {
         std::io::Write::write_all(&mut stdin, command.as_bytes()).unwrap();
@@ -126,7 +128,7 @@ fn a_port_that_is_taken() {
 #[test]
 fn a_cluster_of_processes() {
     let addresses = free_addresses(4);
-    let mut cluster = Process::start(&["cluster", "--nodes", &addresses.join(",")]);
+    let mut cluster = spawn_program(&["cluster", "--nodes", &addresses.join(",")]);
     assert_eq!(cluster.line(), "4 nodes are up:");
     while cluster.line() != "Ctrl-C stops them." {}
     let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
@@ -140,7 +142,7 @@ fn a_cluster_of_processes() {
 #[test]
 fn no_server_outlives_its_cluster() {
     let addresses = free_addresses(2);
-    let mut cluster = Process::start(&["cluster", "--nodes", &addresses.join(",")]);
+    let mut cluster = spawn_program(&["cluster", "--nodes", &addresses.join(",")]);
     while cluster.line() != "Ctrl-C stops them." {}
     cluster.kill();
     // The servers share stderr, which closes when the last one exits.
@@ -156,7 +158,7 @@ fn child_nodes_inherit_only_system_root() {
     let mut program = crate::common::program();
     program.args(["cluster", "--size", "1"]).env("SystemRoot", r"C:\Windows").env("STORAGE_TIMEOUT", "3s");
 
-    let mut cluster = Process::spawn(program);
+    let mut cluster = Process::spawn_piped(&mut program);
     assert_eq!(cluster.line(), "1 nodes are up:");
     let node = cluster.line();
     let (_, pid) = node.split_once("pid ").unwrap();

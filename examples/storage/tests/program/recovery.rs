@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use ::common::testing::fixtures::contents;
+use test_support::blocking::eventually;
 
-use crate::common::{Cluster, Server, eventually, free_addresses, refused};
+use crate::common::{Cluster, Server, free_addresses, refused};
 
 /// The writes that the store has acknowledged when the copies are made.
 const COPIED: &str = "changed = copied\ndoomed = copied\nkept = first\n";

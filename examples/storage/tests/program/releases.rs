@@ -14,7 +14,7 @@ use tempfile::tempdir;
 use tokio::time::{sleep, timeout};
 
 use crate::backups::quiet;
-use crate::common::{Process, free_addresses, on, run};
+use crate::common::{free_addresses, on, run, spawn_program};
 use crate::world::{MS, SECOND, World};
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases");
@@ -125,10 +125,10 @@ fn other_data_is_refused_untouched() {
 fn the_servers_of_f4fab93_start_and_may_come_back_empty() {
     let addresses = free_addresses(2);
     let [one, two] = [addresses[0].as_str(), addresses[1].as_str()];
-    let mut first = Process::start(&["--listen", one, "--peers", two]);
+    let mut first = spawn_program(&["--listen", one, "--peers", two]);
     assert_eq!(first.line(), format!("listening on {one}"));
     for _ in 0..2 {
-        let mut second = Process::start(&["-l", two, "--advertise", two, "-p", one]);
+        let mut second = spawn_program(&["-l", two, "--advertise", two, "-p", one]);
         second.wait_for_log("2 of 2 nodes are connected");
         let run = on(&[two, one], "rpc 1 read k; qc write k v; cfg 1 nread k");
         assert_eq!(run.out, "k was not found\nWrite OK\nk = v\n", "{run:?}");
@@ -141,7 +141,7 @@ fn the_servers_of_f4fab93_start_and_may_come_back_empty() {
 #[test]
 fn the_cluster_of_f4fab93_starts_and_stops() {
     let addresses = free_addresses(3).join(",");
-    let mut cluster = Process::start(&["--cluster", &addresses]);
+    let mut cluster = spawn_program(&["--cluster", &addresses]);
     let lines = [(); 7].map(|()| cluster.line());
     assert_eq!([&lines[0], &lines[4]], ["3 servers are up:", "Talk to them with:"]);
     assert!(lines[5].ends_with(&format!("--connect {addresses}")), "{lines:?}");

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::common::{Process, Run, program, run, script};
+use crate::common::{Run, program, run, script, spawn_program};
 
 #[test]
 fn every_call_type() {
@@ -85,7 +85,7 @@ fn scripts_may_have_the_prompts_of_the_readme() {
 
 #[test]
 fn an_answer_comes_before_the_next_line() {
-    let mut process = Process::start(&[]);
+    let mut process = spawn_program(&[]);
     let mut stdin = process.child.stdin.take().unwrap();
     for line in ["Write OK", "k = v"] {
         let command: &[u8] = if line == "Write OK" { b"qc write k v\n" } else { b"qc read k\n" };

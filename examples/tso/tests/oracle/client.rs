@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums::testing::Network;
-use gorums::{ClientTls, Configuration, Server, ServerContext, ServerTls, Status};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use gorums::{Configuration, Server, ServerContext, ServerTls, Status};
+use test_support::Ca;
 use tso::proto::{LeaderHint, StatusRequest, Timestamps, TimestampsRequest, Tso, TsoServer, TsoStatus};
 use tso::{Client, Error};
 
@@ -147,24 +147,14 @@ async fn callers_at_once_share_calls_and_get_different_timestamps() {
 
 #[tokio::test(start_paused = true)]
 async fn a_hint_does_not_lead_from_tls_to_plain() {
-    let mut params = CertificateParams::new(Vec::new()).unwrap();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca_key = KeyPair::generate().unwrap();
-    let ca = params.self_signed(&ca_key).unwrap().pem();
-    let issuer = Issuer::new(params, ca_key);
-    let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec!["node1".to_owned()]).unwrap();
-    let certificate = certificate.signed_by(&key, &issuer).unwrap().pem();
-
+    let ca = Ca::new("ca");
     let (secured, plain) = (Fake::default(), Fake::default());
-    let tls = ServerTls::from_pem(certificate, key.serialize_pem()).unwrap();
     let network = Network::new();
-    serve_at(&network, "node1:1", &secured, Some(tls));
+    serve_at(&network, "node1:1", &secured, Some(ca.server(&["node1"])));
     serve_at(&network, "node2:1", &plain, None);
     secured.says(hint(2, "node2:1", 5));
     plain.says(Says::Grants(5));
-    let connections =
-        Configuration::builder().connector(network.clone()).tls(ClientTls::from_ca_pem(ca).unwrap());
+    let connections = Configuration::builder().connector(network.clone()).tls(ca.client());
     let client = Client::builder().nodes([(1, "node1:1")]).timeout(SECOND).connections(connections);
     let client = client.build().unwrap();
     assert!(client.get().await.is_err());

@@ -77,15 +77,8 @@ fn no_timestamp_goes_back_in_the_recovery_of_the_readme_even_if_another_disk_is_
 fn serve(id: u32, nodes: &str, data: &str, options: &[&str]) -> Process {
     let mut serve = program();
     serve.args(["--nodes", nodes, "serve", "--until-stdin-closes", "--id", &id.to_string(), "--data", data]);
-    Process(
-        serve
-            .args(options)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    )
+    serve.args(options);
+    Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()))
 }
 
 /// The old cluster has granted timestamps two days ahead of the clock. The directory's mark is only one day ahead.

@@ -79,7 +79,7 @@ fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
             &addresses[id + 1],
         ]);
         serve.arg("--data").arg(data.path().join(id.to_string()));
-        Process(serve.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
+        Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()))
     });
     for id in [1, 2] {
         // On a busy machine, an election may come between the two commands.
@@ -115,7 +115,7 @@ fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
             "--data",
             &directory(id),
         ]);
-        Process(serve.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
+        Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()))
     };
     let get = |nodes: &str| {
         let got = run(&[nodes, "--timeout=60s", "get"]);
@@ -128,7 +128,7 @@ fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
     let line = text(&status.stdout).lines().find(|line| line.contains("serving in term")).unwrap();
     let leader = 1 + usize::from(line.contains(&addresses[1]));
 
-    let process = &mut running[leader - 1].0;
+    let process = &mut running[leader - 1].child;
     assert!(Command::new("kill").args(["-TERM", &process.id().to_string()]).status().unwrap().success());
     let log = std::io::read_to_string(process.stderr.take().unwrap()).unwrap();
     assert!(process.wait().unwrap().success());

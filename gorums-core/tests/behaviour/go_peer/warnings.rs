@@ -3,9 +3,9 @@
 use gorums_core::wire::{Entry, Envelope};
 use gorums_core::{CallType, Method, Server};
 use prost::Message;
+use test_support::Log;
 use tracing::Level;
 
-use crate::common::log::Log;
 use crate::common::{answering, spawn_tcp};
 use crate::go_peer::bad_bytes;
 use crate::go_peer::client::GoClient;
@@ -40,7 +40,7 @@ async fn the_log_of_refusals_says_why_a_stream_cannot_be_read() {
         let mut peer = GoClient::open(address, headers).await;
         peer.send_bytes(bytes.clone()).await;
         peer.trailers().await;
-        let lines = log.lines("refused a connection");
+        let lines = log.take_lines("refused a connection");
         assert!(lines.len() == 1 && lines[0].contains(reason) && lines[0].contains("127.0.0.1"), "{lines:?}");
     }
 }
@@ -51,7 +51,7 @@ async fn metadata_that_is_left_out_is_logged_without_its_value() {
     let (address, _handle) = serve().await;
     let mut peer = GoClient::open(address, &[]).await;
     assert_eq!(count(&mut peer, &[("tenant", "a"), ("proof", "b")]).await, 2);
-    assert_eq!(log.lines(""), [""; 0]);
+    assert_eq!(log.take_lines(""), [""; 0]);
     for (key, value, shown) in [
         ("example.org/tenant", "secret", "example.org/tenant"),
         ("proof", "secret\nlines", "proof"),
@@ -59,7 +59,7 @@ async fn metadata_that_is_left_out_is_logged_without_its_value() {
         ("forged\nline", "secret", "forged\\nline"),
     ] {
         assert_eq!(count(&mut peer, &[("tenant", "a"), (key, value)]).await, 1);
-        let lines = log.lines("");
+        let lines = log.take_lines("");
         assert!(lines.len() == 1 && lines[0].contains(shown) && !lines[0].contains("secret"), "{lines:?}");
     }
 }
@@ -74,5 +74,5 @@ async fn warnings_about_metadata_are_limited_across_connections() {
             assert_eq!(count(&mut peer, &[("a/b", "c")]).await, 0);
         }
     }
-    assert_eq!(log.lines("left out metadata").len(), 20);
+    assert_eq!(log.take_lines("left out metadata").len(), 20);
 }

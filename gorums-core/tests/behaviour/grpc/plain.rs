@@ -7,8 +7,6 @@ mod input;
 mod like_tonic;
 mod parallel;
 mod termination;
-#[path = "../../common/tonic_client.rs"]
-pub(crate) mod tonic_client;
 mod twin;
 
 use std::sync::{Arc, Mutex};
@@ -25,6 +23,7 @@ use gorums_core::{
 use h2::SendStream;
 use h2::client::ResponseFuture;
 use prost::Message;
+use test_support::tonic_client;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream, copy, duplex, sink, split};
 use tokio::time::sleep;
 use tonic::Request;

@@ -4,6 +4,7 @@ use futures_util::stream;
 use gorums_core::{Code, Health, Server, ServerError};
 use prost::Message;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
+use test_support::Log;
 use tonic::Status;
 use tonic::transport::Channel;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
@@ -12,7 +13,6 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use tracing::Level;
 
-use crate::common::log::Log;
 use crate::grpc::scene::Scene;
 
 fn described(package: &str) -> Vec<u8> {
@@ -101,7 +101,7 @@ async fn a_service_without_descriptors_is_warned_of() {
     let (log, _guard) = Log::capture(Level::WARN);
     for (service, warnings) in [("Storage", 1), ("Test", 0)] {
         let scene = Scene::new(|builder| builder.reflection(&[&describe("test", service)]).unwrap());
-        let lines = log.lines("reflection");
+        let lines = log.take_lines("reflection");
         assert_eq!(lines.len(), warnings, "{lines:?}");
         assert!(lines.iter().all(|line| line.contains("test.Test") && line.contains(".proto")), "{lines:?}");
         scene.finish().await;

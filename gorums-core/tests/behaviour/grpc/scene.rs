@@ -7,6 +7,7 @@ use std::time::Duration;
 use gorums_core::testing::{Faults, Network};
 use gorums_core::{Configuration, Connector, Server, ServerBuilder, ServerError, ServerHandle, ServerStats};
 use hyper_util::rt::TokioIo;
+use test_support::{MS, Polling, SECOND};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
@@ -95,18 +96,11 @@ impl Scene {
         assert!(start.elapsed() < PROMPT, "disturbed for {:?}", start.elapsed());
     }
 
-    /// Waits until a condition holds, which takes little time.
+    /// Waits up to a second for a condition on the server's state.
     pub(crate) async fn eventually(&self, what: &str, condition: impl Fn(ServerStats, &Seen) -> bool) {
-        let start = Instant::now();
-        while !condition(self.server.stats(), &self.seen) {
-            assert!(
-                start.elapsed() < Duration::from_secs(1),
-                "{what}: {:?} {:?}",
-                self.server.stats(),
-                self.seen
-            );
-            sleep(Duration::from_millis(1)).await;
-        }
+        let polling = Polling { interval: MS, limit: SECOND };
+        let outcome = polling.try_until(async || condition(self.server.stats(), &self.seen)).await;
+        assert!(outcome.is_some(), "{what}: {:?} {:?}", self.server.stats(), self.seen);
     }
 
     /// Shuts down, and finds what is left behind. How long it took.

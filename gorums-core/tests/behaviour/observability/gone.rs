@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use gorums_core::testing::Network;
 use metrics_util::debugging::DebuggingRecorder;
+use test_support::Log;
 
 use super::measured::{SECOND, read};
 use super::*;
+use crate::common::spawn;
 use crate::common::{OnNode, Test, Transport, faulty, text};
-use crate::common::{log::Log, spawn};
 
 /// A metric of the first node.
 fn of_node(metric: &str, configuration: &str) -> String {
@@ -106,15 +107,14 @@ async fn nodes_that_left_every_configuration() {
 /// An exporter for another version of the facade installs its recorder there, and gets nothing.
 #[tokio::test(start_paused = true)]
 async fn metrics_that_nobody_records_are_a_warning_once() {
-    super::share_spans();
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let mut publishing = |name| cluster.configure(|builder| builder.metrics(name, SECOND)).unwrap();
     let both = [publishing("unrecorded"), publishing("unrecorded too")];
     tokio::time::sleep(59 * SECOND).await;
-    assert_eq!(log.lines("recorder"), [""; 0], "it may come yet");
+    assert_eq!(log.take_lines("recorder"), [""; 0], "it may come yet");
     tokio::time::sleep(120 * SECOND).await;
-    let warnings = log.lines("no recorder is installed");
+    let warnings = log.take_lines("no recorder is installed");
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     let manifest = include_str!("../../../Cargo.toml");
     let version = manifest.split("metrics = { version = \"").nth(1).unwrap();

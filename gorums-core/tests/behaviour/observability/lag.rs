@@ -4,8 +4,8 @@ use futures_util::StreamExt;
 use gorums_core::NodeState;
 use gorums_core::testing::Traffic;
 use metrics_util::debugging::DebuggingRecorder;
+use test_support::Log;
 
-use super::drop_log::Log;
 use super::measured::{SECOND, read};
 use crate::common::{ECHO, OnConfiguration, Transport, faulty, spawn, text};
 
@@ -48,7 +48,7 @@ async fn metrics_show_refused_calls_and_the_window() {
 async fn lag_shows(key: u8) {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let (log, _logging) = Log::start();
+    let (log, _logging) = Log::capture(tracing::Level::INFO);
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
     let write = || configuration.quorum_call(&ECHO, text(&"x".repeat(1 << 20))).order_key(key);
@@ -62,7 +62,7 @@ async fn lag_shows(key: u8) {
         write().majority().await.unwrap();
     }
     assert_eq!(states.next().await, Some(NodeState::Lagging));
-    assert_eq!(log.lines_with("does not keep up").len(), 1);
+    assert_eq!(log.take_lines("does not keep up").len(), 1);
     tokio::time::sleep(2 * SECOND).await;
     let found = read(&recorder.snapshotter());
     let of_node = |name| {
@@ -73,7 +73,7 @@ async fn lag_shows(key: u8) {
 
     cluster.faults(3).set_both(Traffic::Forward);
     assert_eq!(states.next().await, Some(NodeState::Connected));
-    let lines = log.lines_with("keeps up again");
+    let lines = log.take_lines("keeps up again");
     assert!(matches!(&lines[..], [line] if line.contains("missed=3")), "{lines:?}");
     drop(configuration);
     cluster.finish().await;

@@ -8,6 +8,7 @@ use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
 use opentelemetry::trace::{FutureExt, SpanKind, Status, TraceContextExt, TracerProvider};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
+use test_support::allow_scoped_subscribers;
 use tracing::{Instrument, Level, info_span};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::Layer;
@@ -65,7 +66,7 @@ fn propagator() -> OpenTelemetry {
 
 /// Exports the spans of gorums, and not those of the HTTP/2 connection under it.
 fn exporting(provider: &SdkTracerProvider) -> impl tracing::Subscriber + Send + Sync {
-    share_spans();
+    allow_scoped_subscribers();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
     tracing_subscriber::registry().with(layer.with_filter(Targets::new().with_target("gorums", Level::DEBUG)))
 }
@@ -213,7 +214,7 @@ fn instrumented(next: Arc<OnceLock<Configuration>>) -> ServiceFn {
 
 /// Sends a request through two nodes. Returns the exported spans from the last node's up to the root.
 async fn ancestry(log: Level, traces: Level, way: &str) -> Vec<String> {
-    share_spans();
+    allow_scoped_subscribers();
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let filter = |level| Targets::new().with_default(Level::INFO).with_target("gorums", level);

@@ -1,9 +1,9 @@
 //! What is told of calls, as text.
 
+use test_support::Log;
 use tracing::Level;
 
 use super::*;
-use crate::common::log::Log;
 use crate::common::{MS, NOTE, OnNode, Transport, faulty, text};
 
 #[tokio::test(start_paused = true)]
@@ -11,10 +11,9 @@ async fn a_quorum_call_is_one_span_with_an_event_for_each_node() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
-    share_spans();
     let (log, guard) = Log::capture(Level::DEBUG);
     assert!(configuration.quorum_call(&ECHO, text("fail:2")).all().await.is_err());
-    let lines = log.lines("gorums::call");
+    let lines = log.take_lines("gorums::call");
     let span = r#"call{otel.name="test.Test.Echo" otel.kind="client" rpc.system="gorums" rpc.service="test.Test" rpc.method="Echo" type="quorum_call" nodes=3}"#;
     assert!(lines.iter().all(|line| line.contains(span)), "{lines:#?}");
     let failed: Vec<_> = lines.iter().filter(|line| line.contains("failed node=2")).collect();
@@ -24,10 +23,10 @@ async fn a_quorum_call_is_one_span_with_an_event_for_each_node() {
     while configuration.node(1).unwrap().unicast(&NOTE, text("x")).send().is_ok() {
         tokio::time::sleep(100 * MS).await;
     }
-    assert_eq!(log.lines("not queued").len(), 1);
+    assert_eq!(log.take_lines("not queued").len(), 1);
     drop(guard);
     assert!(configuration.quorum_call(&ECHO, text("x")).majority().await.is_ok());
-    assert!(log.lines("").is_empty());
+    assert!(log.take_lines("").is_empty());
     drop(configuration);
     cluster.finish().await;
 }

@@ -1,11 +1,11 @@
 //! What a member knows of itself: its latest token, and whether others can reach its address.
 
 use gorums_core::{CallType, Configuration, MetadataMap, Method, Node, System};
+use test_support::Log;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::Level;
 
-use crate::common::log::Log;
 use crate::common::{OnNode, SECOND, answering};
 
 /// Replies with the token of the connection, as the handler sees it before and after a pause of so many seconds.
@@ -82,6 +82,6 @@ async fn a_name_that_resolves_to_loopback_is_warned_of_once() {
     ] {
         let described = format!("{builder:?}");
         builder.bind().await.unwrap().stop().await.unwrap();
-        assert_eq!(log.lines("set `listen`").len(), warnings, "{described}");
+        assert_eq!(log.take_lines("set `listen`").len(), warnings, "{described}");
     }
 }

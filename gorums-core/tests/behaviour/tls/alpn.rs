@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Connector, Server};
+use test_support::{Ca, Log};
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -14,9 +15,8 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::Level;
 
+use crate::common::spawn;
 use crate::common::{ECHO, OnNode, Test, text};
-use crate::common::{log::Log, spawn};
-use crate::tls::pki::Ca;
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -52,7 +52,7 @@ async fn a_client_of_another_protocol() {
         }
         assert!(start.elapsed() < Duration::from_secs(2));
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let lines = log.lines("refused a connection");
+        let lines = log.take_lines("refused a connection");
         assert!(lines.len() == 1 && lines[0].contains(expected), "{lines:?}");
     }
     handle.shutdown().await;

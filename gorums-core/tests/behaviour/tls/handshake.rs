@@ -1,9 +1,9 @@
 //! Who is taken, and how those learn of it who are not.
 
 use gorums_core::ClientTls;
+use test_support::Ca;
 
 use crate::common::{ECHO, OnConfiguration, OnNode, Test, Transport, spawn, text};
-use crate::tls::pki::Ca;
 use crate::tls::scene::Scene;
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn tls_and_mutual_tls() {
         scene.cluster.restart(1).await;
         another.node(1).unwrap().rpc(&ECHO, text("x")).wait_for_ready(true).await.unwrap();
         assert_eq!(another.node(1).unwrap().stats().connections, 2);
-        assert!(scene.log.lines("").is_empty());
+        assert!(scene.log.take_lines("").is_empty());
         scene.cluster.finish().await;
     }
 }

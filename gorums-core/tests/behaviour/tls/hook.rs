@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use gorums_core::testing::Cluster;
 use gorums_core::{ConfigurationBuilder, ConnectRequest, MetadataMap, NodeId, Server, Status};
+use test_support::Ca;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, OnNode, text};
-use crate::tls::pki::Ca;
 use crate::tls::scene::{Scene, failure};
 
 fn with(builder: ConfigurationBuilder, key: &'static str, value: &'static str) -> ConfigurationBuilder {

@@ -3,9 +3,9 @@
 use gorums_core::{
     ClientTls, Code, Configuration, ConfigurationBuilder, Server, ServerBuilder, ServerTls, Service,
 };
+use test_support::Ca;
 
 use crate::common::{ECHO, OnNode, Text, answering, text, within};
-use crate::tls::pki::Ca;
 use crate::tls::scene::Scene;
 
 /// Says that it is a node, as a member of a system does.

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use gorums_core::testing::Cluster;
 use gorums_core::{Code, Connector, MetadataMap};
+use test_support::Ca;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, NOTE, OnNode, Test, eventually, number, spawn, text};
-use crate::tls::pki::Ca;
 use crate::tls::scene::{Scene, failure};
 
 fn metadata(entries: usize, len: usize) -> MetadataMap {

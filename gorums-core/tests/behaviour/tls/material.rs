@@ -1,8 +1,7 @@
 //! Errors in certificates and keys say what is wrong, and where.
 
 use gorums_core::{ClientTls, ServerTls, TlsError};
-
-use crate::tls::pki::Ca;
+use test_support::Ca;
 
 fn server_error(certificates: &str, key: &str) -> TlsError {
     ServerTls::from_pem(certificates, key).unwrap_err()

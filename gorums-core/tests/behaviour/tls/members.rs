@@ -3,10 +3,10 @@
 use gorums_core::{
     ClientTls, Code, Configuration, MembersOnly, NodeError, Server, ServerBuilder, ServerTls, System,
 };
+use test_support::Ca;
 
 use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, number, text, within};
 use crate::tls::identity::claims;
-use crate::tls::pki::Ca;
 use crate::tls::scene::Scene;
 
 fn denied(error: &NodeError, why: &str) {

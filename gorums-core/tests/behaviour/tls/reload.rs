@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use gorums_core::{ClientTls, ServerTls, TlsError};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, date_time_ymd};
+use test_support::{Ca, Issued};
 
 use crate::common::{ECHO, OnNode, text};
-use crate::tls::pki::{Ca, Issued};
 use crate::tls::scene::{Scene, failure};
 
 /// A directory of files for one test.

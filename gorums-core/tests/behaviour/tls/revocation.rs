@@ -12,6 +12,7 @@ use gorums_core::{
     ServerContext, Status, System, Updates,
 };
 use hyper_util::rt::TokioIo;
+use test_support::{Ca, Issued, tonic_client};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::Request;
@@ -20,8 +21,6 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::{SECOND, for_tonic};
-use crate::grpc::plain::tonic_client;
-use crate::tls::pki::{Ca, Issued};
 
 /// Longer than any reconnect backoff.
 const MINUTE: Duration = Duration::from_secs(60);

@@ -8,12 +8,13 @@ use gorums_core::{
     ClientTls, Configuration, ConfigurationBuilder, Node, NodeError, NodeErrorKind, Server, ServerBuilder,
     ServerTls,
 };
+use test_support::Log;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 use tracing::subscriber::DefaultGuard;
 
+use crate::common::Servers;
 use crate::common::{ECHO, OnNode, Test, text};
-use crate::common::{Servers, log::Log};
 
 /// In which a client has to learn that it is refused.
 const BOUND: Duration = Duration::from_secs(2);
@@ -95,14 +96,14 @@ impl Scene {
         }
         refused.abort().await;
         self.undisturbed(sleep(Duration::from_secs(5))).await;
-        let all = self.log.lines("");
+        let all = self.log.take_lines("");
         let lines = all.iter().filter(|line| line.contains(logged)).count();
         assert!(lines > 0 && lines == all.len(), "{all:#?}");
         // A new client makes one attempt, and there is one more line.
         let once = self.configure(options);
         let node = once.node(1).unwrap();
         let error = self.undisturbed(failure(node)).await;
-        let attempts = self.log.lines("refused a connection").len();
+        let attempts = self.log.take_lines("refused a connection").len();
         assert!((1..=2).contains(&attempts), "{attempts} lines for {error}");
         drop(once);
         self.cluster.finish().await;

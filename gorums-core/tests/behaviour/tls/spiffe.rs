@@ -3,9 +3,9 @@
 use gorums_core::testing::Network;
 use gorums_core::{ClientTls, Configuration, NodeId, PeerCertificates, Server};
 use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
+use test_support::{Ca, Issued};
 
 use crate::common::{ECHO, OnNode, Test, text};
-use crate::tls::pki::{Ca, Issued};
 
 const FIRST: &str = "spiffe://test/node/1";
 

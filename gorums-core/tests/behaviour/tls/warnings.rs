@@ -4,25 +4,22 @@ use std::fs;
 use std::net::IpAddr;
 
 use gorums_core::{ClientTls, NodeId, ServerTls};
+use test_support::{Ca, Issued, Log};
 use tracing::Level;
 
-use crate::common::log::Log;
 use crate::common::{SECOND, Test};
-use crate::observability::share_spans;
-use crate::tls::pki::{Ca, Issued};
 use crate::tls::scene::Scene;
 
 /// Asserts that `count` lines were logged since the last check, and that each contains all of `parts`.
 #[track_caller]
 fn assert_logged(log: &Log, count: usize, parts: &[&str]) {
-    let lines = log.lines("");
+    let lines = log.take_lines("");
     assert_eq!(lines.len(), count, "{lines:#?}");
     assert!(lines.iter().all(|line| parts.iter().all(|part| line.contains(part))), "{lines:#?}");
 }
 
 #[test]
 fn reload_warns_while_the_certificate_in_use_has_expired() {
-    share_spans();
     let (log, _guard) = Log::capture(Level::WARN);
     let (ca, directory) = (Ca::new("ca"), tempfile::tempdir().unwrap());
     let (file, expired_ca) = (directory.path().join("node.pem"), ca.intermediate(2021));

@@ -9,9 +9,10 @@ use gorums::{CallType, Cbor, Code, Codec, MetadataMap, Postcard, ServiceError, Z
 use prost::Message;
 use prost_types::Any;
 use serde::{Deserialize, Serialize};
+use test_support::seeds;
 
 use super::routes::{ROUTES, Route, TEXTS, TWO_WAY, World};
-use super::shapes::{Sample, Shape, assert_none, seeds};
+use super::shapes::{Sample, Shape, assert_none};
 
 /// The documented limit of an encoded error, and the room that its name and its ambiguity may take of it.
 const MAX_ERROR: usize = 64 << 10;

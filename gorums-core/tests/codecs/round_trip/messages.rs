@@ -2,9 +2,10 @@
 
 use fastrand::Rng;
 use gorums::{Cbor, Codec, CodecError, MetadataMap, Postcard, Prost, Zstd};
+use test_support::seeds;
 
 use super::routes::{Api, ROUTES, Route, TEXTS, World, call_types};
-use super::shapes::{Sample, Shape, assert_none, seeds};
+use super::shapes::{Sample, Shape, assert_none};
 
 fn round_trip<C: Codec<Shape>>(shape: &Shape) -> Result<Shape, CodecError> {
     C::decode(&C::encode(shape)?)

@@ -4,10 +4,11 @@ use fastrand::Rng;
 use gorums::testing::Cluster;
 use gorums::{MetadataMap, MetadataValue, Server};
 use http::{HeaderMap, HeaderValue};
+use test_support::seeds;
 use tokio::sync::{mpsc, watch};
 
 use super::routes::{ROUTES, Route, TEXTS, World, call_types};
-use super::shapes::{assert_none, seeds};
+use super::shapes::assert_none;
 
 const KEYS: [&str; 16] = [
     "tenant",

@@ -2,14 +2,14 @@
 
 use fastrand::Rng;
 use gorums::{Cbor, Code, MetadataMap, ServiceError, Status};
+use test_support::seeds;
+use test_support::tonic_client::{call, channel};
 use tonic::{Extensions, Request};
 
 use super::errors::Drawn;
 use super::metadata::{self, has_all, names_forbidden_key};
 use super::routes::{Route, TEXTS, World};
-use super::shapes::seeds;
 use super::statuses;
-use crate::tonic_client::{call, channel};
 
 const ONE_WAY: &str = "/Echo/OneWay";
 const TWO_WAY: [&str; 3] = ["/Echo/Unary", "/Echo/Streaming", "/Echo/Upload"];

@@ -10,8 +10,7 @@ use gorums::{
     QuorumCall, QuorumError, QuorumTarget, QuorumUpload, Server, ServerContext, Service, Status,
     UploadMethod,
 };
-
-use crate::kit::{for_tonic, spawn_at};
+use test_support::{for_tonic, spawn_at};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Route {

@@ -1,8 +1,5 @@
 //! Draws values of every shape and attribute of serde, nested in each other. The tests of `gorums-openraft` use them, too.
 
-#[path = "../../common/seeds.rs"]
-mod seeds;
-
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::CString;
 use std::marker::PhantomData;
@@ -11,8 +8,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use fastrand::Rng;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
-
-pub(crate) use self::seeds::seeds;
 
 macro_rules! types {
     ($($item:item)*) => { $(#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)] $item)* };

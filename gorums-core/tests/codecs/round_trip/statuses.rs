@@ -9,10 +9,11 @@ use gorums::{CallType, Code, MetadataMap, NodeTarget, Server, Status};
 use prost::Message;
 use prost::encoding::{bytes, uint64};
 use prost_types::Any;
+use test_support::seeds;
 
 use super::metadata::{self, has_all, names_forbidden_key, without_deadline};
 use super::routes::{ROUTES, Route, TEXTS, TWO_WAY, World};
-use super::shapes::{assert_none, seeds};
+use super::shapes::assert_none;
 
 /// The documented limit of details.
 const MAX_DETAILS: usize = 64 << 10;

@@ -11,9 +11,8 @@ use gorums_core::{
     CallType, Configuration, Method, NodeId, QuorumCall, QuorumTarget, Server, ServerContext, Service, Stage,
     Status,
 };
+use test_support::{MS, SECOND, service_fn, spawn};
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::kit::{MS, SECOND, service_fn, spawn};
 
 /// Needs the node's worker, and replies with the node's id.
 static READ: Method<(), u32> = Method::prost("load.Replica.Read", CallType::QuorumCall).idempotent();

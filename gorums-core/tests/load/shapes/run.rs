@@ -13,12 +13,12 @@ use gorums_core::{
     CallType, Configuration, Method, NodeTarget, QuorumError, QuorumTarget, Retry, Server, ServerContext,
     Status,
 };
+use test_support::{MS, service_fn};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::shape::{Arrivals, Operation, Queue, Shape};
-use crate::kit::{MS, service_fn};
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Job {

@@ -81,7 +81,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
 
 /// The seconds of processor time that a process has used.
 fn processor_time(process: &Process) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.0.id())).unwrap();
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.child.id())).unwrap();
     // After the name, which may have spaces: the 12th and 13th fields, in hundredths of a second.
     let fields: Vec<_> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     [fields[11], fields[12]].iter().map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
@@ -107,7 +107,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
         line.parse::<u32>().unwrap()
     };
     for id in &followers {
-        process(*id).signal("-STOP");
+        process(*id).signal("STOP");
     }
     let stopped = Instant::now();
     tokio::task::block_in_place(|| {
@@ -148,7 +148,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
     assert!((RATE * 4..=RATE * 5 * 11 / 10).contains(&most), "{most} calls waited at once");
     assert!(processor < 1.0, "{processor} of a core");
     for id in &followers {
-        process(*id).signal("-CONT");
+        process(*id).signal("CONT");
     }
     let healed = Instant::now();
     tokio::task::block_in_place(|| {
@@ -196,9 +196,9 @@ async fn what_clients_see_of_killed_processes_is_linearizable() {
             tokio::task::block_in_place(|| cluster.spawn(victim));
         } else {
             stops += 1;
-            cluster.running[victim - 1].as_ref().unwrap().signal("-STOP");
+            cluster.running[victim - 1].as_ref().unwrap().signal("STOP");
             sleep(MS * rng.random_range(200..2_000)).await;
-            cluster.running[victim - 1].as_ref().unwrap().signal("-CONT");
+            cluster.running[victim - 1].as_ref().unwrap().signal("CONT");
         }
     }
     sleep(SECOND).await;

@@ -2,12 +2,12 @@
 
 use gorums_core::testing::{Direction, Traffic};
 use gorums_core::{Configuration, Updates};
+use test_support::Log;
 use tokio::time::{Instant, timeout};
 use tracing::Level;
 
 use super::*;
 use crate::common::OnConfiguration;
-use crate::common::log::Log;
 
 static ONE_METHOD: Method<String, String> = Method::prost("plain.Desk.One", CallType::QuorumCall);
 
@@ -113,7 +113,7 @@ async fn a_send_after_the_end_of_a_stream_is_warned_of_once() {
         assert_eq!(world.call("/plain.Feed/List", "x").await.unwrap().len(), replies);
         world.call(MANY, "x").await.unwrap();
         sleep(3 * SECOND).await;
-        assert_eq!(log.lines("plain_grpc_like_tonic").len(), warnings);
+        assert_eq!(log.take_lines("plain_grpc_like_tonic").len(), warnings);
         world.assert_idle().await;
     }
 }

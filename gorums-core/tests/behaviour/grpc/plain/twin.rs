@@ -2,14 +2,13 @@
 //! same. `GORUMS_SEEDS=1000` draws more scripts.
 
 mod script;
-#[path = "../../../common/seeds.rs"]
-mod seeds;
 mod services;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use gorums_core::MetadataMap;
 use gorums_core::testing::{Direction, Faults, Traffic};
+use test_support::seeds;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic_prost::ProstCodec;
@@ -46,7 +45,7 @@ struct Seen {
 
 #[test]
 fn a_client_sees_the_same_from_tonic_and_from_gorums() {
-    for seed in seeds::seeds(12) {
+    for seed in seeds(12) {
         assert_same(&format!("GORUMS_SEEDS={seed}..={seed}"), &script::draw(seed));
     }
 }
