@@ -22,5 +22,6 @@ mod readiness;
 mod recovery;
 mod releases;
 mod restored;
+mod silent_peer;
 mod store;
 mod wiped;

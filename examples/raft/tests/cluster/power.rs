@@ -1,16 +1,26 @@
 //! Power that fails on all nodes at once, in the middle of writes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::common::{MS, length, report};
 use raft::testing::Cluster;
 use raft::{Client, Consistency, Defect, Error};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::common::{MS, length, report};
+use crate::disks::wait_for_all_founders;
+
+const SEED: u64 = 7;
 const WRITERS: usize = 20;
+
+/// An acknowledged write that a power failure has undone.
+#[derive(Debug)]
+struct LostWrite {
+    acknowledged: u64,
+    found: u64,
+}
 
 /// Writes growing numbers to a key until it is dropped, and notes the last one that was acknowledged.
 async fn write(client: Client, key: usize, acknowledged: Arc<AtomicU64>, from: u64) {
@@ -28,16 +38,31 @@ async fn number(client: &Client, key: usize) -> Result<u64, Error> {
     Ok(value.map_or(0, |value| std::str::from_utf8(&value).unwrap().parse().unwrap()))
 }
 
-/// Lets the power fail so often, and says how many writes were acknowledged, or what was lost.
-async fn fail(rounds: u64, seed: u64, defect: Option<Defect>) -> Result<u64, String> {
-    let mut cluster = Cluster::builder(3)
-        .seed(seed)
-        .options(move |options| match defect {
-            Some(defect) => options.with_defect(defect),
-            None => options,
-        })
-        .start()
-        .await;
+/// Starts a cluster whose nodes do not sync their logs.
+///
+/// The cluster forms without the defect. Otherwise, a power failure would also erase its membership, and no
+/// leader would be left to reveal a lost write.
+async fn cluster_without_syncs() -> Cluster {
+    let has_formed = Arc::new(AtomicBool::new(false));
+    let is_defective = has_formed.clone();
+    let builder = Cluster::builder(3).seed(SEED).options(move |options| {
+        if is_defective.load(Relaxed) { options.with_defect(Defect::UnsyncedLog) } else { options }
+    });
+
+    let mut cluster = builder.start().await;
+    wait_for_all_founders(&cluster).await;
+    has_formed.store(true, Relaxed);
+
+    for id in 1..=3 {
+        cluster.stop(id).await;
+        cluster.start(id).await;
+    }
+    cluster
+}
+
+/// Cuts the power once per round. Returns the number of acknowledged writes in the last round, or the first
+/// write that was lost.
+async fn cut_power(mut cluster: Cluster, rounds: u64) -> Result<u64, LostWrite> {
     let acknowledged: Vec<Arc<AtomicU64>> = (0..WRITERS).map(|_| Arc::default()).collect();
     for round in 0..rounds {
         let client = cluster.client();
@@ -63,14 +88,9 @@ async fn fail(rounds: u64, seed: u64, defect: Option<Defect>) -> Result<u64, Str
         let after = cluster.client();
         for (key, acknowledged) in acknowledged.iter().enumerate() {
             let acknowledged = acknowledged.load(Relaxed);
-            match number(&after, key).await {
-                Ok(found) if found >= acknowledged => {}
-                Ok(found) => {
-                    return Err(format!(
-                        "round {round}: {acknowledged} was acknowledged, and {found} is there"
-                    ));
-                }
-                Err(error) => return Err(format!("round {round}: {error}")),
+            let found = number(&after, key).await.expect("the cluster serves reads after a power failure");
+            if found < acknowledged {
+                return Err(LostWrite { acknowledged, found });
             }
         }
     }
@@ -84,11 +104,14 @@ fn total(acknowledged: &[Arc<AtomicU64>], round: u64) -> u64 {
     acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum()
 }
 
-/// The red proof: without waiting for the disk, writes are lost, and that is noticed.
+/// Shows that [`cut_power`] can detect a lost write.
 #[tokio::test(start_paused = true)]
-async fn a_log_that_is_not_synced_is_caught() {
-    let lost = fail(3, 7, Some(Defect::UnsyncedLog)).await.unwrap_err();
-    report("power failures without syncs", &lost);
+async fn unsynced_log_loses_acknowledged_writes() {
+    let cluster = cluster_without_syncs().await;
+
+    let lost = cut_power(cluster, 1).await.expect_err("no write was lost");
+
+    assert_eq!(lost.found, 0, "the key should be gone, although {} was acknowledged", lost.acknowledged);
 }
 
 /// Two followers are a majority: an entry may be committed, and its write acknowledged, before it is on the disk of the leader.
@@ -97,7 +120,7 @@ async fn what_only_the_followers_have_on_disk_survives_the_leader() {
     let mut cluster = Cluster::builder(3).threads().start().await;
     let client = cluster.client();
     client.put("k1", "1").await.unwrap();
-    crate::disks::wait_for_all_founders(&cluster).await;
+    wait_for_all_founders(&cluster).await;
     cluster.log_disk(cluster.leader().await).hold_syncs();
     client.put("k1", "2").await.unwrap();
     for id in 1..=3 {
@@ -117,7 +140,8 @@ mod sustained {
     #[ignore = "slow: runs for a fixed time"]
     async fn no_acknowledged_write_is_lost() {
         let rounds = length(10, 200);
-        let last = fail(rounds, 7, None).await.unwrap();
+        let cluster = Cluster::builder(3).seed(SEED).start().await;
+        let last = cut_power(cluster, rounds).await.unwrap();
         report(
             "power failures",
             &format!("{rounds}, nothing lost; {last} writes were acknowledged before the last one"),
