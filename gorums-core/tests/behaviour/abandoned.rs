@@ -1,4 +1,5 @@
-//! `drop_abandoned_handlers` reaches a handler wherever it waits, and an interceptor until it calls `next.run`.
+//! `drop_abandoned_handlers` drops a handler at any await point, and an interceptor until it calls
+//! `next.run`.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -44,7 +45,7 @@ impl Jobs for () {
     }
 }
 
-/// Uses up the budget of its task in every poll.
+/// Runs forever, exhausting the task's cooperative budget on every poll.
 async fn busy() {
     loop {
         task::coop::consume_budget().await;
@@ -66,11 +67,13 @@ async fn serve(
     let server = move |_| configure(Server::builder().add_service(JobsServer::new(())));
     let mut cluster = Cluster::in_memory(1, server).await;
     let node = cluster.configuration().nodes()[0].clone();
+
     node.run(String::new()).await.unwrap();
     (cluster, node)
 }
 
-/// Lets the deadline of a call pass without a cancellation: a call that is not polled sends none.
+/// Asserts that a handler frees its turn when its deadline passes. The call is never polled, so the caller
+/// sends no cancellation.
 async fn assert_frees_its_turn(node: &gorums_core::Node, how: &str) {
     let _abandoned = node.run(how.to_owned()).timeout(TIMEOUT).send();
     within(how, node.run(String::new()).no_timeout()).await.unwrap();
@@ -82,6 +85,7 @@ async fn a_handler_is_dropped_at_its_deadline_wherever_it_waits() {
     let (_cluster, plain) = serve(|server| server.drop_abandoned_handlers(true)).await;
     let (_cluster, intercepted) =
         serve(|server| server.drop_abandoned_handlers(true).interceptor(stall)).await;
+
     for how in ["hangs", "is busy"] {
         assert_frees_its_turn(&plain, how).await;
     }
@@ -106,13 +110,14 @@ async fn an_interceptor_sees_the_error_of_a_dropped_handler() {
     };
     let (_cluster, node) =
         serve(move |server| server.drop_abandoned_handlers(true).interceptor(record.clone())).await;
+
     assert_frees_its_turn(&node, "hangs").await;
     assert_eq!(*seen.lock().unwrap(), [Code::DeadlineExceeded]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn interceptors_finish_once_they_have_passed_the_call_on() {
-    // The inner interceptor's flush outlasts the deadline even if the handler returns at once.
+    // The inner interceptor's flush outlasts the deadline even if the handler returns immediately.
     for (how, code) in
         [("returns", Code::Ok), ("hangs", Code::DeadlineExceeded), ("hangs before", Code::DeadlineExceeded)]
     {
@@ -136,6 +141,7 @@ async fn interceptors_finish_once_they_have_passed_the_call_on() {
         })
         .await;
         flushed.lock().unwrap().clear();
+
         assert_frees_its_turn(&node, how).await;
         assert_eq!(*flushed.lock().unwrap(), [code, code, Code::Ok, Code::Ok], "{how}");
     }
@@ -146,6 +152,7 @@ async fn a_handler_leaves_the_task_of_its_stream_at_its_first_await() {
     for drops in [false, true] {
         let (_cluster, plain) = serve(move |server| server.drop_abandoned_handlers(drops)).await;
         plain.run("moves".into()).await.unwrap();
+
         let (_cluster, intercepted) =
             serve(move |server| server.drop_abandoned_handlers(drops).interceptor(stall)).await;
         intercepted.run("moves".into()).await.unwrap();
@@ -166,6 +173,7 @@ async fn a_dropped_handler_frees_its_turn_although_another_task_has_its_context(
         server.add_service(answering(&DELEGATE, (), delegate)).drop_abandoned_handlers(true)
     })
     .await;
+
     node.rpc(&DELEGATE, ()).timeout(TIMEOUT).await.unwrap_err();
     node.run(String::new()).await.unwrap();
 }

@@ -26,10 +26,12 @@ async fn failed_connections_neither_delay_others_nor_flood_the_log() {
             stream::iter((0..500).map(move |_| Err(kind.into())).chain([connection]))
         });
         tokio::spawn(Server::builder().serve_with_incoming(incoming));
+
         let start = Instant::now();
         for _ in 0..5 {
             Configuration::builder().nodes(["node:1"]).connector(network.clone()).connect().await.unwrap();
         }
+
         assert_eq!(start.elapsed(), Duration::ZERO, "{kind}");
         assert_eq!(log.take_lines("could not accept a connection").len(), 20, "{kind}");
     }
@@ -48,6 +50,7 @@ async fn a_listener_that_always_fails_is_polled_at_a_bounded_rate() {
             assert!(polls <= limit, "the server spins on {kind}");
             io::Result::<Incoming>::Err(kind.into())
         });
+
         Server::builder().with_incoming(incoming).serve_with_shutdown(sleep(950 * MS)).await.unwrap();
         assert!(polls >= 10, "the server gave up on {kind}");
     }
@@ -60,6 +63,7 @@ async fn occasional_errors_never_add_up_to_a_pause() {
         sleep(200 * MS).await;
         io::Result::<Incoming>::Err(ErrorKind::ConnectionReset.into())
     });
+
     Server::builder().serve_with_incoming(incoming).await.unwrap();
     assert_eq!(start.elapsed(), 2_000 * 200 * MS);
 }

@@ -1,4 +1,5 @@
-//! The new address of a member is checked, even if that member is the nearest to whoever asks for the change.
+//! A member's new address is verified, even if that member is the closest to the caller that requests the
+//! change.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ async fn a_member_does_not_move_itself_to_an_address_where_nobody_answers() {
     let network = Network::new();
     let addresses = [1, 2, 3].map(|id| (id, format!("node{id}:1")));
     let first = View::first(addresses.clone());
+
     let start = |(id, address): (u32, String)| {
         let builder = System::builder().own(id).node_map(addresses.clone());
         let builder = builder.configuration(Configuration::builder().connector(network.clone()));
@@ -21,7 +23,9 @@ async fn a_member_does_not_move_itself_to_an_address_where_nobody_answers() {
     };
     let systems = addresses.clone().map(start);
     let members = &systems[0].1;
+
     let error = members.change(Change::join(1, "typo:1"), Duration::from_secs(10)).await.unwrap_err();
+
     assert!(error.to_string().contains("nobody listens on typo:1"), "{error}");
     assert_eq!(members.refresh().await.unwrap().epoch(), first.epoch());
 }

@@ -1,4 +1,4 @@
-//! What reliable broadcast needs of retries, and nodes that lack a method.
+//! The retry behavior that reliable broadcast relies on, and calls to nodes that do not implement a method.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -14,7 +14,7 @@ fn asked(node: &Test) -> usize {
     node.seen.texts.lock().unwrap().len()
 }
 
-/// On the far link, the handler's answer to a cancellation arrives during the next attempt.
+/// Over the slow link, the cancelled handler's reply arrives during the next attempt.
 #[tokio::test(start_paused = true)]
 async fn an_attempt_that_hangs_is_cancelled_and_repeated_where_that_is_safe() {
     for (method, attempts) in [(&SAFE, 3), (&ECHO, 1)] {
@@ -30,6 +30,7 @@ async fn an_attempt_that_hangs_is_cancelled_and_repeated_where_that_is_safe() {
                 "{error}"
             );
             assert_eq!(start.elapsed().as_secs(), attempts);
+
             sleep(SECOND).await;
             assert_eq!((asked(service) as u64, service.seen.cancelled.load(SeqCst)), (attempts, attempts));
         }
@@ -42,6 +43,7 @@ async fn attempts_that_wait_behind_a_busy_handler_are_all_withdrawn() {
     let node = cluster.configuration().nodes()[0].clone();
     let _busy = node.rpc(&ECHO, text("sleep:4500")).send();
     let _between = node.rpc(&ECHO, text("x")).send();
+
     node.rpc(&SAFE, text("x")).retry(Retry::until_deadline().attempt_timeout(SECOND)).await.unwrap();
     assert_eq!(asked(&services[0]), 3);
 }
@@ -52,12 +54,14 @@ async fn a_broadcast_without_a_timeout_reaches_a_node_once_after_an_hour() {
     cluster.faults(3).set_both(Traffic::Hold);
     let retry = Retry::until_deadline().attempt_timeout(SECOND);
     let nodes = cluster.configuration().with_options(CallOptions::new().no_timeout().retry(retry));
+
     let (_, rest) = nodes.quorum_call(&ECHO, text("x")).majority().with_stragglers().await.unwrap();
     let rest = spawn(rest.into_map());
     let message =
         spawn(nodes.multicast(&NOTE, text("x")).wait_for_ready(true).no_timeout().all().into_future());
     sleep(3_600 * SECOND).await;
     assert!(!rest.is_finished() && nodes.nodes()[2].stats().queue.queued <= 2);
+
     cluster.faults(3).set_both(Traffic::Forward);
     message.await.unwrap().unwrap();
     sleep(5 * SECOND).await;
@@ -68,6 +72,7 @@ async fn a_broadcast_without_a_timeout_reaches_a_node_once_after_an_hour() {
 #[tokio::test(start_paused = true)]
 async fn a_rejected_reply_is_asked_for_again_where_that_is_safe() {
     let (transient, permanent) = (Status::unavailable("not yet"), Status::data_loss("forged"));
+
     for (method, request, rejection, attempts) in [
         (&SAFE, "x", &transient, 3),
         (&SAFE, "x", &permanent, 1),
@@ -81,6 +86,7 @@ async fn a_rejected_reply_is_asked_for_again_where_that_is_safe() {
             seen += 1;
             if seen < 3 { Err(NodeError::from_status(node, rejection.clone())) } else { Ok(text("good")) }
         });
+
         let result = call.retry(Retry::up_to(3)).all().await;
         assert_eq!((result.is_ok(), asked(&services[0])), (attempts == 3, attempts), "{request}");
     }
@@ -91,7 +97,9 @@ async fn a_node_that_lacks_the_method_is_passed_and_misses_messages() {
     let server = |id| if id == 1 { Server::builder() } else { Server::builder().add_service(Test::new(2)) };
     let mut cluster = Cluster::in_memory(2, server).await;
     let nodes = cluster.configuration();
+
     assert_eq!(nodes.nodes()[0].rpc(&ECHO, text("x")).failover(&nodes).await.unwrap().number, 2);
+
     nodes.multicast(&NOTE, text("x")).all().await.unwrap();
     nodes.multicast(&NOTE, text("x")).send().unwrap();
     nodes.nodes()[0].unicast(&NOTE, text("x")).await.unwrap();
@@ -115,10 +123,12 @@ async fn an_error_names_the_limit_that_has_passed() {
     let each = nodes
         .each(|_| std::future::pending::<Result<(), Status>>())
         .retry(Retry::up_to(1).attempt_timeout(SECOND));
+
     let error = call("hang").all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::DeadlineExceeded)));
-    // The third node is in a later attempt, and still has time, when the others run out of it.
+
+    // Node 3 is on a later attempt, which still has time left when the other nodes' attempts time out.
     cluster.kill(3).await;
     sleep(SECOND).await;
     let restart = async {
@@ -126,6 +136,7 @@ async fn an_error_names_the_limit_that_has_passed() {
         cluster.start(3).await;
     };
     let with_bystander = tokio::join!(call("hang").majority(), restart).0.unwrap_err();
+
     for text in [
         error.to_string(),
         with_bystander.to_string(),
@@ -134,6 +145,7 @@ async fn an_error_names_the_limit_that_has_passed() {
     ] {
         assert!(text.contains("`attempt_timeout`") && !text.contains("deadline"), "{text}");
     }
+
     let text = call("hang").timeout(SECOND / 2).first().await.unwrap_err().to_string();
     assert!(text.contains("deadline passed") && !text.contains("attempt"), "{text}");
 }

@@ -1,4 +1,5 @@
-//! A blocking wrapper can wait for calls with a plain `block_on`, even inside a Tokio task, whose budget is never renewed meanwhile.
+//! A blocking wrapper can wait for calls with a plain `block_on`, even inside a Tokio task, whose cooperative
+//! budget is not replenished while it blocks.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, Node, Requests, Retry, Server, Stage, Status, Updates};
 use tokio::runtime::Builder;
 
-/// Several times the budget that Tokio gives a task.
+/// Enough rounds to exhaust a Tokio task's cooperative budget several times over.
 const ROUNDS: u64 = 300;
-/// This only turns a hang into a failure.
+/// A generous timeout whose only purpose is to turn a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(20);
 const SHORT: Duration = Duration::from_millis(1);
 
@@ -54,10 +55,11 @@ impl Wake for Signal {
     }
 }
 
-/// An executor that knows nothing of Tokio.
+/// Runs a future on a minimal executor that is independent of Tokio.
 fn block_on<T>(future: impl IntoFuture<Output = T>) -> T {
     let ((wake, woken), mut future) = (channel(), pin!(future.into_future()));
     let waker = Waker::from(Arc::new(Signal(wake)));
+
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return output;
@@ -75,6 +77,7 @@ fn in_a_task(wrapper: fn(&Configuration)) {
         let nodes = cluster.configure(|builder| builder.timeout(PATIENCE).admission_control(false)).unwrap();
         (cluster, nodes)
     });
+
     let timers = own.handle().clone();
     let task = application.spawn(async move {
         let _entered = timers.enter();
@@ -89,6 +92,7 @@ fn replies_that_have_arrived() {
         let calls: Vec<_> = (0..ROUNDS).map(|_| nodes.ping().send()).collect();
         let mut numbers = nodes.nodes()[0].count().send();
         block_on(nodes.ping().all()).unwrap();
+
         for call in calls {
             block_on(call.all()).unwrap();
         }

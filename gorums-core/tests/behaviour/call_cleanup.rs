@@ -1,4 +1,4 @@
-//! G4: however a call ends, nothing of it is left: not in the table of calls, not in a queue.
+//! G4: however a call ends, it leaves nothing behind in the call table or in any queue.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use gorums_core::{
 
 const SHORT: Duration = Duration::from_millis(100);
 
-/// Two live nodes, and a third one where nobody listens.
+/// Returns a configuration with two live nodes and a third that is unreachable.
 async fn with_one_down() -> (Cluster, Configuration) {
     let cluster = Cluster::start(2).await;
-    // Not a port that was free a moment ago: a server of another test may get it.
+    // Do not use a recently freed port, because another test's server could bind it.
     let nobody = "127.0.0.1:1".to_owned();
     let addresses = cluster.addresses.iter().map(ToString::to_string).chain([nobody]);
     let builder = small_limits(Configuration::builder().nodes(addresses));
@@ -37,7 +37,8 @@ async fn in_memory_with_one_down() -> (gorums_core::testing::Cluster, Configurat
     (cluster, configuration)
 }
 
-/// Fills the queue of the third node, which is down, with messages for which nobody waits. Gives how many have room.
+/// Fills the queue of node 3, which is down, with fire-and-forget messages. Returns a configuration with only
+/// that node, and the number of messages that fit.
 fn full(configuration: &Configuration, timeout: Duration) -> (Configuration, u64) {
     let down = configuration.take(3).without([1, 2]);
     let note = || down.multicast(&NOTE, text("x")).wait_for_ready(true).timeout(timeout);
@@ -51,6 +52,7 @@ async fn nothing_is_left(configuration: &Configuration) {
     for node in configuration {
         assert_eq!(node.pending(), 0, "{node}");
     }
+
     let queued = || configuration.iter().map(|node| node.stats().queue.queued).sum::<u64>();
     soon("queues are empty", 30 * SECOND, || queued() == 0).await;
     for node in configuration {
@@ -65,7 +67,8 @@ async fn after_success() {
     let call = configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).timeout(SHORT);
     call.majority().await.unwrap();
     assert_eq!(configuration.pending(), 0);
-    // The request to the third node waits for it, but no longer than its deadline.
+
+    // The request for node 3 stays queued, but only until its deadline.
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 1);
     nothing_is_left(&configuration).await;
 }
@@ -73,6 +76,7 @@ async fn after_success() {
 #[tokio::test(start_paused = true)]
 async fn after_a_deadline() {
     let (_cluster, configuration) = in_memory_with_one_down().await;
+
     let call = configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).timeout(SHORT);
     let error = call.all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
@@ -86,6 +90,7 @@ async fn after_a_drop_in_mid_call() {
     let (_cluster, configuration) = with_one_down().await;
     let replies = configuration.quorum_call(&ECHO, text("hang")).wait_for_ready(true).send();
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 1);
+
     drop(replies);
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 0);
     nothing_is_left(&configuration).await;
@@ -104,36 +109,44 @@ async fn after_a_full_queue() {
     let (_cluster, configuration) = with_one_down().await;
     let (down, _) = full(&configuration, SHORT);
     let note = || down.multicast(&NOTE, text("x")).wait_for_ready(true).timeout(SHORT);
+
     let error = note().send().unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::SendFailure);
     assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::QueueFull));
+
     note().overflow(Overflow::DropNewest).send().unwrap();
     note().overflow(Overflow::DropOldest).send().unwrap();
     assert_eq!(down.nodes()[0].stats().queue.dropped, 2);
+
     let waited = within("its deadline", note().timeout(SHORT).all()).await.unwrap_err();
     assert_eq!(waited.kind(), QuorumErrorKind::DeadlineExceeded, "{waited}");
     nothing_is_left(&configuration).await;
 }
 
-/// A message that is only to be queued waits for room, and neither for the hand-over nor beyond its deadline.
+/// `queued()` waits only until the queue has room or the deadline passes. It does not wait for the message to
+/// be written.
 #[tokio::test(start_paused = true)]
 async fn queued_messages_wait_for_room_only() {
     let (_cluster, configuration) = with_one_down().await;
     let (down, taken) = full(&configuration, 2 * SHORT);
     let note = || down.multicast(&NOTE, text("x")).wait_for_ready(true);
+
     let late = within("the deadline", note().timeout(SHORT / 2).queued()).await.unwrap_err();
     assert_eq!(late.kind(), QuorumErrorKind::SendFailure);
     assert!(matches!(late.nodes()[0].kind(), NodeErrorKind::DeadlineExceeded), "{late}");
-    // That it is too late may be noticed by the queue first: another call looks for room.
+
+    // The queue may notice the expired deadline before the caller does, when another call checks for room.
     let mut waits = Box::pin(note().timeout(SHORT / 4).queued());
     assert!(waits.as_mut().now_or_never().is_none(), "there is no room");
     tokio::time::advance(SHORT / 2).await;
     note().overflow(Overflow::Fail).send().unwrap_err();
     let late = waits.await.unwrap_err();
     assert!(matches!(late.nodes()[0].kind(), NodeErrorKind::DeadlineExceeded), "{late}");
+
     let full = note().overflow(Overflow::Fail).queued().await.unwrap_err();
     assert!(matches!(full.nodes()[0].kind(), NodeErrorKind::QueueFull), "{full}");
-    // The passed deadlines of the others make room.
+
+    // Room frees up when the earlier messages expire.
     within("room", note().timeout(10 * SHORT).queued()).await.unwrap();
     for _ in 1..taken {
         note().timeout(SHORT).queued().await.expect("there is room");
@@ -141,47 +154,54 @@ async fn queued_messages_wait_for_room_only() {
     nothing_is_left(&configuration).await;
 }
 
-/// G5: a message that waited for room at a node that has gone since was not queued.
+/// G5: a message does not count as queued if its node goes down while it is waiting for room.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_goes_has_not_taken_what_waited_for_room() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     let node = configuration.node(1).unwrap();
     node.rpc(&ECHO, text("warm up")).await.unwrap();
+
     cluster.faults(1).set_both(Traffic::Hold);
     let message = || node.unicast(&NOTE, text(&"x".repeat(1 << 20))).timeout(60 * SECOND);
     while message().send().is_ok() {
         tokio::task::yield_now().await;
     }
+
     let mut waits = Box::pin(message().queued());
     assert!(waits.as_mut().now_or_never().is_none(), "there is no room");
+
     cluster.kill(1).await;
     let error = within("the end", waits).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// G2, G5: calls that can do without a node that is down do not wait for room there, and it is known what it has missed.
+/// G2, G5: a call that can succeed without a down node does not wait for room in that node's queue, and the
+/// request is counted as missed.
 #[tokio::test]
 async fn what_has_no_room_when_a_quorum_is_reached_is_missed_and_counted() {
     let (cluster, configuration) = with_one_down().await;
     let (down, taken) = full(&configuration, 60 * SECOND);
     let node = &down.nodes()[0];
     let before = node.stats();
+
     let call = configuration.multicast(&NOTE, crate::common::number(7));
     within("the others", call.wait_for_ready(true).timeout(60 * SECOND).majority()).await.unwrap();
     let call =
         configuration.quorum_call(&ECHO, crate::common::number(8)).wait_for_ready(true).timeout(60 * SECOND);
     within("the others", call.majority()).await.unwrap();
     eventually("the others have it", || (0..2).all(|node| cluster.seen(node) == [7, 8])).await;
+
     let after = node.stats();
     assert_eq!((after.missed, after.queue.queued), (before.missed + 2, taken), "{after:?}");
     assert_eq!(after.queue.failed, before.queue.failed + 2, "{after:?}");
     within("close", configuration.abort()).await;
 }
 
-/// G6: a message counts once, as what has become of it in the end.
+/// G6: each message is counted once, under its final outcome.
 #[tokio::test]
 async fn a_message_that_waits_for_room_is_counted_once() {
     let (_cluster, configuration) = with_one_down().await;
@@ -191,90 +211,108 @@ async fn a_message_that_waits_for_room_is_counted_once() {
         let counts = node.stats().queue;
         (counts.offered, counts.failed, counts.queued)
     };
-    // One more was offered, and refused, when the queue was full.
+
+    // `fill_queue` offered one extra message, which the full queue rejected.
     assert_eq!(counts(), (taken + 1, 1, taken));
+
     let message = || down.multicast(&NOTE, text("x")).wait_for_ready(true);
     let (mut queued, mut awaited) = (Box::pin(message().queued()), Box::pin(message().all()));
     assert!(queued.as_mut().now_or_never().is_none() && awaited.as_mut().now_or_never().is_none());
     assert_eq!(counts(), (taken + 3, 1, taken + 2), "held by their calls");
+
     drop((queued, awaited));
     assert_eq!(counts(), (taken + 3, 3, taken), "given up");
     assert!(node.unicast(&NOTE, text("x")).wait_for_ready(true).send().is_err(), "which cannot wait");
     assert_eq!(counts(), (taken + 4, 4, taken));
-    // A task that has run for long has to let others run first.
+
+    // Exhaust the task's cooperative budget, so that the next call has to yield first.
     while tokio::task::coop::consume_budget().now_or_never().is_some() {}
     assert!(message().queued().now_or_never().is_none());
     assert_eq!(counts(), (taken + 5, 5, taken), "given up before others have run");
     within("close", configuration.abort()).await;
 }
 
-/// There is room for what a call holds, whatever is said of one-way messages.
+/// A request that its call still holds is always queued. The overflow policy applies only to one-way
+/// messages.
 #[tokio::test]
 async fn a_call_with_replies_has_room_where_the_queue_is_full() {
     let (_cluster, configuration) = with_one_down().await;
     let (down, taken) = full(&configuration, 60 * SECOND);
+
     let policies = [Overflow::Fail, Overflow::Wait, Overflow::DropNewest, Overflow::DropOldest];
     let calls = policies.map(|overflow| {
         let down = down.with_options(CallOptions::new().overflow(overflow).wait_for_ready(true));
         down.quorum_call(&ECHO, text("x")).send()
     });
+
     let queue = down.nodes()[0].stats().queue;
     assert_eq!((queue.queued, queue.dropped), (taken + 4, 0));
+
     drop(calls);
     within("close", configuration.abort()).await;
 }
 
-/// What is sent before anybody waits for it has a limit.
+/// There is a limit on calls that have been sent but are not being awaited yet.
 #[tokio::test(start_paused = true)]
 async fn calls_that_are_sent_ahead_take_sixteen_times_the_limit() {
     let (_cluster, configuration) = with_one_down().await;
     let node = configuration.node(3).unwrap();
     let call = || node.rpc(&ECHO, text(&"x".repeat(1 << 10))).wait_for_ready(true).timeout(SHORT);
+
     let sent: Vec<_> = (0..250).map(|_| call().send()).collect();
     let refused = call().send();
     let refused: Vec<_> = std::iter::once(refused).chain((0..10).map(|_| call().send())).collect();
     let awaited = call();
+
     let error = futures_util::future::join_all(refused).await.pop().unwrap().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::QueueFull), "{error}");
     let error = awaited.await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
+
     drop(sent);
     nothing_is_left(&configuration).await;
 }
 
-/// A node does not handle what comes too late to it, and that is counted although the call had succeeded.
+/// A node drops a request whose deadline has passed, which counts as a miss even though the call succeeded.
 #[tokio::test(start_paused = true)]
 async fn a_request_that_expires_at_a_node_is_missed() {
     let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     let node = configuration.node(3).unwrap();
+
     let busy = node.rpc(&ECHO, text("sleep:3000")).send();
     configuration.quorum_call(&ECHO, text("x")).timeout(SECOND).majority().await.unwrap();
     busy.await.unwrap();
     node.rpc(&ECHO, text("next")).await.unwrap();
+
     assert_eq!(*nodes[2].seen.texts.lock().unwrap(), ["sleep:3000", "next"]);
     assert_eq!((node.stats().missed, configuration.node(1).unwrap().stats().missed), (1, 0));
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// The same for a one-way message, although its sender waits for nothing.
+/// An expired one-way message also counts as missed, even though its sender does not wait for a reply.
 #[tokio::test(start_paused = true)]
 async fn a_one_way_message_that_expires_at_a_node_is_missed() {
     let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     let busy = node.rpc(&ECHO, text("sleep:3000")).send();
     node.unicast(&NOTE, text("late")).timeout(SECOND).await.unwrap();
     busy.await.unwrap();
     node.rpc(&ECHO, text("next")).await.unwrap();
+
     assert_eq!(*nodes[0].seen.texts.lock().unwrap(), ["sleep:3000", "next"]);
     assert_eq!(node.stats().missed, 1);
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// A request that was sent, and that the node does not confirm after its call has succeeded, is missed exactly once.
+/// If a call succeeds and a node never confirms the request that it was sent, the request counts as missed
+/// exactly once.
 #[tokio::test(start_paused = true)]
 async fn a_straggler_that_is_never_confirmed_is_missed_once() {
     for (cause, request) in
@@ -284,11 +322,13 @@ async fn a_straggler_that_is_never_confirmed_is_missed_once() {
         let configuration = cluster.configuration();
         configuration.wait_connected().await.unwrap();
         cluster.faults(3).set_both(Traffic::Hold);
+
         let call = configuration.quorum_call(&ECHO, text(request));
         let call = if cause == "deadline" { call.timeout(SECOND) } else { call.no_timeout() };
         call.majority().await.unwrap();
         let missed = || configuration.iter().map(|node| node.stats().missed).collect::<Vec<_>>();
         assert_eq!(missed(), [0; 3], "{cause}");
+
         match cause {
             "broken stream" => cluster.faults(3).reset(),
             "deadline" => {
@@ -297,53 +337,60 @@ async fn a_straggler_that_is_never_confirmed_is_missed_once() {
             }
             _ => {}
         }
+
         cluster.faults(3).set_both(Traffic::Forward);
         tokio::time::sleep(30 * SECOND).await;
         assert_eq!(missed(), [0, 0, u64::from(cause != "nothing")], "{cause}");
     }
 }
 
-/// Errors that arrive before the quorum count too, but only if the call succeeds.
+/// An error that arrives before the quorum also counts as a miss, but only if the call succeeds.
 #[tokio::test(start_paused = true)]
 async fn a_node_misses_only_calls_that_succeed() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     let busy = node.rpc(&ECHO, text("sleep:3000")).send();
     configuration.quorum_call(&ECHO, text("x")).timeout(SECOND).all().await.unwrap_err();
     busy.await.unwrap();
     configuration.quorum_call(&ECHO, text("fail:1")).all().await.unwrap_err();
     tokio::time::sleep(SECOND).await;
     assert_eq!(node.stats().missed, 0);
+
     let mut replies = configuration.quorum_call(&ECHO, text("fail:1")).send();
     while replies.next().await.is_some() {}
     replies.detach().await;
     assert_eq!(node.stats().missed, 1);
 }
 
-/// A caller that detaches a call may have read no error, so only the counter can show that the write is lost.
+/// A caller that detaches a call may never see an error, so only the `missed` counter reveals the lost write.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_refused_as_overloaded_and_then_detached_is_missed() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
     let call = || configuration.quorum_call(&ECHO, text("sleep:5"));
-    // Five times what the node can handle.
+
+    // Offer five times the load that the node can handle.
     for _ in 0..3_000 {
         spawn(call().all());
         tokio::time::sleep(SECOND / 1_000).await;
     }
     let before = node.stats();
+
     let hurried = || call().timeout(SHORT);
     hurried().staged(gorums_core::Stage::after(SECOND)).send().detach().await;
     assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 1, before.missed));
+
     hurried().map_request(|_, _| None).send().detach().await;
     assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 2, before.missed), "skipped");
+
     hurried().send().detach().await;
     assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 3, before.missed + 1));
 }
 
-/// A node has missed each call that succeeded without it, once, and nothing else.
+/// Each call that succeeds without a node counts as exactly one miss for that node. No other call does.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
@@ -352,6 +399,7 @@ async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
     let node = configuration.node(1).unwrap();
     let call = || configuration.quorum_call(&ECHO, text("x"));
     let again = || call().retry(Retry::up_to(3));
+
     cluster.kill(1).await;
     call().majority().await.unwrap();
     tokio::time::sleep(SECOND).await;
@@ -367,6 +415,7 @@ async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
         assert!(stragglers.into_map().await.values().any(Result::is_err));
         assert_eq!(node.stats().missed, before + 1, "with stragglers");
     }
+
     configuration.multicast(&NOTE, text("x")).majority().await.unwrap();
     assert_eq!(node.stats().missed, 6, "one-way");
 
@@ -381,6 +430,7 @@ async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
     cluster.start(1).await;
     assert!(stragglers.into_map().await.values().all(Result::is_ok));
     assert_eq!(node.stats().missed, 6, "it got the request in the end");
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -389,10 +439,12 @@ async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
 async fn after_closing() {
     let (_cluster, configuration) = with_one_down().await;
     let hanging = configuration.quorum_call(&ECHO, text("hang")).wait_for_ready(true).send();
+
     within("close", configuration.close()).await;
     let error = within("closed", hanging.all()).await.unwrap_err();
     assert!(error.nodes().iter().any(|error| matches!(error.kind(), NodeErrorKind::Closed)), "{error}");
     nothing_is_left(&configuration).await;
+
     let error = configuration.quorum_call(&ECHO, text("x")).first().await.unwrap_err();
     assert_eq!(error.nodes().len(), 3);
 }
@@ -401,9 +453,11 @@ async fn after_closing() {
 async fn what_was_sent_before_the_last_handle_is_dropped_still_arrives() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
+
     for number in 1..=100 {
         configuration.multicast(&NOTE, crate::common::number(number)).send().unwrap();
     }
     drop(configuration);
+
     eventually("all arrive", || cluster.seen(0).len() == 100).await;
 }

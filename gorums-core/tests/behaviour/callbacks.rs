@@ -1,4 +1,4 @@
-//! Calls from a server to its clients, over the connections that they have made.
+//! Calls from a server to its clients, over the connections that the clients opened.
 
 use std::sync::Arc;
 
@@ -27,31 +27,39 @@ async fn every_call_type_reaches_clients() {
     for configuration in &configurations {
         configuration.wait_connected().await.unwrap();
     }
+
     let server = cluster.server(1).unwrap().clone();
     let clients = clients(&server, 3).await;
     assert!(clients.node_ids().all(|id| id.get() >= 1 << 20), "{clients}");
+
     let reply = clients.quorum_call(&ECHO, text("x")).all().await.unwrap();
     assert_eq!(reply.text, "x");
     assert!((1..=3).contains(&reply.number), "answered by a client");
+
     let first = &clients.nodes()[0];
     first.rpc(&ECHO, text("x")).await.unwrap();
     first.unicast(&NOTE, number(7)).await.unwrap();
     clients.multicast(&NOTE, number(8)).all().await.unwrap();
+
     let counts: Vec<_> = clients.streaming_call(&COUNT, number(5)).send().collect().await;
     assert_eq!(counts.len(), 15);
+
     let error = first.rpc(&ECHO, text("fail")).await.unwrap_err();
     assert_eq!(error.status().unwrap().message(), "told to fail");
-    // What the client asks meanwhile is a matter of its own.
+
+    // The client's own calls to the server are independent of the callbacks.
     configurations[0].quorum_call(&ECHO, text("x")).all().await.unwrap();
     assert_eq!(tests.iter().filter(|test| test.seen.numbers.lock().unwrap().contains(&8)).count(), 3);
+
     let unknown = first.rpc(&crate::common::UNKNOWN, text("x")).await.unwrap_err();
     assert_eq!(unknown.status().unwrap().code(), gorums_core::Code::Unimplemented);
     assert!(clients.extend([(7, "10.0.0.7:1")]).is_err());
+
     drop(clients);
     cluster.finish().await;
 }
 
-/// A handler that calls its caller back before it replies: neither waits for the other.
+/// Returns a service whose handler calls its caller back before replying, which must not deadlock.
 fn calls_back() -> impl Service {
     answering(&ECHO, (), |_, ctx, request| async move {
         let caller = ctx.caller().ok_or_else(|| Status::failed_precondition("offers no services"))?;
@@ -66,18 +74,20 @@ async fn a_handler_calls_its_caller_back() {
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
     let node = configuration.node(1).unwrap();
+
     let calls: Vec<_> = (0..64).map(|call| node.rpc(&ECHO, number(call)).send()).collect();
     for call in calls {
         assert_eq!(within("call", call).await.unwrap().number, 1 << 20);
     }
     assert_eq!(*test.seen.numbers.lock().unwrap(), (0..64).collect::<Vec<_>>(), "in order");
+
     let plain = cluster.configuration();
     let error = plain.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err();
     assert_eq!(error.status().unwrap().message(), "offers no services");
     cluster.finish().await;
 }
 
-/// Offers one method of those that `Test` has.
+/// Returns a service that implements only the `SAFE` method of `Test`.
 fn offers_safe(test: Test) -> impl Service {
     answering(&SAFE, test, |test, _, request| async move {
         test.seen.texts.lock().unwrap().push(request.text.clone());
@@ -85,7 +95,8 @@ fn offers_safe(test: Test) -> impl Service {
     })
 }
 
-/// A server cannot call what a client does not offer, whatever that serves to others.
+/// A server cannot call a method that the client does not offer as a callback, even if the client serves it
+/// elsewhere.
 #[tokio::test]
 async fn only_what_is_offered_can_be_called() {
     let (mut cluster, _) = faulty(Transport::Tcp, 1).await;
@@ -93,20 +104,25 @@ async fn only_what_is_offered_can_be_called() {
     let elsewhere = Server::builder().add_service(test.clone()).bind("127.0.0.1:0").await.unwrap();
     let handle = elsewhere.handle();
     let serving = spawn(elsewhere.serve());
+
     let offered = offers_safe(test.clone());
     let configuration = cluster.configure(|builder| builder.serve_callbacks(offered)).unwrap();
     configuration.wait_connected().await.unwrap();
     let server = cluster.server(1).unwrap().clone();
     let clients = clients(&server, 1).await;
     let client = &clients.nodes()[0];
+
     let error = client.rpc(&ECHO, text("not offered")).await.unwrap_err();
     assert_eq!(error.status().unwrap().code(), gorums_core::Code::Unimplemented);
+
     let replies: Vec<_> = clients.streaming_call(&COUNT, number(3)).send().collect().await;
     assert!(replies.len() == 1 && replies[0].result.is_err(), "{replies:?}");
+
     client.unicast(&NOTE, number(8)).await.unwrap();
     client.rpc(&SAFE, text("offered")).await.unwrap();
     assert_eq!(*test.seen.texts.lock().unwrap(), ["offered"]);
     assert!(test.seen.numbers.lock().unwrap().is_empty());
+
     drop(clients);
     handle.shutdown().await;
     serving.await.unwrap().unwrap();
@@ -122,20 +138,24 @@ async fn a_client_that_goes_is_gone_and_its_calls_end() {
     let server = cluster.server(1).unwrap().clone();
     let mut changes = server.client_changes();
     let with_client = clients(&server, 1).await;
+
     let hanging = with_client.quorum_call(&ECHO, text("hang")).send();
     tokio::time::sleep(SECOND).await;
     cluster.faults(1).reset();
     let replies: Vec<_> = hanging.collect().await;
     let error = replies[0].result.as_ref().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+
     let error = with_client.quorum_call(&ECHO, text("x")).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "the old node stays gone");
-    // The client dials again, and is another one.
+
+    // When the client reconnects, the server sees it as a new node.
     let node = configuration.node(1).unwrap();
     node.rpc(&ECHO, text("x")).wait_for_ready(true).await.unwrap();
     let again = clients(&server, 1).await;
     assert_ne!(again, with_client);
     again.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
     configuration.close().await;
     clients(&server, 0).await;
     let mut seen = vec![];
@@ -143,11 +163,12 @@ async fn a_client_that_goes_is_gone_and_its_calls_end() {
         seen.push(change.len());
     }
     assert_eq!(seen.last(), Some(&0));
+
     drop((with_client, again));
     cluster.finish().await;
 }
 
-/// G1 for calls back, across reconnects and with releases.
+/// G1 holds for callbacks, even across reconnects and when handlers release their turn.
 #[tokio::test]
 async fn calls_back_keep_their_order() {
     let (mut cluster, _) = faulty(Transport::Tcp, 1).await;
@@ -155,6 +176,7 @@ async fn calls_back_keep_their_order() {
     let configuration = client(&mut cluster, &test);
     configuration.wait_connected().await.unwrap();
     let server = cluster.server(1).unwrap().clone();
+
     for round in 0..20 {
         let clients = clients(&server, 1).await;
         let commands = ["", "yield", "release-sleep:1", "yield-release"];
@@ -165,6 +187,7 @@ async fn calls_back_keep_their_order() {
             })
             .map(|request| clients.quorum_call(&ECHO, request).send())
             .collect();
+
         if round % 2 == 0 {
             for mut call in calls {
                 within("call", call.next()).await.unwrap().result.unwrap();
@@ -178,12 +201,13 @@ async fn calls_back_keep_their_order() {
             within("reconnect", node.rpc(&SAFE, text("x")).wait_for_ready(true)).await.unwrap();
         }
     }
+
     assert!(test.seen.numbers.lock().unwrap().is_sorted());
     assert_eq!(test.seen.overlaps.load(std::sync::atomic::Ordering::SeqCst), 0);
     cluster.finish().await;
 }
 
-/// Calls its caller back when it is told to, while it keeps its turn.
+/// Returns a service whose handler holds its turn until `resume` is notified, and then calls its caller back.
 fn calls_back_later(told: Arc<tokio::sync::Notify>) -> ServiceFn {
     service_fn(move |methods| {
         methods.two_way(&ECHO, &told, |told, ctx, request| async move {
@@ -195,7 +219,7 @@ fn calls_back_later(told: Arc<tokio::sync::Notify>) -> ServiceFn {
     })
 }
 
-/// The requests that wait behind a handler leave room for the reply that the handler waits for.
+/// Requests queued behind a handler do not block the callback reply that the handler is waiting for.
 #[tokio::test(start_paused = true)]
 async fn a_full_stream_carries_replies_all_the_same() {
     let told = Arc::new(tokio::sync::Notify::new());
@@ -205,6 +229,8 @@ async fn a_full_stream_carries_replies_all_the_same() {
     configuration.wait_connected().await.unwrap();
     let node = configuration.node(1).unwrap();
     let call = node.rpc(&ECHO, text("x")).timeout(10 * SECOND).send();
+
+    // Fill the stream, until three sends in a row fail.
     let mut full = 0;
     while full < 3 {
         let bulk = crate::common::Text { text: "x".repeat(16 << 10), number: 0 };
@@ -215,13 +241,15 @@ async fn a_full_stream_carries_replies_all_the_same() {
     }
     let sent = node.stats().queue.sent;
     assert!(sent > 128, "the stream is full after {sent} messages");
+
     told.notify_one();
     assert_eq!(call.await.unwrap().number, 1);
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// A server that shuts down still reads what clients answer, because handlers wait for it.
+/// During shutdown, a server keeps reading its clients' replies, because handlers may be waiting for them.
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_calls_back_finishes_although_the_server_shuts_down() {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(calls_back())).await;
@@ -229,29 +257,35 @@ async fn a_handler_that_calls_back_finishes_although_the_server_shuts_down() {
     let configuration = client(&mut cluster, &test);
     let call = configuration.node(1).unwrap().rpc(&ECHO, text("sleep:500")).send();
     eventually("the call back", || !test.seen.texts.lock().unwrap().is_empty()).await;
+
     let start = Instant::now();
     cluster.stop(1).await;
     assert!(start.elapsed() < SECOND, "{:?}", start.elapsed());
     assert_eq!(call.await.unwrap().text, "sleep:500");
+
     cluster.finish().await;
 }
 
-/// G3: what the application asks clients ends with the server, whatever else goes on on their streams.
+/// G3: calls to clients end when the server stops, regardless of other activity on their streams.
 #[tokio::test]
 async fn calls_to_clients_end_although_the_server_is_aborted() {
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
     let (address, handle) = (server.local_addr().to_string(), server.handle());
     let serving = spawn(server.serve());
+
     let test = Test::new(1);
     let configuration =
         Configuration::builder().nodes([address]).serve_callbacks(test.clone()).connect_lazy().unwrap();
+
     let busy = configuration.quorum_call(&ECHO, text("sleep:60000")).send();
     let clients = clients(&handle, 1).await;
     let waits = clients.nodes()[0].rpc(&ECHO, text("hang")).timeout(3_600 * SECOND).send();
     eventually("the call back", || !test.seen.texts.lock().unwrap().is_empty()).await;
+
     handle.abort().await;
     let error = within("the end", waits).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
+
     drop(busy);
     configuration.close().await;
     serving.await.unwrap().unwrap();

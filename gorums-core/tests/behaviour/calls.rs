@@ -1,4 +1,4 @@
-//! Calls over real sockets: every call type, every way to end.
+//! Every call type and every way that a call can end, over real sockets.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,15 +17,18 @@ async fn terminals_count_successes() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
     let call = || configuration.quorum_call(&ECHO, text("hello"));
+
     assert_eq!(call().first().await.unwrap().text, "hello");
     assert_eq!(call().majority().await.unwrap().text, "hello");
     assert_eq!(call().all().await.unwrap().text, "hello");
     assert_eq!(call().threshold(2).await.unwrap().text, "hello");
+
     let sum = call().quorum(|replies: &mut ReplySet<crate::common::Text>| {
         (replies.success_count() == 3)
             .then(|| replies.successes().map(|(_, reply)| reply.number).sum::<u64>())
     });
     assert_eq!(sum.await.unwrap(), 6);
+
     assert_eq!(configuration.pending(), 0);
     configuration.close().await;
 }
@@ -34,6 +37,7 @@ async fn terminals_count_successes() {
 async fn a_sent_call_is_a_stream_of_replies() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
+
     let mut replies = configuration.quorum_call(&ECHO, text("fail:2")).send();
     let mut outcomes = Vec::new();
     while let Some(reply) = replies.next().await {
@@ -41,7 +45,8 @@ async fn a_sent_call_is_a_stream_of_replies() {
     }
     outcomes.sort_unstable();
     assert_eq!(outcomes, [(1, true), (2, false), (3, true)]);
-    // What was read counts for a terminal that is used afterwards.
+
+    // Replies that were already read still count toward a terminal that is applied later.
     let mut replies = configuration.quorum_call(&ECHO, text("hang:3")).send();
     assert!(replies.next().await.unwrap().result.is_ok());
     assert!(replies.majority().await.is_ok());
@@ -52,35 +57,41 @@ async fn a_sent_call_is_a_stream_of_replies() {
 async fn an_impossible_quorum_fails_at_once_and_names_the_nodes() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
+
     let error =
         within("impossible", configuration.quorum_call(&ECHO, text("fail:2")).all()).await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     let refused = error.nodes().iter().find(|error| error.node() == 2).unwrap();
     assert_eq!(refused.status().unwrap().code(), Code::FailedPrecondition);
-    // Whoever had not answered by then is named as well.
+    // Nodes that had not replied yet are listed too.
     assert_eq!(error.replies() + error.nodes().len(), 3);
+
     let rest = configuration.without_errors(&error);
     assert_eq!(rest.node_ids().map(u32::from).collect::<Vec<_>>(), [1, 3]);
     assert!(rest.quorum_call(&ECHO, text("fail:2")).all().await.is_ok());
+
     let error = configuration.quorum_call(&ECHO, text("x")).threshold(4).await.unwrap_err();
     assert_eq!((error.kind(), error.needed()), (QuorumErrorKind::Incomplete, 4));
     assert_eq!(configuration.pending(), 0);
 }
 
-/// In memory and on a paused clock, so that the other nodes always reply before the deadline.
+/// Runs in memory on a paused clock, so that the other nodes always reply before the deadline.
 #[tokio::test(start_paused = true)]
 async fn a_deadline_ends_the_call_and_names_who_is_missing() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
+
     let call = configuration.quorum_call(&ECHO, text("hang:3")).timeout(Duration::from_millis(200)).all();
     let error = within("deadline", call).await.unwrap_err();
+
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     assert_eq!((error.replies(), error.nodes().len()), (2, 1));
     assert_eq!(error.nodes()[0].node(), 3);
     assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::DeadlineExceeded));
     assert!(error.nodes()[0].is_ambiguous());
     assert_eq!(configuration.pending(), 0);
-    // The remaining time had travelled with the request.
+
+    // The request carried the remaining time to the handler.
     let remaining = nodes[2].seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining <= Duration::from_millis(200) && remaining > Duration::ZERO, "{remaining:?}");
 }
@@ -90,11 +101,13 @@ async fn dropping_a_call_removes_it_and_tells_the_handler() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("warm up")).all().await.unwrap();
+
     let replies = configuration.quorum_call(&ECHO, text("hang")).send();
     eventually("started", || cluster.nodes.iter().all(|node| node.seen.texts.lock().unwrap().len() == 2))
         .await;
     assert_eq!(configuration.pending(), 1);
     assert_eq!(configuration.nodes()[0].pending(), 1);
+
     drop(replies);
     assert_eq!(configuration.pending(), 0);
     assert!(configuration.iter().all(|node| node.pending() == 0));
@@ -110,9 +123,11 @@ async fn errors_of_handlers() {
     let code = async |call: gorums_core::Rpc<_, crate::common::Text>| {
         call.await.unwrap_err().status().unwrap().code()
     };
+
     assert_eq!(code(node.rpc(&ECHO, text("fail"))).await, Code::FailedPrecondition);
     assert_eq!(code(node.rpc(&ECHO, text("panic"))).await, Code::Internal);
     assert_eq!(code(node.rpc(&UNKNOWN, text("x"))).await, Code::Unimplemented);
+
     assert_eq!(node.rpc(&ECHO, text("alive")).await.unwrap().text, "alive");
     assert!(node.last_error().is_some());
     assert!(node.latency().is_some());
@@ -124,6 +139,7 @@ async fn metadata_reaches_the_handler() {
     let configuration = cluster.configuration();
     let mut metadata = MetadataMap::new();
     metadata.insert("x-trace", "abc".parse().unwrap());
+
     let reply = configuration.node(1).unwrap().rpc(&ECHO, text("meta")).metadata(metadata).await.unwrap();
     assert_eq!(reply.text, "abc");
 }
@@ -133,6 +149,7 @@ async fn one_way_calls_arrive_in_order() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
     let node = configuration.node(2).unwrap();
+
     for i in 0..100 {
         match i % 4 {
             0 => configuration.multicast(&NOTE, number(i)).all().await.unwrap(),
@@ -142,6 +159,7 @@ async fn one_way_calls_arrive_in_order() {
         }
     }
     configuration.quorum_call(&ECHO, number(100)).all().await.unwrap();
+
     assert_eq!(cluster.seen(1), (0..=100).collect::<Vec<_>>());
     assert_eq!(cluster.seen(0), (0..=100).filter(|i| i % 4 < 2).collect::<Vec<_>>());
     assert_eq!(configuration.pending(), 0);
@@ -151,9 +169,11 @@ async fn one_way_calls_arrive_in_order() {
 async fn streaming_replies_end_with_the_handlers() {
     let cluster = Cluster::start(2).await;
     let configuration = cluster.configuration();
+
     let replies: Vec<_> = configuration.streaming_call(&COUNT, number(3)).send().collect().await;
     assert_eq!(replies.len(), 6);
     assert!(replies.iter().all(|reply| reply.result.is_ok()));
+
     let mut request = number(1);
     request.text = "fail".into();
     let replies: Vec<_> = configuration.streaming_call(&COUNT, request).send().collect().await;
@@ -167,6 +187,7 @@ async fn streaming_replies_end_with_the_handlers() {
 async fn a_correctable_call_rises_and_stops_early() {
     let cluster = Cluster::start(2).await;
     let configuration = cluster.configuration();
+
     let mut correctable = configuration.streaming_call(&COUNT, number(0)).no_timeout().correctable(5);
     let mut last = 0;
     for level in 1..=5 {
@@ -174,10 +195,12 @@ async fn a_correctable_call_rises_and_stops_early() {
         assert!(correctable.level() >= level.max(last));
         last = correctable.level();
     }
+
     assert!(correctable.done().await.is_ok());
     assert!(correctable.is_done());
     assert_eq!(configuration.pending(), 0);
-    // The handlers notice, and stop.
+
+    // The handlers notice that the call has ended, and stop sending updates.
     let updates = || cluster.nodes.iter().map(|node| node.seen.updates.load(Ordering::SeqCst)).sum::<u64>();
     within("handlers stop", async {
         loop {
@@ -194,12 +217,13 @@ async fn a_correctable_call_rises_and_stops_early() {
 #[tokio::test]
 async fn a_correctable_call_gives_what_is_left_when_its_last_level_is_out_of_reach() {
     let cluster = Cluster::start(2).await;
-    // Who does not listen refuses connections.
+    // A socket that is bound but not listening refuses connections.
     let nobody = tokio::net::TcpSocket::new_v4().unwrap();
     nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let addresses = cluster.addresses.iter().copied().chain([nobody.local_addr().unwrap()]);
     let addresses = addresses.map(|address| address.to_string());
     let configuration = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
+
     let mut correctable = configuration.quorum_call(&ECHO, text("sleep:50")).correctable(3);
     within("it is out of reach", async {
         while !correctable.is_done() {
@@ -207,18 +231,20 @@ async fn a_correctable_call_gives_what_is_left_when_its_last_level_is_out_of_rea
         }
     })
     .await;
+
     correctable.wait_for(2).await.unwrap();
     assert_eq!(correctable.done().await.unwrap_err().nodes().len(), 1);
     configuration.close().await;
 }
 
-/// G3: however many replies wait.
+/// G3: the deadline applies no matter how many replies are waiting to be read.
 #[tokio::test]
 async fn a_stream_that_never_ends_has_a_deadline() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     let call = configuration.streaming_call(&COUNT, number(0)).timeout(Duration::from_millis(200));
     let mut replies = call.mailbox(1, MailboxOverflow::KeepNewest).send();
+
     let end = async {
         loop {
             let last = replies.next().await.unwrap();
@@ -228,6 +254,7 @@ async fn a_stream_that_never_ends_has_a_deadline() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
+
     assert!(matches!(within("the deadline", end).await.kind(), NodeErrorKind::DeadlineExceeded));
     configuration.close().await;
 }
@@ -239,12 +266,15 @@ async fn a_node_that_is_down_does_not_hold_up_a_majority() {
     let free = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
     addresses.push(free.to_string());
     let configuration = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
+
     assert!(within("majority", configuration.quorum_call(&ECHO, text("x")).majority()).await.is_ok());
+
     let error = within("all", configuration.quorum_call(&ECHO, text("x")).all()).await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     let down = error.nodes().iter().find(|error| error.node() == 3).unwrap();
     assert!(matches!(down.kind(), NodeErrorKind::Unavailable), "{error}");
     assert!(!down.is_ambiguous() && error.is_transient());
+
     let error = Configuration::builder().nodes([free.to_string()]).connect().await.unwrap_err();
     assert!(error.to_string().contains(&free.to_string()), "{error}");
 }
@@ -258,9 +288,11 @@ async fn a_local_node_answers_in_process() {
         .local_node(3, local.clone())
         .connect_lazy()
         .unwrap();
+
     assert!(configuration.quorum_call(&ECHO, number(7)).all().await.is_ok());
     assert_eq!(*local.seen.numbers.lock().unwrap(), [7]);
     assert!(within("majority", configuration.quorum_call(&ECHO, text("hang:3")).majority()).await.is_ok());
+
     configuration.close().await;
     let error = configuration.quorum_call(&ECHO, text("x")).first().await.unwrap_err();
     assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::Closed));
@@ -273,6 +305,7 @@ async fn a_server_that_stops_ends_calls_as_connection_lost() {
     let node = configuration.node(1).unwrap();
     let hanging = node.rpc(&ECHO, text("hang")).send();
     eventually("started", || !cluster.nodes[0].seen.texts.lock().unwrap().is_empty()).await;
+
     cluster.handles[0].abort().await;
     let error = within("lost", hanging).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
@@ -286,11 +319,12 @@ async fn a_dead_node_does_not_keep_a_multicast_from_the_others() {
     let configuration = cluster.configuration();
     // Node 2 is known to be down; the others have not been dialled yet.
     configuration.node(2).unwrap().rpc(&ECHO, text("probe")).await.unwrap_err();
+
     let error = within("multicast", async { configuration.multicast(&NOTE, text("note")).all().await })
         .await
         .unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::SendFailure);
-    // The three others have taken the message, and only the dead one is named.
+    // The other three nodes accepted the message, so the error lists only the dead one.
     assert_eq!((error.replies(), error.nodes().len()), (3, 1), "{error}");
     for index in [0, 2, 3] {
         let seen = &cluster.nodes[index].seen;
@@ -310,14 +344,17 @@ async fn options_and_metadata_of_a_configuration() {
         .connect()
         .await
         .unwrap();
+
     assert_eq!(configuration.node_ids().map(u32::from).collect::<Vec<_>>(), [7, 3]);
     assert_eq!(
         configuration.sorted_by(gorums_core::id).node_ids().map(u32::from).collect::<Vec<_>>(),
         [3, 7]
     );
     assert_eq!(configuration.only([3]).len(), 1);
+
     let reply = configuration.node(7).unwrap().rpc(&ECHO, text("connection-meta")).await.unwrap();
     assert_eq!(reply.text, "tester");
+
     let node = configuration.node(3).unwrap();
     let first = node.unicast(&NOTE, text("x")).send();
     let second = node.unicast(&NOTE, text("x")).send();
@@ -332,6 +369,7 @@ fn a_quorum_function_can_be_tested_by_itself() {
     };
     let mut set = ReplySet::from_replies(3, [reply(1, 5), reply(3, 9)]);
     assert_eq!((set.size(), set.success_count(), set.outstanding()), (3, 2, 1));
+
     let taken = set.take_successes();
     assert_eq!(taken.iter().map(|(_, reply)| reply.number).max(), Some(9));
     assert_eq!(set.success_count(), 0);
@@ -343,9 +381,11 @@ async fn a_server_whose_task_is_aborted_is_gone() {
     let server = server.bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
     let serving = spawn(server.serve());
+
     let configuration = Configuration::builder().nodes([address]).connect().await.unwrap();
     let node = configuration.node(1).unwrap();
     let hanging = node.rpc(&ECHO, text("hang")).send();
+
     serving.abort();
     let error = within("gone", hanging).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");

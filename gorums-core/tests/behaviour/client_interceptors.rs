@@ -1,4 +1,4 @@
-//! Interceptors of calls: requests for each node, and replies that are changed, looked at or left out.
+//! Client interceptors, which customize the request for each node, and transform, inspect or filter replies.
 
 mod metadata;
 mod replies;
@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, NodeError, NodeId, QuorumCall, QuorumError, ReplySet};
 
-/// Three nodes in memory, connected.
+/// Starts three in-memory nodes and connects to them.
 async fn three() -> (Cluster, Vec<Test>, Configuration) {
     let (mut cluster, tests) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
@@ -27,7 +27,7 @@ async fn finish(cluster: Cluster, configuration: Configuration) {
     cluster.finish().await;
 }
 
-/// What an interceptor has noted.
+/// The entries that an interceptor has recorded.
 type Log<T> = Arc<Mutex<Vec<T>>>;
 
 fn ids<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> Vec<u32> {
@@ -37,7 +37,7 @@ fn ids<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> Vec<u32> {
 type Call = QuorumCall<Text, Text>;
 type Terminal = fn(Call, usize) -> BoxFuture<'static, Result<Text, QuorumError>>;
 
-/// Every way to wait for a number of replies.
+/// All the ways to wait for a given number of replies.
 const TERMINALS: [(&str, Terminal); 6] = [
     ("threshold", |call, count| call.threshold(count).boxed()),
     ("sent, threshold", |call, count| call.send().threshold(count).boxed()),
@@ -54,7 +54,7 @@ fn any(count: usize) -> impl FnMut(&mut ReplySet<Text>) -> Option<Text> {
     }
 }
 
-/// Reads a reply, and then waits for the quorum.
+/// Reads one reply, and then waits for the quorum.
 async fn read(call: Call, count: usize) -> Result<Text, QuorumError> {
     let mut replies = call.send();
     match replies.next().await.map(|reply| reply.result) {
@@ -67,7 +67,7 @@ fn node(id: u32) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
-/// The call of a test.
+/// Creates an `ECHO` quorum call with the given text.
 fn echo(configuration: &Configuration, text: &str) -> Call {
     configuration.quorum_call(&ECHO, crate::common::text(text))
 }

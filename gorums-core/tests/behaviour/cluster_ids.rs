@@ -1,4 +1,4 @@
-//! How members get the id of their cluster, also from the saved views of earlier releases.
+//! How members obtain their cluster id, including when they start from a view that an earlier release saved.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{SECOND, spawn_at};
 
-/// Each file has what a release has saved: epoch 3, with these members.
+/// A directory with one saved view per release. Each view is at epoch 3 and contains `MEMBERS`.
 const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/saved_views");
 const MEMBERS: [u32; 3] = [1, 2, 4];
 
@@ -20,7 +20,7 @@ fn address(id: u32) -> String {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Release {
-    /// It does not know the method for the id.
+    /// A release that does not implement the cluster id method.
     Old,
     New,
 }
@@ -52,6 +52,7 @@ impl World {
             if let Some(server) = self.servers.remove(&id) {
                 server.abort().await;
             }
+
             let disk = self.disks.entry(id).or_default().clone();
             let member = Member::open(id, self.members(), disk, View::default()).unwrap();
             let server = Server::builder().interceptor(move |call: ServerCall, next: Next| async move {
@@ -62,10 +63,11 @@ impl World {
             });
             self.servers.insert(id, spawn_at(server.add_service(member), &self.network, &address(id)));
         }
+
         sleep(9 * SECOND).await;
     }
 
-    /// Makes a call, and returns the ids that the first members have saved after it.
+    /// Refreshes the view, and returns the cluster id that each initial member has saved afterwards.
     async fn ids(&self) -> [Option<ClusterId>; 3] {
         self.members().refresh().await.unwrap();
         sleep(9 * SECOND).await;
@@ -126,16 +128,18 @@ async fn an_upgraded_majority_agrees_on_an_id_within_its_epoch() {
     assert!(other.ids().await.iter().all(|other| other.is_some() && *other != id));
 }
 
-/// Otherwise, nodes 4 and 5 could choose another id after their upgrade.
+/// If the change were allowed, nodes 4 and 5 could choose a different id after they are upgraded.
 #[tokio::test(start_paused = true)]
 async fn no_change_leaves_a_majority_that_cannot_store_the_id() {
     let mut world = World::saved_by("523aeab");
     world.start(&[1, 2], Release::New).await;
     world.start(&[4, 5], Release::Old).await;
     let [id, ..] = world.ids().await;
+
     let replace = Change::replace(1, 5, address(5));
     let error = world.members().change(replace.clone(), 9 * SECOND).await.unwrap_err();
     assert!(error.to_string().contains("start or upgrade them"), "{error}");
+
     world.start(&[5], Release::New).await;
     assert_eq!(world.members().change(replace, 9 * SECOND).await.unwrap().cluster_id(), id);
 }
@@ -181,6 +185,7 @@ async fn another_address_of_a_member_gets_no_second_vote() {
     let seeds = Configuration::builder().nodes(MEMBERS.map(address)).connector(connector);
     let members = Members::new(seeds.connect_lazy().unwrap());
     members.refresh().await.unwrap();
+
     let extended = members.configuration().extend([(9, "alias:1")]).unwrap();
     let error = extended.wait_connected().await.unwrap_err();
     assert!(format!("{error:#}").contains("two addresses lead to the same server"), "{error:#}");

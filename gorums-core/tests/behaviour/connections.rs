@@ -10,7 +10,7 @@ use gorums_core::wire::{Envelope, Messages, NODE_STREAM};
 use gorums_core::*;
 use prost::Message as _;
 
-/// This limit only turns a hang into a failure.
+/// A generous timeout whose only purpose is to turn a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn frame(e: &Envelope) -> Bytes {
@@ -21,7 +21,7 @@ fn frame(e: &Envelope) -> Bytes {
     out.into()
 }
 
-/// The peer replies, and closes at once.
+/// The peer replies and immediately closes the connection.
 #[tokio::test]
 async fn a_reply_right_before_the_close_counts() {
     let (client, server) = tokio::io::duplex(1 << 20);
@@ -32,17 +32,20 @@ async fn a_reply_right_before_the_close_counts() {
             io.map(|io| Box::new(io) as BoxedIo).ok_or_else(|| std::io::ErrorKind::ConnectionRefused.into())
         })
     };
+
     spawn(async move {
-        // With the settings of a Go node, so that the first message is the request.
+        // Use a Go node's settings, so that the first message is the request.
         let mut connection =
             h2::server::Builder::new().max_frame_size(16_384).handshake(server).await.unwrap();
         let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+
         let mut body = request.into_body();
         let data =
             tokio::select! { d = body.data() => d.unwrap().unwrap(), _ = connection.accept() => panic!() };
         let mut messages = Messages::new(1 << 20);
         messages.add(data);
         let request = Envelope::from_message(messages.next_message().unwrap().unwrap()).unwrap();
+
         let mut response = http::Response::new(());
         response.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
         let mut sink = respond.send_response(response, false).unwrap();
@@ -56,7 +59,8 @@ async fn a_reply_right_before_the_close_counts() {
         let mut trailers = http::HeaderMap::new();
         trailers.insert("grpc-status", "0".parse().unwrap());
         sink.send_trailers(trailers).unwrap();
-        // Writes the reply, and does not let the client run before the close.
+
+        // Write the reply without yielding, so that the client cannot run before the connection closes.
         poll_fn(|cx| {
             assert!(connection.poll_accept(cx).is_pending());
             std::task::Poll::Ready(())
@@ -64,19 +68,21 @@ async fn a_reply_right_before_the_close_counts() {
         .await;
         drop((connection, sink, body)); // closes the socket
     });
+
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
     let reply = configuration.nodes()[0].rpc(&ECHO, text("x")).send().await;
     assert!(reply.is_ok(), "the reply arrived, but: {}", reply.unwrap_err());
 }
 
-/// Two streams on one connection with the default window, as through a proxy.
+/// Opens two streams on one connection with the default window, as a proxy would.
 #[tokio::test]
 async fn an_idle_stream_takes_no_room_from_another_one() {
     let cluster = Cluster::start(1).await;
     let io = tokio::net::TcpStream::connect(cluster.addresses[0]).await.unwrap();
     let (client, connection) = h2::client::handshake(io).await.unwrap();
     spawn(connection);
+
     let mut keep = Vec::new();
     for stream in 1..=2 {
         let mut client = client.clone().ready().await.unwrap();
@@ -86,6 +92,7 @@ async fn an_idle_stream_takes_no_room_from_another_one() {
             .body(())
             .unwrap();
         let (response, mut sink) = client.send_request(request, false).unwrap();
+
         let e = Envelope {
             message_seq_no: 1 << 20,
             method: "test.Test.Echo".into(),
@@ -93,6 +100,7 @@ async fn an_idle_stream_takes_no_room_from_another_one() {
             ..Default::default()
         };
         sink.send_data(frame(&e), false).unwrap();
+
         let mut body = response.await.unwrap().into_body();
         let data = within(&format!("the reply on stream {stream}"), body.data()).await.unwrap().unwrap();
         assert!(data.len() > 5);
@@ -101,7 +109,7 @@ async fn an_idle_stream_takes_no_room_from_another_one() {
     }
 }
 
-/// A port that accepts and never says a word, as of a process that is stopped.
+/// The port accepts connections but never responds, as if its process were suspended.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_never_answers_is_down() {
     let kept = Arc::new(std::sync::Mutex::new(Vec::new()));
@@ -113,8 +121,10 @@ async fn a_node_that_never_answers_is_down() {
     };
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
+
     let _ = configuration.wait_connected().await;
     tokio::time::sleep(Duration::from_secs(30)).await;
+
     let start = tokio::time::Instant::now();
     let error = configuration.nodes()[0].rpc(&ECHO, text("x")).send().await.unwrap_err();
     assert!(
@@ -133,6 +143,7 @@ async fn keepalive_never() {
         .keepalive(Duration::MAX, Duration::from_secs(3))
         .connect_lazy()
         .unwrap();
+
     configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
     tokio::time::sleep(100 * MS).await;
     configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();

@@ -1,4 +1,4 @@
-//! Callers that repeat a failed call without a pause let other tasks run.
+//! A caller that retries a failing call in a tight loop still lets other tasks run.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use gorums_core::{Configuration, Node, Server};
 
 use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, spawn, text};
 
-/// A node where nobody listens yet, so that calls fail at once.
+/// Returns a configuration whose only node is not listening yet, so that calls fail immediately.
 async fn down(network: &Network) -> Configuration {
     let builder = Configuration::builder().node(1, "node:1").connector(network.from("client"));
     let configuration = builder.connect_lazy().unwrap();
-    // The first call waits for two dials.
+    // The first call waits for two connection attempts.
     configuration.nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
     configuration
 }
 
-/// Whether another task on this thread gets to run while `fails` is repeated.
+/// Returns whether another task on this thread gets to run while `fails` is called in a loop.
 async fn gives_way(fails: impl AsyncFn() -> bool) -> bool {
     let other = spawn(async {});
     for _ in 0..1_000 {
@@ -36,6 +36,7 @@ async fn every_kind_of_call_that_fails_at_once_gives_way() {
         let call = || nodes.quorum_call(&ECHO, text("x"));
         let each = || nodes.each(|node| node.rpc(&ECHO, text("x")));
         let stream = || nodes.streaming_call(&COUNT, text("x")).send();
+
         let kinds = [
             ("rpc", gives_way(async || node.rpc(&ECHO, text("x")).await.is_err()).await),
             ("unicast", gives_way(async || node.unicast(&NOTE, text("x")).await.is_err()).await),
@@ -48,6 +49,7 @@ async fn every_kind_of_call_that_fails_at_once_gives_way() {
             ("each", gives_way(async || each().majority().await.is_err()).await),
             ("each of too few", gives_way(async || each().threshold(2).await.is_err()).await),
         ];
+
         assert!(kinds.iter().all(|(_, gives_way)| *gives_way), "{state}: {kinds:?}");
         configuration.close().await;
     }
@@ -73,6 +75,7 @@ async fn failing_jobs_that_restart_in_nested_sets_give_way() {
         "stream" => nodes.streaming_call(&COUNT, text("x")).send().count().map(drop).boxed_local(),
         _ => nodes.each(move |node| rpc(&node)).all().map(drop).boxed_local(),
     };
+
     let mut starving = Vec::new();
     for kind in ["rpc", "majority", "multicast", "stream", "each"] {
         for (depth, idle) in [(0, 0), (1, 0), (2, 4), (3, 4)] {
@@ -80,7 +83,8 @@ async fn failing_jobs_that_restart_in_nested_sets_give_way() {
                 let start = || nested(job(kind), depth, idle);
                 let mut jobs: FuturesUnordered<_> = (0..count).map(|_| start()).collect();
                 jobs.extend((0..idle).map(|_| pending().boxed_local()));
-                // The jobs start in lockstep, and only fall out of it after their first yield.
+
+                // The jobs start in lockstep, and only drift apart after their first yield.
                 for _ in 0..3 {
                     let (other, mut restarts) = (spawn(async {}), 0);
                     while !other.is_finished() && restarts < 300 {
@@ -93,6 +97,7 @@ async fn failing_jobs_that_restart_in_nested_sets_give_way() {
             }
         }
     }
+
     assert!(starving.is_empty(), "(kind, depth, idle futures, jobs): {starving:?}");
 }
 
@@ -102,7 +107,8 @@ async fn a_caller_that_never_pauses_reaches_a_node_that_comes_up() {
     let configuration = down(&network).await;
     let server = Server::builder().add_service(Test::new(1)).with_incoming(network.listen("node:1"));
     let serving = spawn(server.serve());
-    // No timer could end a loop that never gives way.
+
+    // Check the wall clock, because a timer cannot interrupt a loop that never yields.
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while configuration.quorum_call(&ECHO, text("x")).majority().await.is_err() {
         assert!(std::time::Instant::now() < deadline, "the node was never dialled again");

@@ -12,8 +12,10 @@ async fn a_correctable_that_reached_its_level_leaves_the_slower_nodes_alone() {
         .backoff(often)
         .connect_lazy()
         .unwrap();
+
     configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).majority().await.unwrap();
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 1);
+
     let mut c = configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).correctable(2);
     c.done().await.unwrap();
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 2, "withdrawn from the third node");
@@ -27,7 +29,8 @@ async fn a_correctable_out_of_reach_is_done() {
     within("a call that needs 4 of 3 nodes", c.done()).await.unwrap_err();
 }
 
-/// Nodes that had not answered when a correctable call was out of reach were not named.
+/// Regression test: the error used to omit nodes that had not replied when the final level became
+/// unreachable.
 #[tokio::test]
 async fn nodes_that_a_correctable_call_did_not_wait_for_are_named() {
     let cluster = Cluster::start(3).await;

@@ -1,4 +1,4 @@
-//! Quorum rules run on calls, and the helpers of the replies.
+//! Deciding calls with quorum rules, and the helper methods on `Replies`.
 
 use crate::common::{COUNT, ECHO, MS, OnConfiguration, SAFE, Text, Transport, faulty, number, text};
 use futures_util::StreamExt;
@@ -12,12 +12,13 @@ fn ids(successes: &[(NodeId, Text)]) -> Vec<u32> {
     ids
 }
 
-/// Node 3 of three hangs, and what is sent to it later waits for that.
+/// Creates a call to which only nodes 1 and 2 reply. Node 3 hangs, which also blocks any later requests to
+/// it.
 fn two_reply(configuration: &Configuration) -> gorums_core::QuorumCall<Text, Text> {
     configuration.quorum_call(&ECHO, text("hang:3"))
 }
 
-/// Node 2 of three fails, and node 3 hangs.
+/// Creates a call on which node 1 replies, node 2 fails and node 3 hangs.
 fn fail_and_hang(configuration: &Configuration) -> gorums_core::QuorumCall<Text, Text> {
     configuration
         .quorum_call(&ECHO, text("x"))
@@ -28,23 +29,27 @@ fn fail_and_hang(configuration: &Configuration) -> gorums_core::QuorumCall<Text,
 async fn a_rule_decides_a_call() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
-    // The first reply of each node counts.
+
+    // Only the first reply from each node counts.
     let streamed =
         configuration.streaming_call(&COUNT, number(3)).send().decide(quorum::all()).await.unwrap();
     assert_eq!(ids(&streamed), [1, 2, 3]);
+
     assert_eq!(ids(&two_reply(&configuration).decide(quorum::majority()).await.unwrap()), [1, 2]);
     assert_eq!(ids(&two_reply(&configuration).send().decide(quorum::majority()).await.unwrap()), [1, 2]);
     let staged = two_reply(&configuration).staged(Stage::after(MS).size(1));
     assert_eq!(ids(&staged.decide(quorum::majority()).await.unwrap()), [1, 2]);
+
     let either = quorum::all().map(|_| ()).or(quorum::newest(|text: &Text| text.number));
     let OneOf::Second(newest) = two_reply(&configuration).decide(either).await.unwrap() else { panic!() };
     assert_eq!((newest.value.number, newest.needs_write_back), (2, true));
+
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
     cluster.finish().await;
 }
 
-/// The reply of each node has its id as the version.
+/// Each node replies with its own id as the version.
 #[tokio::test(start_paused = true)]
 async fn the_newest_value_is_written_back_unless_a_majority_has_it() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
@@ -65,6 +70,7 @@ async fn the_newest_value_is_written_back_unless_a_majority_has_it() {
     assert!(two_reply(&configuration).newest().write_back(fails).await.is_err());
     let one = configuration.only([2]).quorum_call(&ECHO, text("x")).newest();
     assert_eq!(one.write_back(fails).await.unwrap().number, 2);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -73,32 +79,39 @@ async fn the_newest_value_is_written_back_unless_a_majority_has_it() {
 async fn what_is_impossible_fails_at_once_and_says_why() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
+
     let start = Instant::now();
     let error = configuration.quorum_call(&ECHO, text("x")).decide(quorum::threshold(4)).await.unwrap_err();
     let class = ErrorClass::Permanent;
     assert_eq!(error.reason(), Some(&Reason::NoQuorum { failed: Vec::new(), class }));
     assert_eq!((error.kind(), error.nodes().len() + error.replies()), (QuorumErrorKind::Incomplete, 3));
+
     let error = configuration.quorum_call(&ECHO, text("fail:2")).decide(quorum::all()).await.unwrap_err();
     assert!(error.to_string().contains(" of 3 nodes had succeeded, 3 needed; node "), "{error}");
     assert_eq!((error.kind(), error.nodes().len() + error.replies()), (QuorumErrorKind::Incomplete, 3));
     // Nobody has no quorum of all.
     let nobody = configuration.without([1, 2, 3]).quorum_call(&ECHO, text("x")).decide(quorum::all()).await;
     assert_eq!(nobody.unwrap_err().kind(), QuorumErrorKind::Incomplete);
-    // One fails and another one never answers: there is nothing to wait for.
+
+    // Once one node has failed, there is no point in waiting for the hung one.
     let error = fail_and_hang(&configuration).decide(quorum::all()).await.unwrap_err();
     let class = ErrorClass::SteppedDown;
     assert_eq!(error.reason(), Some(&Reason::NoQuorum { failed: vec![NodeId::new(2).unwrap()], class }));
     assert_eq!(error.class(), class);
+
     let failed = |replies: &mut ReplySet<Text>| (replies.success_count() == 3).then_some(());
     let error = configuration.quorum_call(&ECHO, text("fail:2")).quorum(failed).await.unwrap_err();
     assert_eq!(error.class(), class);
     assert!(start.elapsed() < 1_000 * MS, "it waited for more");
-    // A bug on one of three nodes is not what keeps two of them from answering.
+
+    // One node's panic does not rule out a majority on its own, so it does not determine the error class.
     let bug = |_: &Text, node: &Node| Some(text(["x", "fail", "panic"][node.id().get() as usize - 1]));
     let call = configuration.quorum_call(&ECHO, text("x")).map_request(bug);
     assert_eq!(call.decide(quorum::majority()).await.unwrap_err().class(), ErrorClass::SteppedDown);
+
     let error = two_reply(&configuration).timeout(50 * MS).decide(quorum::all()).await.unwrap_err();
     assert_eq!((error.kind(), error.replies()), (QuorumErrorKind::DeadlineExceeded, 2));
+
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
     assert!(!cluster.take_panics().is_empty());
@@ -109,26 +122,31 @@ async fn what_is_impossible_fails_at_once_and_says_why() {
 async fn grace_gathers_stragglers_and_ends() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
-    // Nobody is left to wait for.
+
+    // The grace period ends early once every node has replied.
     let start = Instant::now();
     let all = configuration.quorum_call(&ECHO, text("x")).decide(quorum::any()).grace(3_000 * MS).await;
     assert_eq!(ids(&all.unwrap()), [1, 2, 3]);
     assert!(start.elapsed() < 1_000 * MS);
-    // Everybody has replied, though more of each may come.
+
+    // It also ends early for a streaming call, even though more replies may follow.
     let endless = configuration.streaming_call(&COUNT, number(0)).send();
     assert_eq!(ids(&endless.decide(quorum::any()).grace(3_000 * MS).await.unwrap()), [1, 2, 3]);
     assert!(start.elapsed() < 1_000 * MS);
-    // One that never comes.
+
+    // If a node never replies, the call waits for the whole grace period.
     let start = Instant::now();
     let two = two_reply(&configuration).decide(quorum::any()).grace(200 * MS).await;
     assert_eq!(ids(&two.unwrap()), [1, 2]);
     assert!((200 * MS..1_000 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
-    // The deadline comes first, and what was decided stays decided.
+
+    // If the deadline passes during the grace period, the call still succeeds.
     let start = Instant::now();
     let two =
         two_reply(&configuration).timeout(300 * MS).send().decide(quorum::any()).grace(3_000 * MS).await;
     assert_eq!(ids(&two.unwrap()), [1, 2]);
     assert!(start.elapsed() < 1_000 * MS);
+
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
     cluster.finish().await;
@@ -139,15 +157,20 @@ async fn helpers_of_the_replies() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     let replies = || configuration.quorum_call(&ECHO, text("fail:2")).send();
+
     assert_eq!(ids(&replies().successes().collect::<Vec<_>>().await), [1, 3]);
     assert_eq!(ids(&replies().first_n(3).await), [1, 3]);
+
     let map = replies().into_map().await;
     let outcomes: Vec<_> = map.iter().map(|(node, reply)| (node.get(), reply.is_ok())).collect();
     assert_eq!(outcomes, [(1, true), (2, false), (3, true)]);
+
     let updates = configuration.streaming_call(&COUNT, number(3)).send().of_node(2);
     let numbers: Vec<_> = updates.map(|update| update.unwrap().number).collect().await;
     assert_eq!(numbers, [1, 2, 3]);
+
     assert_eq!(ids(&two_reply(&configuration).send().first_n(2).await), [1, 2]);
+
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
     cluster.finish().await;

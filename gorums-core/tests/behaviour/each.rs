@@ -17,7 +17,7 @@ use crate::common::*;
 
 const NEVER: u32 = u32::MAX;
 
-/// Clients that are the milliseconds they take.
+/// Creates three clients, each represented by its latency in milliseconds.
 fn clients(millis: [u32; 3]) -> Clients<u32> {
     Clients::new((1..).zip(millis)).unwrap()
 }
@@ -27,7 +27,7 @@ async fn answer(millis: u32) -> Result<u32, Status> {
     Ok(millis)
 }
 
-/// The count of `alive` tells how many run.
+/// Like `answer`, but holds `_alive`, whose reference count shows how many functions are still running.
 async fn counted(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
     answer(millis).await
 }
@@ -37,6 +37,7 @@ async fn terminals_and_grace_wait_no_longer_than_they_need() {
     let (clients, start) = (clients([30, 10, 20]), Instant::now());
     assert_eq!(spawn(clients.each(answer).majority()).await.unwrap().unwrap(), 10);
     assert_eq!(start.elapsed(), 20 * MS);
+
     for (grace, timeout, replies, took) in [(5, 99, 2, 25), (50, 99, 3, 30), (50, 22, 2, 22)] {
         let start = Instant::now();
         let call = clients.each(answer).timeout(timeout * MS).decide(majority()).grace(grace * MS);
@@ -49,11 +50,14 @@ async fn terminals_and_grace_wait_no_longer_than_they_need() {
 async fn a_call_that_fails_names_every_node_and_leaves_nothing_running() {
     let (clients, alive, start) = (clients([1, 2, NEVER]), Arc::new(()), Instant::now());
     let call = || clients.each(|millis| counted(millis, alive.clone()));
+
     let error = call().decide(matching(3)).await.unwrap_err();
     assert!(error.reason().is_some() && start.elapsed() == 2 * MS, "{error}");
     assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::Cancelled));
+
     let error = call().all().await.unwrap_err();
     assert_eq!((error.kind(), error.replies(), error.needed()), (QuorumErrorKind::DeadlineExceeded, 2, 3));
+
     assert!(!call().threshold(4).await.unwrap_err().is_ambiguous(), "nothing has run");
     tokio::time::timeout(60_000 * MS, call().no_timeout().all()).await.unwrap_err();
     assert_eq!((Arc::strong_count(&alive), clients.missed(3)), (1, Some(0)));
@@ -62,6 +66,7 @@ async fn a_call_that_fails_names_every_node_and_leaves_nothing_running() {
 #[tokio::test(start_paused = true)]
 async fn errors_keep_their_type_and_their_class_decides_on_retries() {
     let (one, retry) = (clients([0; 3]).select([2, 2]).unwrap(), Retry::up_to(3));
+
     for (is_classified, expected) in [(false, 1), (true, 3)] {
         let mut attempts = 0;
         let call = one.each(|_| {
@@ -70,9 +75,11 @@ async fn errors_keep_their_type_and_their_class_decides_on_retries() {
         });
         let call = if is_classified { call.classify(|_| ErrorClass::Transient) } else { call };
         let error = call.retry(retry).all().await.unwrap_err();
+
         assert_eq!(error.nodes()[0].find_source::<io::Error>().unwrap().kind(), io::ErrorKind::TimedOut);
         assert_eq!((attempts, error.is_transient(), error.is_ambiguous()), (expected, is_classified, true));
     }
+
     let call = one.each(|_| ready(Err::<(), _>(Status::aborted("busy"))));
     let error = call.retry(Retry::until_deadline()).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
@@ -85,8 +92,10 @@ async fn stragglers_are_retried_while_they_are_read() {
     let call = clients.each(|millis| answer(if start.elapsed() > 60_000 * MS { 7 } else { millis }));
     let call = call.no_timeout().retry(Retry::until_deadline().attempt_timeout(100 * MS));
     let (_, mut rest) = call.majority().with_stragglers().await.unwrap();
+
     assert_eq!(rest.next().await.unwrap().result.unwrap(), 7);
     assert!(rest.next().await.is_none());
+
     drop(rest);
     assert_eq!(clients.missed(3), Some(0));
 }
@@ -94,13 +103,16 @@ async fn stragglers_are_retried_while_they_are_read() {
 #[tokio::test(start_paused = true)]
 async fn a_hung_client_has_bounded_stragglers_and_pauses_calls_once() {
     let (clients, alive, start) = (clients([1, 1, NEVER]), Arc::new(()), Instant::now());
+
     for _ in 0..3_000 {
         clients.each(|millis| counted(millis, alive.clone())).majority().await.unwrap();
     }
     assert_eq!((Arc::strong_count(&alive) - 1, start.elapsed()), (1_024, 3_100 * MS));
+
     sleep(5_000 * MS).await;
     assert_eq!((Arc::strong_count(&alive), clients.missed(3)), (1, Some(3_000)));
-    // It has recovered, and misses nothing of a burst beyond the limit.
+
+    // Once the client has recovered, it misses no calls, even in a burst that exceeds the straggler limit.
     try_join_all((0..3_000).map(|_| clients.each(|millis| answer(millis.min(50))).majority())).await.unwrap();
     sleep(100 * MS).await;
     assert_eq!(clients.missed(3), Some(3_000));
@@ -113,12 +125,13 @@ async fn a_client_recovers_although_one_of_its_stragglers_never_ends() {
     try_join_all((0..1_100).map(|_| clients.each(answer).majority())).await.unwrap();
     sleep(5_000 * MS).await;
     assert_eq!(clients.missed(3), Some(1_100));
+
     try_join_all((0..3_000).map(|_| clients.each(|millis| answer(millis.min(20))).majority())).await.unwrap();
     sleep(100 * MS).await;
     assert_eq!(clients.missed(3), Some(1_100));
 }
 
-/// One straggler takes over the timer of its call, and the other sets its own.
+/// One straggler reuses its call's timer, and the other sets its own.
 #[tokio::test(start_paused = true)]
 async fn stragglers_that_always_have_work_end_at_the_deadline() {
     async fn work(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
@@ -130,15 +143,18 @@ async fn stragglers_that_always_have_work_end_at_the_deadline() {
             tokio::task::coop::consume_budget().await;
         }
     }
+
     let (clients, alive) = (clients([1, 3, 3]), Arc::new(()));
     clients.each(|millis| work(millis, alive.clone())).timeout(50 * MS).first().await.unwrap();
+
     for (millis, running) in [(45, 2), (10, 0)] {
-        // The runtime is never idle, so the paused clock does not move by itself.
+        // The runtime is never idle, so the paused clock has to be advanced manually.
         for _ in 0..millis {
             tokio::time::advance(MS).await;
         }
         assert_eq!(Arc::strong_count(&alive) - 1, running);
     }
+
     assert_eq!((clients.missed(2), clients.missed(3)), (Some(1), Some(1)));
 }
 
@@ -169,16 +185,19 @@ async fn the_order_key_and_timeout_of_the_configuration_apply() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let nodes = cluster.configuration();
     let _hung = nodes.quorum_call(&ECHO, text("hang")).send();
+
     let nodes = nodes.with_options(CallOptions::new().order_key(1).timeout(70 * MS));
     let error = nodes.each(|node| node.rpc(&ECHO, text("fail"))).all().await.unwrap_err();
     assert_eq!(error.class(), ErrorClass::SteppedDown);
     assert_eq!(Status::from(error).code(), Code::FailedPrecondition);
+
     let start = Instant::now();
     nodes.each(|_| pending::<Result<(), Status>>()).all().await.unwrap_err();
     assert_eq!(start.elapsed(), 70 * MS);
 }
 
-/// Makes two steps at each node, of which the first takes 100 ms times its id.
+/// Returns a service that makes two consecutive calls to each node. The first takes 100 ms times the node's
+/// id.
 fn coordinator(nodes: Configuration) -> impl Service {
     answering(&ECHO, nodes, |nodes, _ctx, _| async move {
         let steps = nodes.each(|node| async move {
@@ -196,11 +215,13 @@ async fn in_a_handler_it_ends_with_the_caller_unless_it_has_succeeded() {
         let nodes = cluster.configuration();
         let mut front =
             Cluster::in_memory(1, move |_| Server::builder().add_service(coordinator(nodes.clone()))).await;
+
         let caller = front.configuration();
         let _call = caller.quorum_call(&ECHO, text("")).send();
         sleep(leaves_after * MS).await;
         caller.abort().await;
         sleep(1_000 * MS).await;
+
         assert_eq!(
             services.iter().map(|node| node.seen.texts.lock().unwrap().len()).collect::<Vec<_>>(),
             [steps; 3]
@@ -220,6 +241,7 @@ async fn a_straggler_that_panics_is_missed_and_does_not_reach_the_caller() {
             }
             std::panic::resume_unwind(Box::new("told to panic"))
         });
+
         call.majority().await.unwrap();
         sleep(50 * MS).await;
         assert_eq!(clients.missed(3), Some(1));

@@ -1,4 +1,4 @@
-//! How errors print, alone and in the chains of `anyhow`: each cause once.
+//! How errors are displayed, on their own and in an `anyhow` chain. Each cause must appear exactly once.
 
 use std::error::Error;
 use std::io;
@@ -6,13 +6,15 @@ use std::io;
 use crate::common::{ECHO, OnConfiguration, OnNode, Text, Transport, faulty, text, within};
 use gorums_core::{ClientTls, ConfigError, Configuration, Node, ReplySet, Server, System};
 
-/// The texts of an error as `{:#}` and `{:?}` of `anyhow`. The first is also what `{:#}` of the error itself says.
+/// Returns the error as `anyhow` formats it with `{:#}` and `{:?}`. Asserts that the former matches the
+/// error's own `{:#}` output.
 fn printed(error: impl Error + Send + Sync + 'static) -> [String; 2] {
     let own = format!("{error:#}");
     let error = anyhow::Error::new(error);
     let line = format!("{error:#}");
     assert_eq!(line, own);
-    // Without the trace that `RUST_BACKTRACE` adds.
+
+    // Strip the backtrace that `RUST_BACKTRACE` adds.
     let report = format!("{error:?}");
     [line, report.split("\n\nStack backtrace").next().unwrap().to_owned()]
 }
@@ -23,6 +25,7 @@ async fn of_a_node() {
     cluster.kill(2).await;
     let configuration = cluster.configuration();
     let call = |id: u32, request| configuration.node(id).unwrap().rpc(&ECHO, text(request));
+
     let error = within("the call", call(2, "x")).await.unwrap_err();
     let refused = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
     assert_eq!(refused, Some(io::ErrorKind::ConnectionRefused));
@@ -35,9 +38,11 @@ async fn of_a_node() {
              Caused by:\n    nobody listens on node2:1"
         ]
     );
-    // A status is told whole, and is no cause.
+
+    // A status is printed inline, not as a separate cause.
     let answered = "node 1 (node1:1): the node answered FailedPrecondition: told to fail";
     assert_eq!(printed(call(1, "fail").await.unwrap_err()), [answered, answered]);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -49,6 +54,7 @@ async fn of_a_quorum() {
     let configuration = cluster.configuration();
     let call = configuration.quorum_call(&ECHO, text("fail:2")).quorum(|_: &mut ReplySet<_>| None::<()>);
     let error = within("the call", call).await.unwrap_err();
+
     let parts = [
         "test.Test.Echo: quorum out of reach: 1 of 3 nodes had succeeded",
         "node 2 (node2:1): the node answered FailedPrecondition: told to fail",
@@ -58,12 +64,14 @@ async fn of_a_quorum() {
     assert_eq!(error.to_string(), line);
     assert_eq!(format!("{error:#}"), parts.join("\n  "));
     assert_eq!(format!("{error:?}"), format!("{error:#}"));
+
     let error = anyhow::Error::new(error);
     assert_eq!([format!("{error:#}"), error.chain().count().to_string()], [line, "1".to_owned()]);
 
     let ConfigError::Connect(nodes) = configuration.wait_connected().await.unwrap_err() else { panic!() };
     let line = format!("could not connect to every node: {}", parts[2]);
     assert_eq!(printed(ConfigError::Connect(nodes)), [line.clone(), line]);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -75,6 +83,7 @@ async fn of_what_was_set_up() {
     let in_use = std::net::TcpListener::bind(&address).unwrap_err();
     let line = format!("cannot listen on {address}: {in_use}");
     let report = format!("cannot listen on {address}\n\nCaused by:\n    {in_use}");
+
     assert_eq!(printed(Server::builder().bind(&address).await.unwrap_err()), [line.clone(), report.clone()]);
     let system = System::builder().nodes([address.clone()]).own(1).bind().await;
     assert_eq!(printed(system.unwrap_err()), [line, report]);
@@ -95,6 +104,7 @@ async fn of_what_was_set_up() {
             "the system did not stop cleanly\n\nCaused by:\n    the disk is full"
         ]
     );
+
     let error = Configuration::builder().nodes(["10.0.0.1"]).connect_lazy().unwrap_err();
     let line = error.to_string();
     assert_eq!(printed(error), [line.clone(), line]);
@@ -106,8 +116,10 @@ async fn of_many_nodes_that_were_not_asked() {
     cluster.kill(15).await;
     let nodes = cluster.configuration();
     nodes.quorum_call(&ECHO, text("x")).send().into_map().await;
+
     let but_first = |request: &Text, node: &Node| (node.id() != 1).then(|| request.clone());
     let error = nodes.quorum_call(&ECHO, text("x")).map_request(but_first).threshold(19).await.unwrap_err();
+
     let lines = [
         "test.Test.Echo: quorum out of reach: 0 of 20 nodes had succeeded, 19 needed",
         "node 15 (node15:1): no connection, never sent (is the node up, and its address right?): nobody listens on node15:1",

@@ -1,11 +1,11 @@
-//! Configurations that get further nodes, and nodes that move.
+//! Extending a configuration with more nodes, and moving a node to a new address.
 
 use gorums_core::testing::{Network, Traffic};
 use gorums_core::{ConfigError, Configuration, Server};
 
 use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, eventually, number, spawn, text};
 
-/// Nodes that are never called.
+/// Creates a configuration whose nodes are never called.
 fn idle(nodes: &[(u32, &str)]) -> Configuration {
     Configuration::builder().node_map(nodes.iter().copied()).connect_lazy().unwrap()
 }
@@ -24,9 +24,11 @@ async fn known_nodes_keep_their_connections() {
     assert_ne!(moved.node(2), more.node(2));
     assert_eq!(more.extend([(2, "b:1")]).unwrap(), more, "its old address is in use as well");
     assert_eq!(moved.extend([(2, "b:1")]).unwrap(), more, "and it may go back");
-    // Nodes are known by their ids.
+
+    // Set operations compare nodes by id.
     assert_eq!(moved.union(&more).unwrap(), moved);
     assert_eq!(moved.difference(&all).node_ids().collect::<Vec<_>>(), [3]);
+
     let swapped = all.extend([(1, "b:1"), (2, "a:1")]).unwrap();
     assert_eq!(swapped.to_string(), "[1=b:1, 2=a:1]");
 }
@@ -44,18 +46,22 @@ async fn what_collides_is_named() {
     let all = idle(&[(1, "a:1"), (2, "b:1")]);
     let error = all.extend([(3, "a:1")]).unwrap_err();
     assert_eq!(error.to_string(), "nodes 1 and 3 have the same address a:1: one process would vote twice");
+
     let error = all.extend([(1, "b:1")]).unwrap_err();
     assert!(matches!(error, ConfigError::DuplicateAddress { .. }), "{error}");
+
     let error = all.extend([(3, "c:1"), (3, "d:1")]).unwrap_err();
     let text = "node id 3 is given twice, for c:1 and d:1: each node needs its own id";
     assert_eq!(error.to_string(), text);
-    // A node may take the address of one that is not there any more, and then the two cannot be joined.
+
+    // A node may reuse a removed node's address, but the old and new configurations can then no longer be
+    // merged.
     let replaced = all.without([1]).extend([(3, "a:1")]).unwrap();
     let error = replaced.union(&all).unwrap_err();
     assert!(matches!(error, ConfigError::DuplicateAddress { .. }), "{error}");
 }
 
-/// What was sent to the old address arrives there, once; what is sent from now on goes to the new one.
+/// Requests sent before the move arrive once at the old address. Later requests go to the new one.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_moves_gets_each_request_once() {
     let (network, test) = (Network::new(), Test::new(1));
@@ -67,6 +73,7 @@ async fn a_node_that_moves_gets_each_request_once() {
     });
     let seen = || test.seen.numbers.lock().unwrap().clone();
     let old = Configuration::builder().nodes(["old:1"]).connector(network).connect().await.unwrap();
+
     faults.set_both(Traffic::Hold);
     let in_flight = old.node(1).unwrap().rpc(&SAFE, number(1)).send();
     old.multicast(&NOTE, number(2)).send().unwrap();
@@ -74,11 +81,13 @@ async fn a_node_that_moves_gets_each_request_once() {
     let new = old.extend([(1, "new:1")]).unwrap();
     new.node(1).unwrap().rpc(&ECHO, number(3)).await.unwrap();
     assert_eq!(seen(), [3]);
+
     drop(old);
     faults.set_both(Traffic::Forward);
     in_flight.await.unwrap();
     eventually("the end of the old connection", || faults.connections() == 0).await;
     assert_eq!(seen(), [3, 1, 2]);
+
     new.node(1).unwrap().rpc(&ECHO, number(4)).await.unwrap();
     assert_eq!(seen(), [3, 1, 2, 4]);
 }

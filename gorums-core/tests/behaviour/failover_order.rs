@@ -1,4 +1,4 @@
-//! G2: a failover does not go back to a node that has left a write unanswered, while another node answers.
+//! G2: as long as another node is responding, a failover avoids a node that has left a write unanswered.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -18,14 +18,14 @@ const FAR: u32 = 3;
 trait Log {
     #[quorumcall(concurrent)]
     async fn read(&self) -> Result<(), Status>;
-    /// Returns the id of the node.
+    /// Returns the node's id.
     #[rpc(concurrent)]
     async fn append(&self, ctx: &ServerContext) -> Result<u32, Status>;
 }
 
 struct Replica {
     id: u32,
-    /// The node whose disk hangs, or 0. It still answers pings and reads.
+    /// The id of the node whose disk is hung, or 0 for none. That node still answers pings and reads.
     hung: Arc<AtomicU32>,
 }
 
@@ -49,9 +49,11 @@ async fn start() -> (Cluster, Configuration, Arc<AtomicU32>) {
     let replica = move |id: gorums_core::NodeId| Replica { id: id.get(), hung: shared.clone() };
     let mut cluster =
         Cluster::in_memory(3, move |id| Server::builder().add_service(LogServer::new(replica(id)))).await;
+
     for (id, round_trip) in [(FOLLOWER, 2 * MS), (NEAR, 2 * MS), (FAR, 20 * MS)] {
         cluster.faults(id).set_link(round_trip, 1_000_000_000);
     }
+
     let nodes = cluster.configuration();
     nodes.read().all().await.unwrap();
     (cluster, nodes, hung)
@@ -63,10 +65,11 @@ async fn append_from(first: u32, nodes: &Configuration) -> Result<u32, NodeError
 
 #[tokio::test(start_paused = true)]
 async fn a_hung_disk_costs_one_write() {
-    // The caller's own limit ends the call before or after its deadline.
+    // The caller's own timeout expires either before or after the call's deadline.
     for (has_staged_reads, limit) in [(false, 60 * SECOND), (true, 60 * SECOND), (true, SECOND)] {
         let (_cluster, nodes, hung) = start().await;
         hung.store(NEAR, SeqCst);
+
         let mut lost = 0;
         for _ in 0..120 {
             if has_staged_reads {
@@ -75,6 +78,7 @@ async fn a_hung_disk_costs_one_write() {
             lost += u32::from(!matches!(timeout(limit, append_from(FOLLOWER, &nodes)).await, Ok(Ok(FAR))));
             sleep(SECOND).await;
         }
+
         assert_eq!(lost, 1, "{has_staged_reads}, {limit:?}");
     }
 }
@@ -85,10 +89,12 @@ async fn a_node_gets_its_place_back_when_it_replies_to_a_failover() {
     hung.store(NEAR, SeqCst);
     append_from(FOLLOWER, &nodes).await.unwrap_err();
     hung.store(0, SeqCst);
+
     for _ in 0..30 {
         nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
         sleep(SECOND).await;
     }
+
     assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), FAR);
     assert_eq!(append_from(NEAR, &nodes).await.unwrap(), NEAR);
     assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), NEAR);
@@ -96,7 +102,7 @@ async fn a_node_gets_its_place_back_when_it_replies_to_a_failover() {
 
 #[tokio::test(start_paused = true)]
 async fn the_node_that_hangs_now_goes_behind_one_that_has_hung_before() {
-    // Which nodes get staged reads, and whether all get plain ones.
+    // Each case lists the nodes that get staged reads, and whether all nodes also get plain reads.
     let reads: [(&[u32], bool); 4] = [(&[], false), (&[1, 2, 3], false), (&[1, 2, 3], true), (&[1, 2], true)];
     for ((staged, has_plain_reads), [before, now]) in
         reads.into_iter().flat_map(|reads| [[NEAR, FAR], [FAR, NEAR]].map(|hung| (reads, hung)))
@@ -120,9 +126,11 @@ async fn the_node_that_hangs_now_goes_behind_one_that_has_hung_before() {
             }
         };
         read_and_pause().await;
-        // A long wait leaves this node with an average that the other never reaches.
+
+        // The long wait pushes this node's average latency higher than the other node's will ever be.
         hung.store(before, SeqCst);
         append_from(FOLLOWER, &nodes.only([FOLLOWER, before])).await.unwrap_err();
+
         hung.store(now, SeqCst);
         let mut lost = 0;
         for _ in 0..10 {
@@ -130,6 +138,7 @@ async fn the_node_that_hangs_now_goes_behind_one_that_has_hung_before() {
             lost += u32::from(write.await.is_err());
             read_and_pause().await;
         }
+
         assert_eq!(lost, 1, "{staged:?}, {has_plain_reads}, {before} and then {now}");
     }
 }
@@ -141,6 +150,7 @@ async fn plain_calls_or_a_new_connection_give_a_node_its_place_back() {
         hung.store(NEAR, SeqCst);
         append_from(FOLLOWER, &nodes).await.unwrap_err();
         hung.store(0, SeqCst);
+
         for _ in 0..60 {
             if has_staged_reads {
                 nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
@@ -152,6 +162,7 @@ async fn plain_calls_or_a_new_connection_give_a_node_its_place_back() {
             cluster.faults(NEAR).reset();
             sleep(SECOND).await;
         }
+
         assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), NEAR, "{has_staged_reads}");
     }
 }

@@ -1,4 +1,4 @@
-//! Links that are slow, nodes that are down, and what is done while the caller goes.
+//! Slow links, nodes that are down, and work that outlives its caller.
 
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -10,26 +10,30 @@ use gorums_core::testing::{Direction, Traffic};
 use gorums_core::{BoxedIo, Configuration, NodeErrorKind};
 use tokio::time::{Instant, sleep, timeout};
 
-/// G7: a peer is not dead while anything comes from it, though the answer to a ping be stuck behind a long message.
+/// G7: a peer counts as alive as long as data arrives from it, even if its ping reply is stuck behind a long
+/// message.
 #[tokio::test(start_paused = true)]
 async fn a_long_message_over_a_slow_link_is_no_death() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configure(|builder| builder.timeout(60 * SECOND)).unwrap();
     let node = configuration.node(1).unwrap();
     node.rpc(&ECHO, text("warm up")).await.unwrap();
+
     let long = "x".repeat(3_000_000);
     for slow in [Direction::ToClient, Direction::ToServer] {
         cluster.faults(1).set_both(Traffic::Forward);
         cluster.faults(1).set(slow, Traffic::Limit(100_000));
+
         let start = Instant::now();
         assert_eq!(node.rpc(&ECHO, text(&long)).await.unwrap().text.len(), long.len());
         assert!(start.elapsed() > 25 * SECOND, "{:?}: not slow enough to prove anything", start.elapsed());
         assert_eq!(node.stats().connections, 1);
     }
+
     cluster.finish().await;
 }
 
-/// G7: while both ends send as much as they can, neither stops reading for the sake of a ping.
+/// G7: when both ends saturate the link, neither stops reading in order to send or answer a ping.
 #[tokio::test(start_paused = true)]
 async fn a_connection_that_is_busy_both_ways_stays() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
@@ -37,21 +41,24 @@ async fn a_connection_that_is_busy_both_ways_stays() {
     let node = configuration.node(1).unwrap();
     node.rpc(&ECHO, text("warm up")).await.unwrap();
     cluster.faults(1).set_both(Traffic::Limit(100_000));
+
     let long = "x".repeat(1_000_000);
     let calls: Vec<_> = (0..10).map(|_| node.rpc(&ECHO, text(&long)).send()).collect();
     for call in calls {
         assert_eq!(call.await.unwrap().text.len(), long.len());
     }
+
     assert_eq!(node.stats().connections, 1);
     cluster.finish().await;
 }
 
-/// G8: what a handler detaches outlives the caller and the handler, and not its limit.
+/// G8: detached work outlives its caller and its handler, but is stopped at its time limit.
 #[tokio::test(start_paused = true)]
 async fn detached_work_goes_on_within_its_limit() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     for (command, done) in [("detach:2000", true), ("detach:4000", false)] {
         node.rpc(&ECHO, text(command)).timeout(SECOND).await.unwrap();
         assert_eq!(cluster.server(1).unwrap().stats().detached, 1);
@@ -59,10 +66,11 @@ async fn detached_work_goes_on_within_its_limit() {
         assert_eq!(cluster.server(1).unwrap().stats().detached, 0);
         assert_eq!(nodes[0].seen.detached.swap(false, Ordering::SeqCst), done, "{command}");
     }
+
     cluster.finish().await;
 }
 
-/// A node that is down is dialled with a back-off, however many requests there are for it.
+/// A down node is redialled with backoff, no matter how many requests are made to it.
 #[tokio::test(start_paused = true)]
 async fn requests_do_not_dial() {
     let dials = Arc::new(AtomicUsize::new(0));
@@ -74,19 +82,22 @@ async fn requests_do_not_dial() {
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
     let node = configuration.node(1).unwrap();
+
     let start = Instant::now();
     while start.elapsed() < 60 * SECOND {
         let error = node.rpc(&ECHO, text("x")).timeout(SECOND).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
         sleep(MS).await;
     }
-    // 100 ms doubled to 5 s, half of that on average: 6 dials in the first 3 s, then one in 2.5 s.
+
+    // The backoff doubles from 100 ms to 5 s, and jitter halves it on average. That gives 6 dials in the
+    // first 3 s, and then one every 2.5 s.
     let dials = dials.load(Ordering::Relaxed);
     assert!((12..80).contains(&dials), "{dials} dials in a minute");
     configuration.close().await;
 }
 
-/// G7: as by a proxy that answers pings itself.
+/// G7: the peer answers pings but resets every stream, as a proxy might.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_resets_its_streams_is_dialled_with_a_back_off() {
     let dials = Arc::new(AtomicUsize::new(0));
@@ -97,7 +108,7 @@ async fn a_node_that_resets_its_streams_is_dialled_with_a_back_off() {
         spawn(async move {
             let mut connection = h2::server::handshake(server).await.unwrap();
             while let Some(Ok((_, mut respond))) = connection.accept().await {
-                // Meanwhile, it answers the ping.
+                // Drive the connection for a moment, so that it answers the ping.
                 let _ = timeout(10 * MS, connection.accept()).await;
                 respond.send_reset(h2::Reason::INTERNAL_ERROR);
             }
@@ -106,19 +117,22 @@ async fn a_node_that_resets_its_streams_is_dialled_with_a_back_off() {
     };
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
+
     configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err();
     sleep(60 * SECOND).await;
+
     let dials = dials.load(Ordering::Relaxed);
     assert!((12..80).contains(&dials), "{dials} dials in a minute");
     configuration.close().await;
 }
 
-/// I7: nothing is waited for, and every call ends.
+/// I7: `abort` ends every call without waiting for it.
 #[tokio::test(start_paused = true)]
 async fn an_abort_ends_calls_at_once() {
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     let configuration = cluster.configure(|builder| builder.drain_timeout(60 * SECOND)).unwrap();
     configuration.quorum_call(&ECHO, text("warm up")).all().await.unwrap();
+
     let start = Instant::now();
     let call = spawn(configuration.quorum_call(&ECHO, text("sleep:3000")).all().into_future());
     let closing = spawn({
@@ -127,8 +141,10 @@ async fn an_abort_ends_calls_at_once() {
     });
     sleep(SECOND).await;
     assert!(!closing.is_finished(), "closing does not wait for the call");
+
     configuration.abort().await;
     closing.await.unwrap();
+
     let error = call.await.unwrap().unwrap_err();
     assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::Closed)), "{error}");
     assert!(start.elapsed() < 2 * SECOND, "{:?}", start.elapsed());
@@ -140,6 +156,7 @@ async fn closing_does_not_wait_for_a_node_that_is_down() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     cluster.stop(3).await;
     let (configuration, start) = (cluster.configuration(), Instant::now());
+
     configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap();
     configuration.close().await;
     assert!(start.elapsed() < SECOND / 2, "{:?}", start.elapsed());

@@ -1,4 +1,4 @@
-//! G1 across reconnects: a request that was given up as lost never runs after a later one.
+//! G1 across reconnects: a request that was reported as lost never runs after a later one.
 
 use std::io;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use gorums_core::{BoxedIo, Code, Configuration, Incoming, NodeErrorKind, PeerLim
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 
-/// A connection of which the client's end can be closed while the server's end stays open, and gets late what the
-/// client had sent.
+/// Controls a connection whose client end can be closed while its server end stays open. The client's last
+/// bytes can then be delivered late.
 struct HalfOpen {
     hold: oneshot::Sender<()>,
     holds: oneshot::Receiver<()>,
@@ -22,7 +22,7 @@ struct HalfOpen {
 }
 
 impl HalfOpen {
-    /// From now on nothing that the client sends arrives, until the connection is to deliver it.
+    /// Holds back everything that the client sends from now on, until `deliver` is signalled.
     async fn hold(self) -> Held {
         self.hold.send(()).unwrap();
         self.holds.await.unwrap();
@@ -48,24 +48,27 @@ async fn carry(mut client: DuplexStream, mut server: DuplexStream, mut signals: 
         _ = &mut signals.hold => {}
     }
     let _ = signals.holds.send(());
+
     let mut late = Vec::new();
     tokio::select! {
         _ = client.read_to_end(&mut late) => {}
         _ = &mut signals.close => {}
     }
+
     drop(client);
     let _ = signals.deliver.await;
     let _ = server.write_all(&late).await;
     let _ = tokio::io::copy(&mut server, &mut tokio::io::sink()).await;
 }
 
-/// A client of one node, and the connections that it makes.
+/// Starts a server, and returns a configuration for it and a receiver for the connections that it opens.
 fn client(test: &Test) -> (Configuration, mpsc::UnboundedReceiver<HalfOpen>) {
     let (connect, connections) = mpsc::unbounded_channel();
     let (accept, mut accepted) = mpsc::unbounded_channel::<DuplexStream>();
     let incoming = futures_util::stream::poll_fn(move |cx| {
         accepted.poll_recv(cx).map(|io| io.map(|io| io::Result::Ok(Incoming::from(io))))
     });
+
     let connector = move |_: Arc<str>| -> BoxFuture<'static, io::Result<BoxedIo>> {
         let (client, near) = duplex(1 << 16);
         let (far, server) = duplex(1 << 16);
@@ -79,6 +82,7 @@ fn client(test: &Test) -> (Configuration, mpsc::UnboundedReceiver<HalfOpen>) {
         connect.send(HalfOpen { hold, holds, close, deliver }).unwrap();
         async { Ok(Box::new(client) as BoxedIo) }.boxed()
     };
+
     spawn(Server::builder().add_service(test.clone()).serve_with_incoming(incoming));
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
@@ -91,17 +95,20 @@ async fn a_lost_request_that_arrives_late_never_runs() {
     let (configuration, mut connections) = client(&test);
     let node = configuration.node(1).unwrap();
     node.rpc(&ECHO, number(1)).await.unwrap();
+
     let first = connections.recv().await.unwrap().hold().await;
     let (lost, one_way) = (node.rpc(&ECHO, number(2)).send(), node.unicast(&NOTE, number(3)));
     one_way.await.unwrap();
     first.close.send(()).unwrap();
     let error = within("the lost call", lost).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+
     within("a call over the new connection", node.rpc(&ECHO, number(4)).wait_for_ready(true)).await.unwrap();
     first.deliver.send(()).unwrap();
     for _ in 0..100 {
         node.rpc(&ECHO, number(5)).await.unwrap();
     }
+
     assert_eq!(
         test.seen.numbers.lock().unwrap()[..3],
         [1, 4, 5],
@@ -110,20 +117,24 @@ async fn a_lost_request_that_arrives_late_never_runs() {
     configuration.close().await;
 }
 
-/// The handlers of the old stream keep their turns: what comes over the new one starts when they have returned.
+/// The old stream's handlers keep their turns, so requests on the new stream start only after those handlers
+/// return.
 #[tokio::test(start_paused = true)]
 async fn a_handler_of_the_old_stream_is_waited_for() {
     let test = Test::new(1);
     let (configuration, mut connections) = client(&test);
     let node = configuration.node(1).unwrap();
+
     let slow = node.rpc(&ECHO, text("sleep:3000")).send();
     let first = connections.recv().await.unwrap();
     while test.seen.texts.lock().unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+
     let first = first.hold().await;
     first.close.send(()).unwrap();
     slow.await.unwrap_err();
+
     let start = tokio::time::Instant::now();
     node.rpc(&ECHO, text("next")).wait_for_ready(true).await.unwrap();
     assert!(start.elapsed() > Duration::from_secs(2), "started beside a handler that has the turn");
@@ -140,11 +151,13 @@ async fn a_request_whose_refusal_is_lost_does_not_run_after_later_ones() {
             .await;
     let node = cluster.configuration().nodes()[0].clone();
     node.rpc(&ECHO, number(1)).await.unwrap();
+
     cluster.faults(1).set(Direction::ToClient, Traffic::Drop);
     let refused = node.rpc(&SAFE, number(2)).send();
     tokio::time::sleep(Duration::from_millis(1_200)).await;
     node.unicast(&NOTE, number(3)).send().unwrap();
     tokio::time::sleep(Duration::from_millis(1_200)).await;
+
     cluster.faults(1).set_both(Traffic::Forward);
     let result = refused.await;
     assert_eq!(*test.seen.numbers.lock().unwrap(), [1, 3]);

@@ -1,4 +1,5 @@
-//! Members fence uploads and `each` like quorum calls, and callers find members that were all replaced.
+//! Members fence uploads and `each` just as they fence quorum calls, and callers can find the cluster after
+//! all its members are replaced.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -19,12 +20,12 @@ trait Register {
     async fn read(&self) -> Result<u64, Status>;
     #[quorumcall(idempotent)]
     async fn write(&self, value: u64) -> Result<(), Status>;
-    /// Writes the sum of its parts.
+    /// Writes the sum of the uploaded parts.
     #[quorumcall(upload)]
     async fn put(&self, parts: Requests<u64>) -> Result<(), Status>;
 }
 
-/// Keeps the highest value.
+/// A register that keeps the highest value written to it.
 impl Register for AtomicU64 {
     async fn read(&self) -> Result<u64, Status> {
         Ok(self.load(SeqCst))
@@ -45,7 +46,7 @@ impl Register for AtomicU64 {
 }
 
 async fn read(members: &Members) -> Result<u64, QuorumError> {
-    // The generic parameters are named, as programs may have done since the first release.
+    // Spell out the generic parameters, because applications have been able to do so since the first release.
     let call = members.call::<(), u64, _>(RegisterClient::read);
     Ok(call.newest(|value| *value).await?.value)
 }
@@ -63,7 +64,7 @@ struct World {
 }
 
 impl World {
-    /// Starts nodes 1 to `size`, of which the first three are the members.
+    /// Starts nodes 1 to `size`. The first three are the initial members.
     fn start(size: u32) -> Self {
         let mut world = Self::default();
         (1..=size).for_each(|id| world.run(id, id));
@@ -76,6 +77,7 @@ impl World {
         let value = Arc::<AtomicU64>::default();
         let server =
             Server::builder().add_service(RegisterServer::from_arc(value.clone())).add_service(member);
+
         self.values.push(value);
         self.servers.push(spawn_at(server, &self.network, &address(place)));
     }
@@ -84,14 +86,14 @@ impl World {
         caller(&self.network, [1, 2, 3])
     }
 
-    /// Replaces nodes 1 and 2 by nodes 4 and 5.
+    /// Replaces nodes 1 and 2 with nodes 4 and 5.
     async fn replace_two(&self) {
         for id in [1, 2] {
             self.members().change(Change::replace(id, id + 3, address(id + 3)), 60 * SECOND).await.unwrap();
         }
     }
 
-    /// How many of the nodes 3 to 5 have this value.
+    /// Returns how many of nodes 3 to 5 hold `value`.
     fn holders(&self, value: u64) -> usize {
         self.values[2..].iter().filter(|held| held.load(SeqCst) == value).count()
     }
@@ -104,11 +106,13 @@ async fn no_kind_of_write_succeeds_in_an_old_view() {
     members.refresh().await.unwrap();
     let old = members.configuration();
     world.replace_two().await;
+
     assert!(!old.write(1).majority().await.unwrap_err().is_ambiguous());
     assert!(!old.put(stream::iter([2])).majority().await.unwrap_err().is_ambiguous());
     old.each(|node| node.write(3)).majority().await.unwrap_err();
     old.each(|node| node.with_order_key(1).write(4)).majority().await.unwrap_err();
     old.each(|node| node.put(stream::iter([5]))).majority().await.unwrap_err();
+
     assert!(world.values.iter().all(|value| value.load(SeqCst) == 0));
 }
 
@@ -117,11 +121,13 @@ async fn an_upload_that_overlaps_a_change_reaches_the_new_members() {
     let world = World::start(5);
     let members = world.members();
     members.refresh().await.unwrap();
+
     let parts = stream::iter([1; 20]).then(async |part| (sleep(SECOND / 10).await, part).1);
     let (written, ()) = tokio::join!(members.configuration().put(parts).majority(), async {
         sleep(SECOND / 5).await;
         world.replace_two().await;
     });
+
     written.unwrap();
     assert!(world.holders(20) >= 2);
 }
@@ -133,15 +139,18 @@ async fn uploads_and_functions_on_the_members_continue_in_the_new_view() {
     uploader.refresh().await.unwrap();
     runner.refresh().await.unwrap();
     world.replace_two().await;
+
     let upload = async move { uploader.call(|nodes| nodes.put(stream::iter([1, 2]))).majority().await };
     spawn(upload).await.unwrap().unwrap();
     assert!(world.holders(3) >= 2);
+
     let functions = async move {
         let value = 4;
         runner.call(|nodes| nodes.each(|node| node.write(value))).majority().await
     };
     spawn(functions).await.unwrap().unwrap();
     assert!(world.holders(4) >= 2);
+
     let call = fresh.call(|nodes| nodes.each(|node| node.write(5)));
     let (_, stragglers) =
         call.decide_with_stragglers(|view| gather(view.quorums(Quorum::Majority))).await.unwrap();
@@ -156,6 +165,7 @@ async fn an_idle_caller_finds_members_that_were_all_replaced_at_the_same_address
     idle.call(|nodes| nodes.write(7)).majority().await.unwrap();
     sleep(10 * SECOND).await;
     idle.refresh().await.unwrap();
+
     for place in 1..=3 {
         operator.change(Change::leave(place), 60 * SECOND).await.unwrap();
         world.servers[place as usize - 1].shutdown().await;
@@ -164,6 +174,7 @@ async fn an_idle_caller_finds_members_that_were_all_replaced_at_the_same_address
         operator.change(Change::join(place + 3, address(place)), 60 * SECOND).await.unwrap();
         sleep(60 * SECOND).await;
     }
+
     assert_eq!(read(&idle).await.unwrap(), 7);
     assert_eq!(idle.view().epoch(), operator.view().epoch());
 }

@@ -1,5 +1,5 @@
-//! G1: calls that one sender starts one after the other reach each node in that order, whatever their type,
-//! and handlers start in that order, whether they release or not.
+//! G1: a sender's calls reach each node in the order in which they were started, regardless of their type.
+//! Handlers start in the same order, whether or not they release their turn.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use gorums_core::{CallType, Configuration, Method, Node, Overflow, Replies, RpcF
 use proptest::prelude::*;
 use tokio::time::{sleep, timeout};
 
-/// A call of a random program.
+/// One call in a randomly generated program.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     QuorumSend,
@@ -31,7 +31,7 @@ enum Step {
     Streaming,
 }
 
-/// What the handler does: finish at once, finish later, or release and finish later.
+/// How the handler behaves: it returns immediately, yields first, or releases its turn and then yields.
 #[derive(Clone, Copy, Debug)]
 enum Handling {
     AtOnce,
@@ -79,6 +79,7 @@ async fn run(program: &[(Step, Handling)]) {
         .local_node(NODES as u32, local.clone())
         .connect_lazy()
         .unwrap();
+
     let mut expected = vec![Vec::new(); NODES];
     let mut sent = Sent::default();
     for (number, &(step, handling)) in (1..).zip(program) {
@@ -89,11 +90,13 @@ async fn run(program: &[(Step, Handling)]) {
             }
         }
     }
+
     sent.finish().await;
     configuration.quorum_call(&ECHO, Text::default()).all().await.unwrap();
     for expected in &mut expected {
         expected.push(0);
     }
+
     assert_eq!(cluster.seen(0), expected[0], "node 1");
     assert_eq!(cluster.seen(1), expected[1], "node 2");
     assert_eq!(*local.seen.numbers.lock().unwrap(), expected[2], "the local node");
@@ -104,7 +107,7 @@ async fn run(program: &[(Step, Handling)]) {
     configuration.close().await;
 }
 
-/// Calls whose replies are looked at only in the end.
+/// Calls whose replies are not checked until the end of the program.
 #[derive(Default)]
 struct Sent {
     replies: Vec<Replies<Text>>,
@@ -123,7 +126,7 @@ impl Sent {
     }
 }
 
-/// Makes a call, and says to which node if not to all.
+/// Makes a call. Returns the index of its target node, or `None` if it goes to all nodes.
 async fn make(configuration: &Configuration, step: Step, request: Text, sent: &mut Sent) -> Option<usize> {
     let node = |index: usize| &configuration.nodes()[index];
     match step {
@@ -139,6 +142,7 @@ async fn make(configuration: &Configuration, step: Step, request: Text, sent: &m
         Step::UnicastSend(index) => node(index).unicast(&NOTE, request).send().unwrap(),
         Step::Unicast(index) => node(index).unicast(&NOTE, request).await.unwrap(),
     }
+
     match step {
         Step::RpcSend(index) | Step::Rpc(index) | Step::UnicastSend(index) | Step::Unicast(index) => {
             Some(index)
@@ -163,14 +167,15 @@ proptest! {
     }
 }
 
-/// G1, across a reconnect: an idempotent request that had arrived with a stream that broke is not overtaken by the
-/// one-way message behind it, which is handled although its stream is gone.
+/// G1 across a reconnect: if a stream breaks after delivering an idempotent request and then a one-way
+/// message, the message is still handled, but does not overtake the request.
 #[tokio::test(start_paused = true)]
 async fn what_is_sent_again_is_not_overtaken_by_what_had_arrived() {
     let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = &configuration.nodes()[0];
     let numbered = |text: &str, number| Text { text: text.into(), number };
+
     let _busy = node.rpc(&ECHO, numbered("sleep:200", 1)).send();
     let minute = Duration::from_secs(60);
     let again = node.rpc(&SAFE, numbered("", 2)).wait_for_ready(true).timeout(minute).send();
@@ -182,7 +187,8 @@ async fn what_is_sent_again_is_not_overtaken_by_what_had_arrived() {
         }
     })
     .await;
-    // All three were written at once. No new connection comes up before the last of them was handled.
+
+    // All three requests were written together. Block new connections until the last one has been handled.
     cluster.faults(1).set_both(Traffic::Hold);
     cluster.faults(1).reset();
     within("the one-way message", async {
@@ -191,39 +197,45 @@ async fn what_is_sent_again_is_not_overtaken_by_what_had_arrived() {
         }
     })
     .await;
+
     cluster.faults(1).set_both(Traffic::Forward);
     again.await.unwrap();
+
     let mut first = numbers();
     let mut known = std::collections::HashSet::new();
     first.retain(|number| known.insert(*number));
     assert_eq!(first, [1, 2, 3], "of {:?}", numbers());
 }
 
-/// G1, across a reconnect: the server reads the second copy of a request late, so that copy's timeout has not passed yet.
+/// G1 across a reconnect: the server reads the resent copy of a request late, so that copy's timeout has not
+/// expired yet.
 #[tokio::test(start_paused = true)]
 async fn a_request_that_expired_on_a_broken_stream_does_not_run_on_the_next() {
-    // The request is dropped when its turn comes, or long before that.
+    // The request expires either just before its turn comes, or long before.
     for busy in ["sleep:2005", "sleep:4000"] {
         let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
         let configuration = cluster.configuration();
         let node = &configuration.nodes()[0];
         let numbered = |text: &str, number| Text { text: text.into(), number };
         node.rpc(&ECHO, numbered("", 1)).await.unwrap();
+
         let _busy = node.rpc(&ECHO, numbered(busy, 2)).send();
         let expires =
             node.rpc(&SAFE, numbered("", 3)).wait_for_ready(true).timeout(Duration::from_secs(2)).send();
         node.unicast(&NOTE, numbered("", 4)).send().unwrap();
+
         sleep(Duration::from_millis(100)).await;
         cluster.faults(1).reset();
         expires.await.unwrap_err();
         node.rpc(&SAFE, numbered("", 5)).await.unwrap();
+
         assert_eq!(*nodes[0].seen.numbers.lock().unwrap(), [1, 2, 4, 5], "{busy}");
     }
 }
 
 const MEET: Method<Text, Text> = Method::prost("test.Meeting.Meet", CallType::QuorumCall).concurrent();
 
-/// Its handlers wait for one another.
+/// State for handlers that all wait for one another at a barrier.
 #[derive(Clone)]
 struct Meeting {
     barrier: Arc<tokio::sync::Barrier>,
@@ -232,7 +244,7 @@ struct Meeting {
 
 fn meeting_service(meeting: Meeting) -> impl Service {
     answering(&MEET, meeting, |meeting, ctx, request: Text| async move {
-        // A handler that gives its context away has released its turn.
+        // Keep the context alive, because dropping it would release the turn.
         let _ctx = ctx;
         meeting.started.lock().unwrap().push(request.number);
         meeting.barrier.wait().await;
@@ -240,7 +252,7 @@ fn meeting_service(meeting: Meeting) -> impl Service {
     })
 }
 
-/// Handlers of a concurrent method start in order, and none waits until the one before it has returned.
+/// Handlers for a concurrent method start in order, without waiting for the previous one to return.
 #[tokio::test]
 async fn concurrent_handlers_start_in_order_and_keep_nobody_waiting() {
     let meeting = Meeting { barrier: Arc::new(tokio::sync::Barrier::new(100)), started: Arc::default() };
@@ -248,26 +260,28 @@ async fn concurrent_handlers_start_in_order_and_keep_nobody_waiting() {
     let server = move |_| Server::builder().add_service(meeting_service(shared.clone()));
     let mut cluster = gorums_core::testing::Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
+
     let meet = |number| configuration.quorum_call(&MEET, Text { number, ..Text::default() }).send();
     let sent: Vec<_> = (0..100).map(meet).collect();
     for replies in sent {
         within("the others", replies.all()).await.unwrap();
     }
+
     assert_eq!(*meeting.started.lock().unwrap(), (0..100).collect::<Vec<_>>());
     drop(configuration);
     cluster.finish().await;
 }
 
-/// What becomes of a call of a program that lets nodes lag.
+/// How the caller treats a call in a program with a lagging node.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
-    /// A majority is waited for, while further calls are made.
+    /// The caller waits for a majority in the background, while making further calls.
     Awaited,
-    /// It is given up after so many milliseconds.
+    /// The caller abandons the call after this many milliseconds.
     GivenUp(u64),
-    /// Nobody waits for it.
+    /// A one-way message that the caller does not wait for.
     OneWay(Overflow),
-    /// Its sender waits for room only.
+    /// A one-way message for which the caller waits only until it is queued.
     Queued,
 }
 
@@ -281,8 +295,8 @@ fn fate() -> impl Strategy<Value = Fate> {
     ]
 }
 
-/// Calls of one sender, made one after the other, on three nodes. The third one takes `slow` ms for each, or takes nothing until
-/// all calls are made.
+/// Runs one sender's calls in sequence on three nodes. Node 3 takes `slow` ms per call or, if `slow` is
+/// `None`, receives nothing until all calls have been made.
 async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Option<u64>) {
     let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(limit)).unwrap();
@@ -290,20 +304,22 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
         configuration.quorum_call(&ECHO, Text::default()).all().await.unwrap();
         cluster.faults(3).set_both(Traffic::Hold);
     }
+
     let mut calls = Vec::new();
     for (number, (fate, padding)) in (1..).zip(program) {
-        // Where one node takes nothing, the messages are long enough to fill its transport.
+        // If node 3 is not receiving, make the messages long enough to fill its transport.
         let usual = Text { text: " ".repeat(padding * if slow.is_none() { 200 } else { 1 }), number };
         let (mut call, mut note) =
             (configuration.quorum_call(&ECHO, usual.clone()), configuration.multicast(&NOTE, usual));
         if let Some(slow) = slow {
-            // The third node holds its turn.
+            // Node 3 sleeps while holding its turn.
             let request = move |usual: &Text, node: &Node| {
                 let text = if node.id().get() == 3 { format!("sleep:{slow}") } else { usual.text.clone() };
                 Some(Text { text, number })
             };
             (call, note) = (call.map_request(request), note.map_request(request));
         }
+
         let mut ending: BoxFuture<'static, ()> = match fate {
             Fate::Awaited => Box::pin(async { drop(call.majority().await.unwrap()) }),
             Fate::GivenUp(after) => Box::pin(async move {
@@ -312,11 +328,13 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
             Fate::OneWay(overflow) => Box::pin(async move { drop(note.overflow(overflow).send()) }),
             Fate::Queued => Box::pin(async { drop(note.queued().await) }),
         };
-        // Polled once, it has its place in the order.
+
+        // Poll the call once, which fixes its position in the order.
         if (&mut ending).now_or_never().is_none() {
             calls.push(spawn(ending));
         }
     }
+
     if slow.is_none() {
         sleep(Duration::from_millis(100)).await;
         cluster.faults(3).set_both(Traffic::Forward);
@@ -324,7 +342,8 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
     for call in calls {
         within("every call ends", call).await.unwrap();
     }
-    // Until the slow node has handled what it got.
+
+    // Wait for the slow node to drain its backlog.
     sleep(Duration::from_secs(5)).await;
     for (index, node) in nodes.iter().enumerate() {
         let seen = node.seen.numbers.lock().unwrap();
@@ -335,6 +354,7 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
         );
     }
     assert_eq!(configuration.pending(), 0);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -342,7 +362,7 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// G1 and G3 also while calls wait for room, are given up, and leave a slow node behind.
+    /// G1 and G3 also hold when calls wait for room, are abandoned, or leave a slow node behind.
     #[test]
     fn while_a_node_lags(
         program in prop::collection::vec((fate(), 0..300_usize), 0..80), limit in 1..3_000_usize,

@@ -1,7 +1,8 @@
-//! What the tests of DRPC ask of many streams on one connection, asked of many calls in flight on one connection.
+//! Tests adapted from DRPC. The originals run many streams on one connection; these run many concurrent calls
+//! on one connection.
 //!
-//! The tests named here are those of the fork of DRPC by Cockroach Labs, in `internal/integration`: upstream DRPC has
-//! one stream at a time. A bidirectional stream is a [talk](crate::common::talk) here.
+//! The test names cited here are from `internal/integration` in Cockroach Labs' fork of DRPC, since upstream
+//! DRPC runs only one stream at a time. A [talk](crate::common::talk) stands in for a bidirectional stream.
 
 mod cancel;
 mod load;

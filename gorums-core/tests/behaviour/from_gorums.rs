@@ -1,7 +1,8 @@
-//! What the tests of Go Gorums ask of its channel, router and stream, asked over the public API.
+//! Tests adapted from the Go Gorums channel, router and stream tests, using only the public API.
 //!
-//! The originals of the tests of streams and of delivery look into the channel and are played through once; here the
-//! same moments are met by chance, many times, and unit tests in the modules that hold the mechanism meet them for sure.
+//! The original stream and delivery tests reach into the channel and run one fixed interleaving. These tests
+//! hit the same interleavings at random, over many runs. Unit tests next to the implementation cover them
+//! deterministically.
 
 mod contention;
 mod delivery;

@@ -1,7 +1,7 @@
-//! Peers that behave on the wire like Go nodes, towards our client and towards our server.
+//! Tests our client and server against peers that behave like Go nodes on the wire.
 //!
-//! They are written on HTTP/2 itself and know nothing of the runtime's transport; what they send and expect
-//! is the recording in `vectors/recorded.txt`.
+//! The peers are written directly on top of HTTP/2, independently of the runtime's transport. The messages
+//! that they send and expect come from the recording in `vectors/recorded.txt`.
 
 mod client;
 mod connections;
@@ -18,8 +18,9 @@ mod warnings;
 
 use bytes::BufMut;
 
-/// The longest frame and the longest message of grpc-go.
+/// The maximum frame size in grpc-go.
 const FRAME: usize = 16_384;
+/// The maximum message size in grpc-go.
 const LIMIT: usize = 4 << 20;
 const RECORDED_CALLS: [u32; 14] = [2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 
@@ -30,7 +31,8 @@ fn framed(message: &[u8]) -> Vec<u8> {
     framed
 }
 
-/// The fields of an envelope as they are on the wire: number, and all bytes of it.
+/// Splits an encoded envelope into its fields. Returns each field's number and its raw bytes, including the
+/// key.
 fn fields(mut message: &[u8]) -> Vec<(u8, Vec<u8>)> {
     let mut fields = Vec::new();
     while let Some(&key) = message.first() {
@@ -43,7 +45,7 @@ fn fields(mut message: &[u8]) -> Vec<(u8, Vec<u8>)> {
     fields
 }
 
-/// A recorded message with another id.
+/// Returns a copy of a recorded message with its id replaced.
 fn with_id(message: &[u8], id: u64) -> Vec<u8> {
     let mut fields = fields(message);
     let mut own = vec![0x08];
@@ -52,7 +54,7 @@ fn with_id(message: &[u8], id: u64) -> Vec<u8> {
     fields.into_iter().flat_map(|(_, field)| field).collect()
 }
 
-/// What no node may send, each by a name.
+/// Returns byte sequences that no node may send, each with a description.
 fn bad_bytes() -> [(&'static str, Vec<u8>); 5] {
     [
         ("compressed", vec![1, 0, 0, 0, 1, 0]),

@@ -1,4 +1,4 @@
-//! Metadata of calls and of connections, after the tests of Go Gorums in `internal/tests/metadata`.
+//! Call and connection metadata, based on the Go Gorums tests in `internal/tests/metadata`.
 
 use gorums_core::testing::Cluster;
 use gorums_core::{CallType, Configuration, MetadataMap, MetadataValue, Method, Server, Service, Status};
@@ -7,7 +7,8 @@ use crate::common::{OnConfiguration, OnNode, Text, answering, text};
 
 const ABOUT: Method<Text, Text> = Method::prost("test.About.Tell", CallType::QuorumCall);
 
-/// Tells of the metadata of the call, of the connection, and who called.
+/// Returns a service that replies with the call's metadata, the connection's metadata or the caller's
+/// address.
 fn about() -> impl Service {
     answering(&ABOUT, (), |_, ctx, request| async move {
         let tell = |metadata: &MetadataMap, key: &str| {
@@ -16,6 +17,7 @@ fn about() -> impl Service {
             let binary = binary.iter().map(|value| format!("{:?}", &*value.to_bytes().unwrap()));
             if key.ends_with("-bin") { binary.collect() } else { all.join(",") }
         };
+
         match request.text.split_once(' ') {
             Some(("call", key)) => Ok(text(&tell(ctx.metadata(), key))),
             Some(("connection", key)) => Ok(text(&tell(ctx.connection_metadata(), key))),
@@ -41,45 +43,52 @@ async fn cluster() -> Cluster {
     Cluster::over_tcp(1, |_| Server::builder().add_service(about())).await
 }
 
-/// After `TestMetadata`.
+/// Based on `TestMetadata` in Go Gorums.
 #[tokio::test]
 async fn of_a_connection() {
     let mut cluster = cluster().await;
     let configuration = cluster.configure(|builder| builder.metadata(metadata())).unwrap();
+
     assert_eq!(tell(&configuration, "connection id").await, "1,2");
     assert_eq!(tell(&configuration, "connection key-bin").await, "[0, 200, 255]");
     assert_eq!(tell(&configuration, "connection empty-bin").await, "[]");
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// After `TestPerMessageMetadata`.
+/// Based on `TestPerMessageMetadata` in Go Gorums.
 #[tokio::test]
 async fn of_a_call() {
     let mut cluster = cluster().await;
     let local = Configuration::builder().local_node(1, about()).connect_lazy().unwrap();
+
     for configuration in [cluster.configuration(), local] {
         assert_eq!(tell(&configuration, "call id").await, "1,2");
         assert_eq!(tell(&configuration, "call key-bin").await, "[0, 200, 255]");
         assert_eq!(tell(&configuration, "call empty-bin").await, "[]");
         assert_eq!(tell(&configuration, "connection id").await, "");
+
         let reply = configuration.quorum_call(&ABOUT, text("call key-bin")).metadata(metadata()).all().await;
         assert_eq!(reply.unwrap().text, "[0, 200, 255]");
         assert_eq!(configuration.quorum_call(&ABOUT, text("call id")).all().await.unwrap().text, "");
-        // The deadline is no metadata.
+
+        // The deadline does not appear in the metadata.
         assert_eq!(tell(&configuration, "call grpc-timeout").await, "");
         configuration.close().await;
     }
     cluster.finish().await;
 }
 
-/// After `TestCanGetPeerInfo`.
+/// Based on `TestCanGetPeerInfo` in Go Gorums.
 #[tokio::test]
 async fn of_who_calls() {
     let mut cluster = cluster().await;
     let configuration = cluster.configuration();
+
     let address: std::net::SocketAddr = tell(&configuration, "address").await.parse().unwrap();
     assert!(address.ip().is_loopback() && address.port() > 0);
+
     drop(configuration);
     cluster.finish().await;
 }

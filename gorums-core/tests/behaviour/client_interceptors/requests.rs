@@ -1,4 +1,4 @@
-//! Requests for each node: mapped, skipped, with metadata.
+//! Per-node requests: mapping them, skipping nodes, and adding metadata.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::common::{
     COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, Text, eventually, number, spawn, text, within,
 };
 
-/// The text and the node's id.
+/// Appends the node's id to the request's text.
 fn named(request: &Text, node: &Node) -> Text {
     Text { text: format!("{}-{}", request.text, node.id()), number: request.number }
 }
 
-/// Nothing for these nodes.
+/// Returns a mapping that skips the given nodes.
 fn skip<const N: usize>(ids: [u32; N]) -> impl FnMut(&Text, &Node) -> Option<Text> + Send + 'static {
     move |request, node| (!ids.contains(&node.id().get())).then(|| request.clone())
 }
@@ -26,18 +26,21 @@ fn skip<const N: usize>(ids: [u32; N]) -> impl FnMut(&Text, &Node) -> Option<Tex
 #[tokio::test]
 async fn each_node_gets_its_own_request() {
     let (cluster, tests, configuration) = three().await;
-    // In the order in which they were added.
+
+    // Mappings run in the order in which they were added.
     let call = echo(&configuration, "x")
         .map_request(|r, node| Some(named(r, node)))
         .map_request(|r, node| Some(named(r, node)));
     let mut replies: Vec<_> = call.send().map(|reply| reply.result.unwrap().text).collect().await;
     replies.sort();
     assert_eq!(replies, ["x-1-1", "x-2-2", "x-3-3"]);
-    // Without a mapping, all get the same.
+
+    // Without a mapping, all nodes get the same request.
     echo(&configuration, "y").all().await.unwrap();
     for (test, id) in tests.iter().zip(1..) {
         assert_eq!(*test.seen.texts.lock().unwrap(), [format!("x-{id}-{id}"), "y".to_owned()]);
     }
+
     finish(cluster, configuration).await;
 }
 
@@ -47,21 +50,25 @@ async fn a_skipped_node_is_neither_a_success_nor_a_failure() {
     for (name, terminal) in TERMINALS {
         let call = || echo(&configuration, name).map_request(skip([2]));
         assert_eq!(terminal(call(), 2).await.unwrap().text, name);
+
         let error = within(name, terminal(call(), 3)).await.unwrap_err();
         assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "{name}: {error}");
         let skipped = error.nodes().iter().find(|error| error.node() == 2).unwrap();
         assert!(matches!(skipped.kind(), NodeErrorKind::Skipped), "{name}: {skipped}");
         assert!(!skipped.is_transient() && !skipped.is_ambiguous() && skipped.status().is_none());
-        // Nobody blames the node.
+
+        // The skipped node is not treated as faulty.
         assert_eq!(configuration.without_errors(&error).len(), 3, "{name}");
         assert!(configuration.nodes()[1].last_error().is_none());
     }
+
     assert!(tests[1].seen.texts.lock().unwrap().is_empty(), "nothing was sent");
     assert_eq!(configuration.nodes()[1].stats().queue.offered, 0);
+
     finish(cluster, configuration).await;
 }
 
-/// Decided at once, although a node hangs and the deadline is far.
+/// The call fails immediately, even though a node hangs and the deadline is far away.
 #[tokio::test(start_paused = true)]
 async fn a_quorum_that_skipped_nodes_rule_out_fails_at_once() {
     let (cluster, _, configuration) = three().await;
@@ -73,17 +80,20 @@ async fn a_quorum_that_skipped_nodes_rule_out_fails_at_once() {
         assert_eq!((error.kind(), error.needed(), error.replies()), (QuorumErrorKind::Incomplete, 2, 0));
         assert_eq!(ids(error.nodes()), [1, 2, 3]);
         assert!(matches!(error.nodes()[1].kind(), NodeErrorKind::Cancelled), "{name}: {error}");
+
         let error = terminal(echo(&configuration, "x").map_request(skip([1, 2, 3])), 1).await.unwrap_err();
         assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::Skipped)));
         assert!(!error.is_ambiguous() && !error.is_transient());
         assert_eq!(Status::from(error).code(), gorums_core::Code::Cancelled);
     }
-    // Of a hanging correctable and of a quorum function that looks at what is outstanding, too.
+
+    // The same holds for a correctable call, and for a quorum function that checks `outstanding`.
     let call = || echo(&configuration, "hang").map_request(skip([1, 3])).timeout(Duration::from_secs(60));
     let start = tokio::time::Instant::now();
     assert!(call().correctable(2).done().await.is_err());
     assert!(call().quorum(TwoOrNone).await.is_err());
     assert_eq!(start.elapsed(), Duration::ZERO);
+
     finish(cluster, configuration).await;
 }
 
@@ -111,14 +121,16 @@ async fn quorum_functions_see_who_was_left_out() {
             (replies.outstanding() == 0).then_some(counts)
         });
     assert_eq!(call.await.unwrap(), (1, 1, 1));
-    // The stream has an item for each node.
+
+    // The reply stream yields an item for every node, including skipped ones.
     let call = echo(&configuration, "x").map_request(skip([2]));
     let skipped: Vec<_> = call.send().filter_map(async |reply| reply.result.err()).collect().await;
     assert_eq!(ids(&skipped), [2]);
+
     finish(cluster, configuration).await;
 }
 
-/// After `TestMulticastPerNode` of Go Gorums.
+/// Based on `TestMulticastPerNode` in Go Gorums.
 #[tokio::test]
 async fn multicast_per_node() {
     const CALLS: u64 = 50;
@@ -128,6 +140,7 @@ async fn multicast_per_node() {
                 let cluster = Cluster::start(size).await;
                 let configuration = cluster.configuration();
                 configuration.wait_connected().await.unwrap();
+
                 for n in 1..=CALLS {
                     let left_out = skipped.clone();
                     let call = configuration.multicast(&NOTE, number(n)).map_request(move |request, node| {
@@ -136,33 +149,39 @@ async fn multicast_per_node() {
                     });
                     if waits { within("multicast", call.all()).await.unwrap() } else { call.send().unwrap() }
                 }
+
                 for (index, id) in (0..).zip(1..=size) {
                     let calls = if skipped.contains(&(id as u32)) { 0 } else { CALLS };
                     let expected: Vec<_> = (1..=calls).map(|n| n + id).collect();
                     eventually("received", || cluster.seen(index).len() >= expected.len()).await;
                     assert_eq!(cluster.seen(index), expected);
                 }
+
                 configuration.close().await;
             }
         }
     }
 }
 
-/// `all` means all that are not skipped. The other quorums stay as they are.
+/// For a multicast, `all` means all nodes that are not skipped. Skipping does not change the other quorum
+/// sizes.
 #[tokio::test]
 async fn skipping_makes_no_majority_smaller() {
     let (cluster, _, configuration) = three().await;
     let call = |skipped: [u32; 2]| configuration.multicast(&NOTE, text("x")).map_request(skip(skipped));
+
     call([1, 1]).majority().await.unwrap();
     call([1, 2]).all().await.unwrap();
     call([1, 2]).first().await.unwrap();
+
     for result in [call([1, 2]).majority().await, call([1, 2]).threshold(2).await] {
         let error = result.unwrap_err();
         assert_eq!(error.kind(), QuorumErrorKind::SendFailure);
         assert_eq!((error.needed(), error.replies()), (2, 1));
         assert_eq!(ids(error.nodes()), [1, 2]);
     }
-    // And one that fails on a node that is not skipped has failed.
+
+    // The node that was never skipped is still reachable.
     configuration.nodes()[2].rpc(&ECHO, text("alive")).await.unwrap();
     finish(cluster, configuration).await;
 }
@@ -173,17 +192,19 @@ async fn requests_of_a_streaming_call() {
     let call = configuration
         .streaming_call(&COUNT, number(0))
         .map_request(|_, node| (node.id() != 2).then(|| number(node.id().get().into())));
+
     let mut replies: Vec<_> = call
         .send()
         .map(|reply| (reply.node.get(), reply.result.map(|reply| reply.number).ok()))
         .collect()
         .await;
     replies.sort_unstable();
+
     assert_eq!(replies, [(1, Some(1)), (2, None), (3, Some(1)), (3, Some(2)), (3, Some(3))]);
     finish(cluster, configuration).await;
 }
 
-/// Metadata, message and skipping in one interceptor, after others.
+/// An interceptor that reads the message from earlier mappings, adds metadata, and skips node 3.
 struct Shares;
 
 impl CallInterceptor<Text, Text> for Shares {
@@ -210,18 +231,21 @@ async fn each_node_gets_its_own_metadata() {
             metadata.insert("x-more", "1".parse().unwrap());
         })
         .metadata(metadata);
+
     let mut texts: Vec<_> =
         call.send().filter_map(async |reply| Some(reply.result.ok()?.text)).collect().await;
     texts.sort();
     assert_eq!(texts, ["1/1", "2/1"]);
+
     let reply = configuration.nodes()[0].rpc(&ECHO, text("meta")).map_metadata(|metadata, _| {
         metadata.insert("x-trace", "mapped".parse().unwrap());
     });
     assert_eq!(reply.await.unwrap().text, "mapped");
+
     finish(cluster, configuration).await;
 }
 
-/// A mapping that panics leaves nothing behind.
+/// A mapping that panics leaves no call state behind.
 #[tokio::test]
 async fn a_panic_of_a_mapping_is_the_callers() {
     let (cluster, tests, configuration) = three().await;
@@ -229,17 +253,21 @@ async fn a_panic_of_a_mapping_is_the_callers() {
         assert_ne!(node.id(), 2, "told to panic");
         None
     });
+
     assert!(spawn(call.all()).await.unwrap_err().is_panic());
     assert!(tests.iter().all(|test| test.seen.texts.lock().unwrap().is_empty()));
+
     finish(cluster, configuration).await;
 }
 
 #[tokio::test]
 async fn an_rpc_that_is_skipped() {
     let (cluster, tests, configuration) = three().await;
+
     let error = configuration.nodes()[0].rpc(&ECHO, text("x")).map_request(|_, _| None).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Skipped), "{error}");
     assert_eq!(Status::from(error).code(), gorums_core::Code::Cancelled);
     assert!(tests[0].seen.texts.lock().unwrap().is_empty());
+
     finish(cluster, configuration).await;
 }

@@ -1,4 +1,4 @@
-//! A call that ends early, by its caller or with an error, is nobody else's problem.
+//! A call that is cancelled or fails does not affect other calls.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,21 +13,22 @@ use crate::common::{Transport, eventually, on_each_transport, within};
 
 on_each_transport!(a_storm_of_cancellations, cancel_isolation, deadline_isolation, error_isolation);
 
-/// What was cancelled is gone here and there, over the one connection that there was.
+/// Asserts that no calls are pending, and that only one connection was ever opened.
 fn nothing_left(configuration: &Configuration) {
     let node = &configuration.nodes()[0];
     assert_eq!((configuration.pending(), node.pending(), node.stats().connections), (0, 0, 1));
 }
 
-/// G2, G4: half of 30 talks are cancelled at random moments within 500 us, and the others do not notice.
+/// G2, G4: cancelling half of 30 talks at random times within 500 us does not affect the others.
 ///
-/// After `TestStress_CancelStorm`.
+/// Based on `TestStress_CancelStorm`.
 async fn a_storm_of_cancellations(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
     let rng = TestRng::new();
     let cancelled = rng.half(30);
     let (start, mut tasks) = (Arc::new(Barrier::new(30)), JoinSet::new());
+
     for number in 0..30_usize {
         let cancel_after = cancelled.contains(&number).then(|| Duration::from_micros(rng.number(0..500)));
         let mut talk = Talk::open(&configuration, number as u64).await;
@@ -45,7 +46,7 @@ async fn a_storm_of_cancellations(transport: Transport) {
                     talk.hang_up().await;
                 }
                 Some(after) => {
-                    // A call that was quicker is cancelled while nothing goes on.
+                    // If the echoes finish first, the call is cancelled while it is idle.
                     tokio::select! {
                         () = pause(after) => {}
                         () = async { echoes.await; std::future::pending().await } => {}
@@ -56,13 +57,14 @@ async fn a_storm_of_cancellations(transport: Transport) {
         });
     }
     within("the storm", tasks.join_all()).await;
+
     nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
     assert_eq!(nodes[0].cancelled(), 15, "each cancelled talk, and no other, was told so");
     cluster.finish().await;
 }
 
-/// Three talks, of which the second is about to end.
+/// Opens three talks. The second has the given timeout, if any.
 async fn three_talks(configuration: &Configuration, second: Option<Duration>) -> [Talk; 3] {
     [
         Talk::open(configuration, 1).await,
@@ -71,59 +73,68 @@ async fn three_talks(configuration: &Configuration, second: Option<Duration>) ->
     ]
 }
 
-/// G2, G8: a call that is cancelled ends at the node, and only it.
+/// G2, G8: cancelling a call stops its handler, and no other.
 ///
-/// After `TestMultiplex_CancelIsolation`. A caller cancels by dropping the call, so that there is nothing to receive.
+/// Based on `TestMultiplex_CancelIsolation`. Here, the caller cancels by dropping the call, so it receives no
+/// error.
 async fn cancel_isolation(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
     let [mut first, second, mut third] = three_talks(&configuration, None).await;
     assert_eq!((nodes[0].open(), configuration.pending()), (3, 3));
+
     drop(second);
     assert_eq!(configuration.pending(), 2, "gone at once");
     first.echo(10).await;
     third.echo(30).await;
     eventually("the handler is told", || nodes[0].cancelled() == 1 && nodes[0].open() == 2).await;
+
     first.echo(11).await;
     third.echo(31).await;
     first.hang_up().await;
     third.hang_up().await;
+
     nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
     assert_eq!(nodes[0].cancelled(), 1);
     cluster.finish().await;
 }
 
-/// G2, G3: the same for a call whose deadline passes, which its caller sees.
+/// G2, G3: when a call's deadline passes, its caller gets an error and only its handler stops.
 ///
-/// After `TestMultiplex_CancelIsolation`.
+/// Based on `TestMultiplex_CancelIsolation`.
 async fn deadline_isolation(transport: Transport) {
     const LIMIT: Duration = Duration::from_millis(250);
+
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
     let start = Instant::now();
     let [mut first, second, mut third] = three_talks(&configuration, Some(LIMIT)).await;
+
     first.echo(10).await;
     let error = second.error().await;
     assert!(is_late(&error), "{error}");
     assert!(start.elapsed() >= LIMIT, "{:?}", start.elapsed());
+
     first.echo(11).await;
     third.echo(30).await;
     eventually("the handler is told", || nodes[0].cancelled() == 1 && nodes[0].open() == 2).await;
     first.hang_up().await;
     third.hang_up().await;
+
     nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
     cluster.finish().await;
 }
 
-/// G2: a handler that fails or panics ends its own call, with the status that it gave, and no other.
+/// G2: a handler that fails or panics ends only its own call, with the corresponding status.
 ///
-/// After `TestMultiplex_ErrorIsolation`.
+/// Based on `TestMultiplex_ErrorIsolation`.
 async fn error_isolation(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
     let [bad, panics, mut good] = three_talks(&configuration, None).await;
+
     bad.say(BAD).unwrap();
     panics.say(PANIC).unwrap();
     good.say(42).unwrap();
@@ -135,9 +146,11 @@ async fn error_isolation(transport: Transport) {
         let status = error.status().unwrap_or_else(|| panic!("no status: {error}"));
         assert_eq!((status.code(), status.message()), (code, message));
     }
+
     good.hear(42).await.unwrap();
     good.echo(100).await;
     good.hang_up().await;
+
     nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
     assert!(!cluster.take_panics().is_empty());

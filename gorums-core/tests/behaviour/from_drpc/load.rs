@@ -1,4 +1,4 @@
-//! Many calls at once on one connection: each gets its own replies, and nothing is left.
+//! Many concurrent calls on one connection each get their own replies, and leave nothing behind.
 
 use std::sync::Arc;
 
@@ -23,23 +23,25 @@ async fn all(tasks: JoinSet<()>) {
     within("the tasks of the test", tasks.join_all()).await;
 }
 
-/// Every call so far went over one connection, and nothing waits for anything.
+/// Asserts that each node has used a single connection, and that nothing is pending or queued.
 fn one_connection_and_nothing_left(configuration: &Configuration) {
     for node in configuration {
         let stats = node.stats();
         assert_eq!((stats.connections, stats.pending, stats.queue.queued), (1, 0, 0), "{stats:?}");
+
         let counts = stats.queue;
         assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
     }
     assert_eq!(configuration.pending(), 0);
 }
 
-/// G2, G4: calls that are in flight together never get one another's replies.
+/// G2, G4: concurrent calls never receive each other's replies.
 ///
-/// After `TestStress_SustainedConcurrentStreams`.
+/// Based on `TestStress_SustainedConcurrentStreams`.
 async fn fifty_talks_of_a_hundred_echoes(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
+
     let (all_open, mut tasks) = (Arc::new(Barrier::new(50)), JoinSet::new());
     for number in 0..50 {
         let (configuration, all_open, node) = (configuration.clone(), all_open.clone(), nodes[0].clone());
@@ -47,41 +49,47 @@ async fn fifty_talks_of_a_hundred_echoes(transport: Transport) {
             let mut talk = Talk::open(&configuration, number).await;
             all_open.wait().await;
             assert_eq!(node.open(), 50);
+
             for echo in 0..100 {
                 talk.echo(number * 1_000 + echo).await;
             }
+
             all_open.wait().await;
             talk.hang_up().await;
         });
     }
     all(tasks).await;
+
     nobody_talks(&nodes[0]).await;
     one_connection_and_nothing_left(&configuration);
     cluster.finish().await;
 }
 
-/// G4: a call that has ended leaves nothing, however many there were on the connection.
+/// G4: a finished call leaves nothing behind, no matter how many calls the connection has carried.
 ///
-/// After `TestStress_RapidOpenCloseCycles`.
+/// Based on `TestStress_RapidOpenCloseCycles`.
 async fn five_hundred_talks_one_after_the_other(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
+
     for number in 0..500 {
         let mut talk = Talk::open(&configuration, number).await;
         talk.echo(number).await;
         talk.hang_up().await;
         assert_eq!((configuration.pending(), configuration.nodes()[0].pending()), (0, 0));
     }
+
     nobody_talks(&nodes[0]).await;
     one_connection_and_nothing_left(&configuration);
     cluster.finish().await;
 }
 
-/// I7: the same with a connection for each talk, closed in the two ways there are.
+/// I7: opens a new connection for each talk, and alternates between closing and dropping the configuration.
 ///
-/// After `TestStress_RapidOpenCloseCycles`, which keeps its connection.
+/// Based on `TestStress_RapidOpenCloseCycles`, which reuses one connection.
 async fn five_hundred_connections_one_after_the_other(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
+
     for number in 0..500 {
         let configuration = cluster.configuration();
         let mut talk = Talk::open(&configuration, number).await;
@@ -92,18 +100,20 @@ async fn five_hundred_connections_one_after_the_other(transport: Transport) {
             within("close", configuration.close()).await;
         }
     }
+
     nobody_talks(&nodes[0]).await;
     eventually("no connection is left", || cluster.faults(1).connections() == 0).await;
     cluster.finish().await;
 }
 
-/// G1, G2: calls of all types side by side, each with exactly its replies.
+/// G1, G2: when calls of all types run concurrently, each receives exactly its own replies.
 ///
-/// After `TestStress_MixedRPCTypes`. A client stream is five messages and the question for their sum, which depends on
-/// their order.
+/// Based on `TestStress_MixedRPCTypes`. A client stream is modelled as five messages followed by a request
+/// for their sum, which is correct only if they arrive first.
 async fn a_mix_of_all_call_types(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 3).await;
     let configuration = cluster.configuration();
+
     let (rng, mut tasks) = (TestRng::new(), JoinSet::new());
     for task in 0..30 {
         let (configuration, rng) = (configuration.clone(), rng.of_task(task));
@@ -115,6 +125,7 @@ async fn a_mix_of_all_call_types(transport: Transport) {
         });
     }
     all(tasks).await;
+
     let mut kept: Vec<Vec<Line>> = Vec::new();
     for node in &nodes {
         nobody_talks(node).await;
@@ -124,6 +135,7 @@ async fn a_mix_of_all_call_types(transport: Transport) {
         kept.push(lines);
     }
     assert!(kept.iter().all(|lines| *lines == kept[0]), "a message is missing on a node");
+
     eventually("what goes on after its quorum", || {
         configuration.iter().all(|node| node.stats().queue.queued == 0)
     })
@@ -171,18 +183,19 @@ async fn one_of_all_types(configuration: &Configuration, only: &Configuration, r
         }
         _ => {
             configuration.multicast(&NOTE, line(id, id)).send().unwrap();
-            // What comes after it on each node is answered after it was handled.
+            // Each node replies to this call only after it has handled the multicast.
             assert_eq!(configuration.quorum_call(&ASK, line(id, id)).all().await.unwrap(), line(id, id));
         }
     }
 }
 
-/// G2: many calls at once, of which each gets its own reply.
+/// G2: each of many concurrent calls gets its own reply.
 ///
-/// After `TestStress_ConcurrentUnary`.
+/// Based on `TestStress_ConcurrentUnary`.
 async fn a_hundred_tasks_of_fifty_calls(transport: Transport) {
     let (mut cluster, _) = talking(transport, 1).await;
     let configuration = cluster.configuration();
+
     let mut tasks = JoinSet::new();
     for task in 0..100 {
         let node = configuration.nodes()[0].clone();
@@ -198,7 +211,7 @@ async fn a_hundred_tasks_of_fifty_calls(transport: Transport) {
     cluster.finish().await;
 }
 
-/// Calls that all start at the same moment, and how each has ended.
+/// Starts `calls` calls simultaneously, and returns their results.
 async fn burst(configuration: &Configuration, calls: u64) -> Vec<Result<(), NodeError>> {
     let (start, mut tasks) = (Arc::new(Barrier::new(calls as usize)), JoinSet::new());
     for call in 0..calls {
@@ -210,18 +223,22 @@ async fn burst(configuration: &Configuration, calls: u64) -> Vec<Result<(), Node
             Ok(())
         });
     }
+
     within("the burst", tasks.join_all()).await
 }
 
-/// G2: a burst of calls succeeds as a whole, before there is a connection and after.
+/// G2: every call in a burst succeeds, whether it starts before or after the connection is established.
 ///
-/// After `TestStress_BurstUnary`, and `TestConcurrent` of upstream DRPC, with a value of its own for each call.
+/// Based on `TestStress_BurstUnary` and upstream DRPC's `TestConcurrent`, but with a distinct value for each
+/// call.
 async fn a_burst_of_a_thousand_calls(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
+
     for result in burst(&configuration, 1_000).await {
         result.unwrap();
     }
+
     let mut asked = nodes[0].asked();
     asked.sort_unstable();
     assert_eq!(asked, (0..1_000).collect::<Vec<_>>());
@@ -229,13 +246,14 @@ async fn a_burst_of_a_thousand_calls(transport: Transport) {
     cluster.finish().await;
 }
 
-/// The same mix, with one of the nodes in the caller's process.
+/// Runs the same mix of call types, with one node in the caller's process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mix_with_a_local_node() {
     for _ in 0..crate::common::repetitions() {
         let (mut cluster, _) = talking(Transport::Tcp, 2).await;
         let local = Talks::default();
         let configuration = cluster.configure(|builder| builder.local_node(3, local.clone())).unwrap();
+
         let (rng, mut tasks) = (TestRng::new(), JoinSet::new());
         for task in 0..30 {
             let (configuration, rng) = (configuration.clone(), rng.of_task(task));
@@ -247,6 +265,7 @@ async fn a_mix_with_a_local_node() {
             });
         }
         all(tasks).await;
+
         assert_eq!(configuration.pending(), 0);
         cluster.finish().await;
     }

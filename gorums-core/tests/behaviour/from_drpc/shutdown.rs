@@ -1,4 +1,4 @@
-//! The end of a connection ends every call on it, soon and with the right kind of error.
+//! When a connection ends, every call on it fails promptly with the right kind of error.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -37,10 +37,10 @@ end_within!(
     close_with_handlers_that_listen_to_nobody,
 );
 
-/// The limit that the originals give.
+/// The time limit used by the original tests.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Waits for the end of something, which takes at least `least`.
+/// Awaits `end`, and asserts that it took at least `least`.
 async fn ends<T>(what: &str, least: Duration, end: impl Future<Output = T>) -> T {
     let start = Instant::now();
     let result = within(what, end).await;
@@ -49,7 +49,7 @@ async fn ends<T>(what: &str, least: Duration, end: impl Future<Output = T>) -> T
     result
 }
 
-/// A cluster of one node for which calls wait a short while when it is closed, and that is dialled again soon.
+/// Starts a one-node cluster, and creates a configuration with a short drain timeout and a short backoff.
 async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let backoff = gorums_core::Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(5) };
@@ -58,7 +58,7 @@ async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
     (cluster, node, configuration)
 }
 
-/// Every call was ended, by the closing of its configuration.
+/// Asserts that every talk failed because its configuration was closed.
 async fn closed(busy: Busy) {
     for ended in busy.ends().await {
         let error = ended.unwrap();
@@ -66,7 +66,7 @@ async fn closed(busy: Busy) {
     }
 }
 
-/// Every call was ended, by the loss of its connection.
+/// Asserts that every talk failed because its connection was lost.
 async fn lost(busy: Busy) {
     for ended in busy.ends().await {
         let error = ended.unwrap();
@@ -74,57 +74,65 @@ async fn lost(busy: Busy) {
     }
 }
 
-/// I7: closing a configuration waits for calls in flight only as long as it was told.
+/// I7: closing a configuration waits for in-flight calls no longer than its drain timeout.
 ///
-/// After `TestStress_ShutdownDuringActivity`.
+/// Based on `TestStress_ShutdownDuringActivity`.
 async fn close_with_twenty_busy_talks(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
+
     ends("close", DRAIN, configuration.close()).await;
     closed(busy).await;
+
     let error = configuration.nodes()[0].rpc(&ASK, line(1, 1)).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed) && !error.is_ambiguous(), "{error}");
+
     nobody_talks(&node).await;
     assert_eq!(node.cancelled(), 20);
     cluster.finish().await;
 }
 
-/// I7: a server waits for its handlers only as long as it was told.
+/// I7: a server waits for its handlers no longer than its drain timeout.
 ///
-/// After `TestStress_ShutdownDuringActivity`, at the other end.
+/// Based on `TestStress_ShutdownDuringActivity`, but shuts down the server instead of the client.
 async fn server_shutdown_with_twenty_busy_talks(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
     let handle = cluster.server(1).unwrap().clone();
+
     ends("shutdown", Duration::ZERO, cluster.stop(1)).await;
     assert_eq!((node.open(), handle.stats().handlers, handle.stats().streams), (0, 0, 0));
     lost(busy).await;
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// I7: a server that is to end at once waits for nobody.
+/// I7: an aborted server does not wait for its handlers.
 ///
-/// After `TestStress_ShutdownDuringActivity`, at the other end.
+/// Based on `TestStress_ShutdownDuringActivity`, but aborts the server instead of closing the client.
 async fn server_abort_with_twenty_busy_talks(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
     let handle = cluster.server(1).unwrap().clone();
+
     ends("abort", Duration::ZERO, handle.abort()).await;
     assert_eq!((node.open(), handle.stats().handlers, handle.stats().streams), (0, 0, 0));
     lost(busy).await;
+
     cluster.stop(1).await;
     drop(configuration);
     cluster.finish().await;
 }
 
-/// I1, I7: however the end of a caller, of its configuration and of its connection coincide, everything ends.
+/// I1, I7: every call ends, however a cancellation, a `close` and a connection reset interleave.
 ///
-/// After `TestStress_ConcurrentCancelCloseTransportClose`.
+/// Based on `TestStress_ConcurrentCancelCloseTransportClose`.
 async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 10).await;
     let (rng, start) = (TestRng::new(), Arc::new(Barrier::new(3)));
+
     let cancel = {
         let (cancels, rng, start) = (busy.cancels.clone(), rng.of_task(1), start.clone());
         spawn(async move {
@@ -154,6 +162,7 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
     for ended in ends("all three", Duration::ZERO, join_all([cancel, close, kill])).await {
         ended.unwrap();
     }
+
     for error in busy.ends().await.into_iter().flatten() {
         let kind = error.kind();
         assert!(matches!(kind, NodeErrorKind::Closed | NodeErrorKind::ConnectionLost), "{error}");
@@ -163,20 +172,22 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
     cluster.finish().await;
 }
 
-/// I7: calls whose handlers wait for their callers end with the configuration.
+/// I7: closing a configuration ends calls whose handlers are waiting for input from the caller.
 ///
-/// After `TestMultiplex_ConnCloseWithActiveStreams`.
+/// Based on `TestMultiplex_ConnCloseWithActiveStreams`.
 async fn close_with_handlers_that_wait(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let mut talks = Vec::new();
     for number in 0..3 {
         talks.push(Talk::open(&configuration, number).await);
     }
+
     ends("close", DRAIN, configuration.close()).await;
     for talk in talks {
         let error = talk.error().await;
         assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
     }
+
     nobody_talks(&node).await;
     assert_eq!(node.cancelled(), 3);
     cluster.finish().await;
@@ -186,19 +197,22 @@ async fn kinds(calls: Vec<RpcFuture<Line>>) -> Vec<NodeError> {
     join_all(calls).await.into_iter().map(Result::unwrap_err).collect()
 }
 
-/// I7: and so they do if the handlers do not care. Neither end waits for such a handler when it shuts down.
+/// I7: closing also ends calls whose handlers ignore cancellation. Neither end waits for those handlers
+/// beyond its drain timeout.
 ///
-/// After `TestMultiplex_ConnCloseWithActiveStreams`, whose handlers do care.
+/// Based on `TestMultiplex_ConnCloseWithActiveStreams`, whose handlers do respond to cancellation.
 async fn close_with_handlers_that_listen_to_nobody(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     node.set_gate(false);
     let call = |number| configuration.nodes()[0].rpc(&STUBBORN, line(number, 0)).timeout(10 * LIMIT).send();
     let calls = (0..3).map(call).collect();
     eventually("handlers", || node.stubborn.load(SeqCst) == 3).await;
+
     ends("close", DRAIN, configuration.close()).await;
     for error in within("the calls", kinds(calls)).await {
         assert!(matches!(error.kind(), NodeErrorKind::Closed) && error.is_ambiguous(), "{error}");
     }
+
     let handle = cluster.server(1).unwrap().clone();
     assert_eq!(handle.stats().handlers, 3, "they still wait");
     ends("shutdown", DRAIN, cluster.stop(1)).await;
@@ -206,7 +220,7 @@ async fn close_with_handlers_that_listen_to_nobody(transport: Transport) {
     cluster.finish().await;
 }
 
-/// Calls of every kind whose handlers wait at a node that takes part in no quorum: what they may end with.
+/// In-flight calls of every kind, to a node that is not replying.
 struct Waiting {
     talks: Vec<Talk>,
     once: RpcFuture<Line>,
@@ -215,13 +229,14 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Waits until the handlers of all calls but the idempotent one have started.
+    /// Starts the calls, and waits until all are sent and the quorum call's handler is blocking the two RPCs.
     async fn start(configuration: &Configuration, node: &Talks) -> Self {
         let mut talks = Vec::new();
         for number in 0..3 {
             talks.push(Talk::open(configuration, number).await);
         }
         talks[0].echo(1).await;
+
         node.set_gate(false);
         let quorum = configuration.quorum_call(&ASK, line(10, 1)).timeout(10 * LIMIT).send();
         let rpc = |method, value| {
@@ -229,49 +244,58 @@ impl Waiting {
             call.wait_for_ready(true).timeout(10 * LIMIT).send()
         };
         let (once, again) = (rpc(&ASK, 2), rpc(&ASK_AGAIN, 3));
+
         let sent = || configuration.nodes()[0].stats().queue.queued == 0;
         eventually("sent", || sent() && node.asked() == [1]).await;
         Self { talks, once, again, quorum }
     }
 
-    /// What could be handled twice is lost, and what may be is sent again.
+    /// Asserts that the non-idempotent calls fail as lost, and that the idempotent call is resent and
+    /// succeeds.
     async fn end(self, node: &Talks) {
         for talk in self.talks {
             talk.lost().await;
         }
+
         let error = within("the rpc", self.once).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost) && error.is_ambiguous(), "{error}");
+
         let error = within("the quorum call", self.quorum.all()).await.unwrap_err();
         assert_eq!((error.kind(), error.replies()), (QuorumErrorKind::Incomplete, 0));
         let [lost] = error.nodes() else { panic!("{error}") };
         assert!(matches!(lost.kind(), NodeErrorKind::ConnectionLost) && lost.node() == 1, "{error}");
+
         node.set_gate(true);
         assert_eq!(within("the idempotent rpc", self.again).await.unwrap(), line(10, 3));
     }
 }
 
-/// G3, G5: a connection that breaks ends every call on it as lost, both for the caller and for the handler, but for
-/// those that may be sent again.
+/// G3, G5: when a connection breaks, its calls fail as lost and their handlers are cancelled. Idempotent
+/// calls are resent instead.
 ///
-/// After `TestMultiplex_TransportCloseTerminatesAllStreams` and `TestTransport_ErrorCausesCancel`.
+/// Based on `TestMultiplex_TransportCloseTerminatesAllStreams` and `TestTransport_ErrorCausesCancel`.
 async fn socket_death_ends_every_call(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let waiting = Waiting::start(&configuration, &node).await;
+
     cluster.faults(1).reset();
     waiting.end(&node).await;
+
     eventually("the handlers are told", || node.cancelled() == 3 && node.open() == 0).await;
     assert_eq!((configuration.pending(), configuration.nodes()[0].stats().connections), (0, 2));
     cluster.finish().await;
 }
 
-/// G3, G5: the same when the node dies with the connection, and comes back.
+/// G3, G5: when a node restarts, its calls fail as lost, except for idempotent ones, which are resent.
 ///
-/// After `TestMultiplex_TransportCloseTerminatesAllStreams`.
+/// Based on `TestMultiplex_TransportCloseTerminatesAllStreams`.
 async fn death_of_a_node_ends_every_call(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let waiting = Waiting::start(&configuration, &node).await;
+
     ends("restart", Duration::ZERO, cluster.restart(1)).await;
     waiting.end(&node).await;
+
     assert_eq!((node.open(), configuration.pending()), (0, 0));
     cluster.finish().await;
 }

@@ -1,4 +1,4 @@
-//! Quorum calls one after the other on nodes of which one is in this process.
+//! Back-to-back quorum calls, with and without a local node.
 
 use std::time::Duration;
 
@@ -19,18 +19,19 @@ on_each_transport!(
 
 end_within!(LIMIT: a_slow_local_node_does_not_hold_up_the_next_call, a_slow_node_does_not_hold_up_the_next_call);
 
-/// The deadline that the originals give each call.
+/// The per-call timeout used by the original tests.
 const LIMIT: Duration = Duration::from_secs(2);
 
 type Call = QuorumCall<Line, Line>;
 type Terminal = fn(Call) -> QuorumFuture<Line, Line>;
 
-/// Three nodes, of which the last may be in this process.
+/// Starts three nodes. If `local` is true, the third is a local node.
 async fn three_nodes(transport: Transport, local: bool) -> (Cluster, Configuration, Vec<Talks>) {
     let (mut cluster, mut nodes) = talking(transport, if local { 2 } else { 3 }).await;
     if local {
         nodes.push(Talks::default());
     }
+
     let here = nodes[2].clone();
     let with_local = |builder: gorums_core::ConfigurationBuilder| {
         if local { builder.local_node(3, here) } else { builder }
@@ -39,13 +40,15 @@ async fn three_nodes(transport: Transport, local: bool) -> (Cluster, Configurati
     (cluster, configuration, nodes)
 }
 
-/// G1, G3: a call that starts the moment the one before it has its quorum succeeds, 500 times over, and every node
-/// handles all of them in order, also those that were decided without it.
+/// G1, G3: runs 500 pairs of calls, starting each call as soon as the previous one has its quorum. All calls
+/// must succeed, and every node must handle all of them in order, including those that were decided without
+/// it.
 ///
-/// After `TestSystemLocalDispatchContention`, `SequentialMajorityThenAll` and `GOMAXPROCS1`, which do not look at the
-/// replies. Many more calls are in `contention.rs`.
+/// Based on `TestSystemLocalDispatchContention`, `SequentialMajorityThenAll` and `GOMAXPROCS1`, which do not
+/// check the replies. See `soak/contention.rs` for a much longer run.
 async fn alternate(transport: Transport, local: bool, terminal: Terminal) {
     let (cluster, configuration, nodes) = three_nodes(transport, local).await;
+
     for pair in 0..500 {
         for (number, terminal) in [(2 * pair, terminal), (2 * pair + 1, Call::all)] {
             let asked = line(pair, number);
@@ -53,6 +56,7 @@ async fn alternate(transport: Transport, local: bool, terminal: Terminal) {
             assert_eq!(reply.unwrap_or_else(|error| panic!("call {number}: {error}")), asked);
         }
     }
+
     for (index, node) in nodes.iter().enumerate() {
         assert!(
             node.asked() == (0..1_000).collect::<Vec<_>>(),
@@ -81,17 +85,19 @@ async fn first_then_all_with_a_local_node(transport: Transport) {
     alternate(transport, true, Call::first).await;
 }
 
-/// G1, G2: while one node is still busy with a call, the others answer the next one; and when it goes on, it answers
-/// that too.
+/// G1, G2: while one node is still busy with a call, the others reply to the next one. The slow node also
+/// replies once it resumes.
 ///
-/// After `TestSystemLocalDispatchContentionSlowReplica`, which opens the gate after a while and does not look at who
-/// has answered until then.
+/// Based on `TestSystemLocalDispatchContentionSlowReplica`, which opens the gate after a delay without
+/// checking which nodes have replied.
 async fn delayed(transport: Transport, local: bool) {
     let (cluster, configuration, nodes) = three_nodes(transport, local).await;
     configuration.quorum_call(&ASK, line(0, 0)).all().await.unwrap();
+
     nodes[2].set_gate(false);
     assert_eq!(configuration.quorum_call(&ASK, line(1, 1)).first().await.unwrap(), line(1, 1));
     eventually("the slow node is busy", || nodes[2].asked() == [0, 1]).await;
+
     let mut replies = configuration.quorum_call(&ASK, line(2, 2)).send();
     let mut answered = Vec::new();
     for _ in 0..2 {
@@ -101,17 +107,20 @@ async fn delayed(transport: Transport, local: bool) {
     }
     answered.sort_unstable();
     assert_eq!(answered, [1, 2]);
+
     let all = spawn(configuration.quorum_call(&ASK, line(3, 3)).all());
     eventually("the quick nodes have it", || nodes[..2].iter().all(|node| node.asked() == [0, 1, 2, 3]))
         .await;
     assert!(!all.is_finished(), "one node cannot have answered");
     assert_eq!(nodes[2].asked(), [0, 1], "the turn of the slow node has not passed");
     assert_eq!(configuration.nodes()[2].pending(), 2);
+
     nodes[2].set_gate(true);
     let last = within("the reply of the slow node", replies.next()).await.unwrap();
     assert_eq!((last.node.get(), last.result.unwrap()), (3, line(2, 2)));
     assert!(within("the end of the replies", replies.next()).await.is_none());
     assert_eq!(within("the call to all", all).await.unwrap().unwrap(), line(3, 3));
+
     assert_eq!(nodes[2].asked(), [0, 1, 2, 3]);
     assert_eq!(configuration.pending(), 0);
     cluster.finish().await;

@@ -1,4 +1,5 @@
-//! A reply that has come is seen, and a caller that does not look holds nobody up.
+//! A reply that has arrived always reaches its caller, and a caller that does not read its replies does not
+//! block other calls.
 
 use std::error::Error;
 use std::future::Future;
@@ -29,7 +30,7 @@ async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
     (cluster, node, configuration)
 }
 
-/// A call of each kind, at which nobody has looked yet. Their handlers wait at the gate of the node.
+/// One call of each kind that has been sent but not polled yet. Their handlers wait at the node's gate.
 struct Unseen {
     rpc: RpcFuture<Line>,
     quorum: Replies<Line>,
@@ -45,24 +46,26 @@ impl Unseen {
         Self { rpc: rpc(1), quorum: quorum_call(2), each: quorum_call(3), refused: rpc(BAD) }
     }
 
-    /// Looks, now that the replies have come and something else has happened besides.
+    /// Polls each call, and asserts that it returns the node's reply.
     async fn look(mut self) {
         assert_eq!(within("the rpc", self.rpc).await.unwrap(), line(0, 1));
         assert_eq!(within("the quorum call", self.quorum.all()).await.unwrap(), line(0, 2));
+
         let reply = within("a reply", self.each.next()).await.unwrap();
         assert_eq!(reply.result.unwrap(), line(0, 3));
         assert!(within("the end of the replies", self.each.next()).await.is_none());
+
         let error = within("the rpc that is refused", self.refused).await.unwrap_err();
         assert_eq!(error.status().map(gorums_core::Status::code), Some(Code::InvalidArgument), "{error}");
     }
 }
 
-/// Waits until the node owes no reply: all have been delivered.
+/// Waits until all of the node's replies have been delivered.
 async fn delivered(configuration: &Configuration) {
     eventually("delivery", || configuration.nodes()[0].pending() == 0).await;
 }
 
-/// I6: replies that came are seen, although `what` happened before anybody looked.
+/// I6: asserts that delivered replies are returned even if `event` happens before the caller polls them.
 async fn seen_in_spite_of(configuration: &Configuration, what: impl Future<Output = ()>) {
     let unseen = Unseen::start(configuration, Duration::from_secs(60));
     delivered(configuration).await;
@@ -71,21 +74,24 @@ async fn seen_in_spite_of(configuration: &Configuration, what: impl Future<Outpu
     assert_eq!(configuration.pending(), 0);
 }
 
-/// I6: a reply, or an error, that comes when the deadline has passed, but before its caller looks, is seen.
+/// I6: a reply or error that arrives after the deadline is still returned, provided that it arrives before
+/// the caller polls.
 ///
-/// After `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady` and
-/// `TestReplyErrorPrefersDeliveryWhenCanceledAndReplyChanReady`.
+/// Based on
+/// `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady` and `TestReplyErrorPrefersDeliveryWhenCanceledAndReplyChanReady`.
 async fn a_reply_is_preferred_to_the_deadline(transport: Transport) {
-    // Not all handlers may start in time on a busy machine, and then the node refuses the rest of the requests. What it has
-    // started replies late: the next attempt is at another one.
+    // On a busy machine, some handlers may not start in time, and the node then rejects the remaining
+    // requests. Retry with a longer timeout, on a fresh node so that late replies do not interfere.
     for timeout in (0..10).map(|doublings| Duration::from_millis(10 << doublings)) {
         let (cluster, node, configuration) = one_node(transport).await;
         node.set_gate(false);
         let unseen = Unseen::start(&configuration, timeout);
         let deadline = Instant::now() + timeout;
+
         let started = || node.stubborn.load(SeqCst) == 4;
         eventually("the handlers", || started() || Instant::now() > deadline).await;
         let in_time = started();
+
         sleep_until(deadline + Duration::from_millis(1)).await;
         node.set_gate(true);
         if in_time {
@@ -95,20 +101,21 @@ async fn a_reply_is_preferred_to_the_deadline(transport: Transport) {
             assert_eq!((configuration.pending(), late), (0, 0));
             return cluster.finish().await;
         }
+
         drop(unseen);
         cluster.finish().await;
     }
     panic!("the handlers do not start within 5 s");
 }
 
-/// I6: a reply that came before the connection broke is seen.
+/// I6: a reply that arrived before the connection broke is still returned.
 ///
-/// After `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
+/// Based on `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
 async fn a_reply_is_preferred_to_the_loss_of_the_connection(transport: Transport) {
     let (cluster, _, configuration) = one_node(transport).await;
     let cut = async {
         cluster.faults(1).reset();
-        // The node may be connected again before anybody looks.
+        // The node may reconnect before this check sees the disconnect.
         let node = &configuration.nodes()[0];
         eventually("the loss", || !node.is_connected() || node.stats().connections > 1).await;
     };
@@ -116,21 +123,23 @@ async fn a_reply_is_preferred_to_the_loss_of_the_connection(transport: Transport
     cluster.finish().await;
 }
 
-/// I6: a reply that came before the configuration was closed is seen.
+/// I6: a reply that arrived before the configuration was closed is still returned.
 ///
-/// After `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
+/// Based on `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
 async fn a_reply_is_preferred_to_close(transport: Transport) {
     let (cluster, _, configuration) = one_node(transport).await;
     seen_in_spite_of(&configuration, configuration.close()).await;
     cluster.finish().await;
 }
 
-/// I1, I6: when replies and deadlines meet, each call ends in one of the two, and with the reply if it was there.
+/// I1, I6: when a reply races with the deadline, the call ends with exactly one of them. The reply wins if it
+/// has already arrived.
 ///
-/// After `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
+/// Based on `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
 async fn replies_race_with_deadlines(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let (rng, to) = (TestRng::new(), &configuration.nodes()[0]);
+
     for round in 0..10 {
         node.set_gate(false);
         let start = Instant::now();
@@ -139,11 +148,12 @@ async fn replies_race_with_deadlines(transport: Transport) {
         rng.pause(4_000).await;
         node.set_gate(true);
         rng.pause(500).await;
+
         let came = to.pending() == 0;
         match within("a call", call).await {
             Ok(reply) => assert_eq!(reply, line(round, round)),
             Err(error) => {
-                // The node itself may have found that it is too late.
+                // The reply itself may be the node reporting that the deadline has passed.
                 let by_node = error.status().is_some() || error.source().is_some();
                 assert!(!came || by_node, "a reply was there: {error}");
                 assert!(is_late(&error) && start.elapsed() >= timeout, "{error} after {:?}", start.elapsed());
@@ -151,14 +161,16 @@ async fn replies_race_with_deadlines(transport: Transport) {
         }
         assert_eq!((configuration.pending(), to.pending()), (0, 0));
     }
+
     assert_eq!(to.stats().connections, 1);
     cluster.finish().await;
 }
 
-/// G2, I6: callers that do not read their replies, and then give up at some moment, keep the connection's reader from
-/// nothing: other calls are answered all the while.
+/// G2, I6: callers that never read their replies, and then cancel at a random time, do not block the
+/// connection's reader. Other calls keep getting replies.
 ///
-/// After `TestRouterDeliverPendingDoesNotBlockOnCanceledRequest` and `TestReplyErrorDoesNotBlockOnCanceledRequest`.
+/// Based on `TestRouterDeliverPendingDoesNotBlockOnCanceledRequest` and
+/// `TestReplyErrorDoesNotBlockOnCanceledRequest`.
 async fn cancelled_callers_never_block_the_reader(transport: Transport) {
     let (cluster, _, configuration) = one_node(transport).await;
     let (rng, to, mut tasks) = (TestRng::new(), &configuration.nodes()[0], JoinSet::new());
@@ -175,6 +187,7 @@ async fn cancelled_callers_never_block_the_reader(transport: Transport) {
             }
         });
     }
+
     let mut answered = 0;
     while answered < 20 || !tasks.is_empty() {
         assert_eq!(within("a call", to.rpc(&ASK, line(0, answered))).await.unwrap(), line(0, answered));
@@ -183,6 +196,7 @@ async fn cancelled_callers_never_block_the_reader(transport: Transport) {
             ended.unwrap();
         }
     }
+
     assert_eq!((configuration.pending(), to.pending(), to.stats().connections), (0, 0, 1));
     cluster.finish().await;
 }

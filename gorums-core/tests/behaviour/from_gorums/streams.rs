@@ -1,4 +1,4 @@
-//! What belonged to a connection that broke, or to a call that was cancelled, never touches what came after it.
+//! State left over from a broken connection or a cancelled call never affects later connections or calls.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ on_each_transport!(
     clean_up_of_a_dead_server_leaves_the_new_one_alone,
 );
 
-/// A node that is dialled again soon after its connection broke.
+/// Starts one node, and connects to it with a short reconnect backoff.
 async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let backoff = Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(4) };
@@ -33,19 +33,21 @@ fn connections(configuration: &Configuration) -> u64 {
     configuration.nodes()[0].stats().connections
 }
 
-/// Waits until a node has another connection than the first `old` ones.
+/// Waits until the node is connected and has opened more than `old` connections in total.
 async fn connected_anew(configuration: &Configuration, old: u64) {
     let node = &configuration.nodes()[0];
     eventually("a new connection", || node.is_connected() && connections(configuration) > old).await;
 }
 
-/// I3, G5: the end of a connection sends again what was sent on it, and nothing else: a request is handled at most once
-/// for each connection that there was in its life, and at most once if it must not be repeated.
+/// I3, G5: when a connection breaks, only the requests that were sent on it are resent. An idempotent request
+/// is handled at most once per connection during its lifetime, and any other request at most once overall.
 ///
-/// After `TestChannelStaleReceiverDoesNotRequeueCurrentPending` and `TestChannelConcurrentStreamReconnect`.
+/// Based on `TestChannelStaleReceiverDoesNotRequeueCurrentPending` and
+/// `TestChannelConcurrentStreamReconnect`.
 async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let (rng, to) = (TestRng::new(), &configuration.nodes()[0]);
+
     let mut calls = HashMap::new();
     for batch in 0..10_u64 {
         let before = connections(&configuration);
@@ -55,6 +57,7 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
                 (id, to.rpc(method, line(batch, id)).wait_for_ready(true).send())
             })
             .collect();
+
         let cut = async {
             for _ in 0..rng.number(1..4) {
                 rng.pause(1_000).await;
@@ -69,9 +72,10 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
             replies
         };
         let (replies, ()) = tokio::join!(replies, cut);
+
         let lives = 1 + connections(&configuration) - before;
         for (id, reply) in replies {
-            // How often it may have been handled, at least and at most.
+            // The minimum and maximum number of times that the request may have been handled.
             let runs = match reply {
                 Ok(reply) => {
                     assert_eq!(reply, line(batch, id));
@@ -88,6 +92,7 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
             calls.insert(id, runs);
         }
     }
+
     let (mut handled, mut firsts) = (HashMap::<u64, u64>::new(), Vec::new());
     for id in node.asked() {
         let runs = handled.entry(id).or_default();
@@ -96,50 +101,58 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
             firsts.push(id);
         }
     }
+
     for (id, runs) in &calls {
         let handled = handled.get(id).copied().unwrap_or_default();
         assert!(runs.contains(&handled), "call {id} was handled {handled} times, not {runs:?}");
     }
     assert!(firsts.is_sorted(), "out of order: {firsts:?}");
+
     let counts = to.stats().queue;
     assert_eq!((counts.queued, configuration.pending(), to.pending()), (0, 0, 0));
     assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed);
     cluster.finish().await;
 }
 
-/// I5: requests that were sent on a connection that broke come before those that were made since, in their old order.
+/// I5: requests from a broken connection are resent in their original order, ahead of any newer requests.
 ///
-/// After `TestChannelConcurrentStreamReconnect`.
+/// Based on `TestChannelConcurrentStreamReconnect`.
 async fn what_is_requeued_comes_before_what_is_new(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let to = &configuration.nodes()[0];
     cluster.faults(1).set(Direction::ToServer, Traffic::Drop);
-    // The window of the stream is 4 MiB, so that the last of them wait.
+
+    // The stream's window is 4 MiB, so the later requests have to wait in the queue.
     let large = |id| Line { padding: vec![0; 1 << 20], ..line(0, id) };
     let calls: Vec<_> = (0..10).map(|id| to.rpc(&ASK_AGAIN, large(id)).wait_for_ready(true).send()).collect();
     eventually("sent, and swallowed", || to.stats().queue.sent >= 3).await;
     assert!(to.stats().queue.queued > 0, "some wait");
-    // This breaks the connection, as bytes of it are lost. To reset it besides may meet the next one.
+
+    // Forwarding again breaks the connection, because it has lost bytes. An explicit reset could hit the next
+    // connection instead.
     cluster.faults(1).set(Direction::ToServer, Traffic::Forward);
     for (id, call) in (0..10).zip(calls) {
         assert_eq!(within("a call", call).await.unwrap(), line(0, id));
     }
+
     assert_eq!(node.asked(), (0..10).collect::<Vec<_>>());
     cluster.finish().await;
 }
 
-/// I1, I3: a call that is cancelled while its connection breaks keeps no other call from its end, and the word of the
-/// cancellation meets nothing on the new connection.
+/// I1, I3: cancelling a call while its connection breaks does not leave other calls hanging, and the
+/// cancellation has no effect on the new connection.
 ///
-/// After `TestChannelLateCancelWatcherRequeuesPending`.
+/// Based on `TestChannelLateCancelWatcherRequeuesPending`.
 async fn a_late_cancellation_strands_nobody(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let rng = TestRng::new();
+
     for round in 0..5 {
         let before = connections(&configuration);
         let [cancelled, other] =
             [Talk::open(&configuration, 10 * round).await, Talk::open(&configuration, 10 * round + 1).await];
         let again = configuration.nodes()[0].rpc(&ASK_AGAIN, line(round, round)).wait_for_ready(true).send();
+
         let cancel = async {
             rng.pause(200).await;
             drop(cancelled);
@@ -149,9 +162,11 @@ async fn a_late_cancellation_strands_nobody(transport: Transport) {
             cluster.faults(1).reset();
         };
         tokio::join!(cancel, cut);
-        // Neither waits until it is asked.
+
+        // Both remaining calls must finish without a new call to prompt them.
         other.lost().await;
         assert_eq!(within("the idempotent call", again).await.unwrap(), line(round, round));
+
         connected_anew(&configuration, before).await;
         let mut next = Talk::open(&configuration, 10 * round + 2).await;
         nobody_else_talks(&node).await;
@@ -159,6 +174,7 @@ async fn a_late_cancellation_strands_nobody(transport: Transport) {
         next.hang_up().await;
         assert_eq!((configuration.pending(), connections(&configuration)), (0, before + 1));
     }
+
     nobody_talks(&node).await;
     cluster.finish().await;
 }
@@ -167,24 +183,27 @@ async fn nobody_else_talks(node: &Talks) {
     eventually("the end of the old talks", || node.open() == 1).await;
 }
 
-/// G2, G4: calls that are cancelled while the peer does not read leave the queue, and the connection as it was: what
-/// comes after them goes over the same one.
+/// G2, G4: calls that are cancelled while the peer is not reading are removed from the queue. The connection
+/// stays intact, and later calls reuse it.
 ///
-/// After `TestChannelInboundCancelledSendKeepsStream` and `TestChannelCancelledSendKeepsStream`, in which later versions
-/// of Gorums took the behaviour of `TestChannelLateCancelWatcherRequeuesPending` back.
+/// Based on `TestChannelInboundCancelledSendKeepsStream` and `TestChannelCancelledSendKeepsStream`, with
+/// which later versions of Go Gorums reverted the behaviour of `TestChannelLateCancelWatcherRequeuesPending`.
 async fn a_cancelled_send_keeps_the_connection(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let (rng, to) = (TestRng::new(), &configuration.nodes()[0]);
     cluster.faults(1).set(Direction::ToServer, Traffic::StopReading);
-    // More than the window of the stream, 4 MiB, so that some of them wait and one is written in part.
+
+    // Exceed the stream's 4 MiB window, so that some requests stay queued and one is partially written.
     let large = |id| Line { padding: vec![0; 1 << 20], ..line(0, id) };
     let stalled: Vec<_> = (0..7).map(|id| to.rpc(&ASK, large(id)).send()).collect();
     eventually("the first is on its way", || to.stats().queue.sent > 0).await;
     rng.pause(500).await;
     let other = to.rpc(&ASK, line(0, 7)).send();
+
     drop(stalled);
     assert!(to.stats().queue.queued <= 1, "withdrawn at once, all but the call behind them");
     assert!(to.is_connected() && configuration.pending() == 1);
+
     cluster.faults(1).set(Direction::ToServer, Traffic::Forward);
     assert_eq!(within("the call behind them", other).await.unwrap(), line(0, 7));
     let counts = to.stats().queue;
@@ -194,10 +213,10 @@ async fn a_cancelled_send_keeps_the_connection(transport: Transport) {
     cluster.finish().await;
 }
 
-/// I3: while the handlers and calls of a connection that broke are cleaned up at both ends, calls on the new one go on:
-/// none of them fails, and none of their handlers is told that its caller has gone.
+/// I3: while both ends clean up after a broken connection, calls on the new connection continue. None of them
+/// fails, and none of their handlers is cancelled.
 ///
-/// After `TestAcceptPeerStaleCleanupDoesNotDetachReplacement`.
+/// Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement`.
 async fn clean_up_leaves_the_new_connection_alone(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     replace(&node, &configuration, cluster.faults(1).clone()).await;
@@ -213,13 +232,16 @@ async fn replace(node: &Talks, configuration: &Configuration, faults: gorums_cor
         for number in 0..3 {
             old.push(Talk::open(configuration, 10 * round + number).await);
         }
+
         rng.pause(200).await;
         faults.reset();
         connected_anew(configuration, before).await;
+
         let mut new = Talk::open(configuration, 10 * round + 5).await;
         for echo in 0..5 {
             new.echo(echo).await;
         }
+
         for talk in old {
             talk.lost().await;
         }
@@ -229,27 +251,33 @@ async fn replace(node: &Talks, configuration: &Configuration, faults: gorums_cor
         new.hang_up().await;
         assert_eq!((connections(configuration), configuration.pending()), (before + 1, 0));
     }
+
     nobody_talks(node).await;
 }
 
-/// I3, I7: the same when the node is replaced with its connection; and closing twice is as good as once.
+/// I3, I7: cleaning up a stopped server does not affect its replacement, and aborting or closing twice is
+/// harmless.
 ///
-/// After `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` and `TestOnConfigChangeCallbackIdempotentCleanup`.
+/// Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` and
+/// `TestOnConfigChangeCallbackIdempotentCleanup`.
 async fn clean_up_of_a_dead_server_leaves_the_new_one_alone(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     for round in 0..5 {
         let before = connections(&configuration);
         let old = Talk::open(&configuration, 10 * round).await;
         let dead = cluster.server(1).unwrap().clone();
+
         cluster.restart(1).await;
         connected_anew(&configuration, before).await;
         let mut new = Talk::open(&configuration, 10 * round + 1).await;
         new.echo(round).await;
+
         old.lost().await;
         within("another end of the dead server", dead.abort()).await;
         new.echo(round + 1).await;
         new.hang_up().await;
     }
+
     nobody_talks(&node).await;
     configuration.close().await;
     within("another close", configuration.close()).await;

@@ -1,4 +1,4 @@
-//! A node that calls, as a Go client behaves on the wire.
+//! A client that behaves like a Go client on the wire.
 
 use std::future::poll_fn;
 
@@ -14,7 +14,7 @@ use crate::common::{spawn, within};
 use crate::go_peer::server::write;
 use crate::go_peer::{FRAME, LIMIT, framed};
 
-/// What h2 keeps before it grants no more capacity.
+/// How many bytes h2 buffers before it stops granting capacity.
 const SEND_BUFFER: usize = 256 << 10;
 
 pub(crate) struct GoClient {
@@ -22,7 +22,7 @@ pub(crate) struct GoClient {
     sink: SendStream<Bytes>,
     source: Source,
     messages: Messages,
-    /// The length of each DATA frame that came.
+    /// The length of each DATA frame received so far.
     pub(crate) frames: Vec<usize>,
     io: JoinHandle<Result<(), h2::Error>>,
 }
@@ -33,7 +33,7 @@ enum Source {
 }
 
 impl GoClient {
-    /// Opens a stream with these headers besides those that every Go client sends.
+    /// Opens a stream with the given headers, in addition to those that every Go client sends.
     pub(crate) async fn open(address: std::net::SocketAddr, headers: &[(&'static str, &str)]) -> Self {
         Self::open_path(address, NODE_STREAM, headers).await
     }
@@ -52,6 +52,7 @@ impl GoClient {
             .enable_push(false)
             .handshake(io);
         let (mut client, connection) = handshake.await.unwrap();
+
         let mut request = Request::post(format!("http://{address}{path}"))
             .version(http::Version::HTTP_2)
             .header("content-type", "application/grpc")
@@ -60,12 +61,13 @@ impl GoClient {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let (response, sink) = client.send_request(request.body(()).unwrap(), false).unwrap();
         let (source, messages) = (Source::Awaited(response), Messages::new(LIMIT));
         Self { client, sink, source, messages, frames: Vec::new(), io: spawn(connection) }
     }
 
-    /// The response headers.
+    /// Waits for the response headers, and returns them.
     pub(crate) async fn headers(&mut self) -> HeaderMap {
         let Source::Awaited(response) = &mut self.source else { panic!("the headers were taken") };
         let response = within("response headers", response).await.unwrap();
@@ -76,24 +78,24 @@ impl GoClient {
         head.headers
     }
 
-    /// Sends a message in DATA frames of its own.
+    /// Sends a message, without sharing a DATA frame with any other message.
     pub(crate) async fn send(&mut self, message: &[u8]) {
         self.send_bytes(framed(message)).await;
     }
 
-    /// Sends bytes that need not be messages.
+    /// Sends raw bytes, which do not have to form a valid message.
     pub(crate) async fn send_bytes(&mut self, bytes: Vec<u8>) {
         write(&mut self.sink, bytes.into()).await;
     }
 
-    /// Waits until the server has ended the stream, in whatever way.
+    /// Waits until the server ends the stream, whether cleanly or not.
     pub(crate) async fn ended(&mut self) {
         let Source::Open(body) = &mut self.source else { panic!("take the headers first") };
         let end = within("the end of the stream", body.data()).await;
         assert!(!matches!(end, Some(Ok(_))), "{end:?}");
     }
 
-    /// Waits until everything has been written to the socket, for which the windows must have room.
+    /// Waits until everything has been written to the socket. This requires room in the flow-control windows.
     pub(crate) async fn flushed(&mut self) {
         self.sink.reserve_capacity(SEND_BUFFER);
         while self.sink.capacity() < SEND_BUFFER {
@@ -102,11 +104,12 @@ impl GoClient {
         self.sink.reserve_capacity(0);
     }
 
-    /// The next message, undecoded; `None` when the server has ended the stream.
+    /// Returns the next message without decoding it, or `None` if the server has ended the stream.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         if matches!(self.source, Source::Awaited(_)) {
             self.headers().await;
         }
+
         let Source::Open(body) = &mut self.source else { unreachable!() };
         within("a message", async {
             loop {
@@ -122,23 +125,24 @@ impl GoClient {
         .await
     }
 
-    /// The next message, decoded.
+    /// Receives and decodes the next message.
     pub(crate) async fn receive(&mut self) -> Envelope {
         Envelope::from_message(self.next().await.unwrap()).unwrap()
     }
 
-    /// The status in the trailers, after the last message.
+    /// Asserts that there are no more messages, and returns the trailers.
     pub(crate) async fn trailers(&mut self) -> HeaderMap {
         assert_eq!(self.next().await, None);
         let Source::Open(body) = &mut self.source else { unreachable!() };
         within("trailers", body.trailers()).await.unwrap().unwrap()
     }
 
-    /// Closes as a Go client: `RST_STREAM(CANCEL)`, `GOAWAY(NO_ERROR)`, and the connection.
+    /// Closes the way a Go client does: sends `RST_STREAM(CANCEL)` and `GOAWAY(NO_ERROR)`, and then closes
+    /// the connection.
     pub(crate) async fn close(self) {
         let Self { client, mut sink, source, io, .. } = self;
         sink.send_reset(Reason::CANCEL);
-        // With the last handle gone, h2 says GOAWAY and closes.
+        // Dropping the last handle makes h2 send GOAWAY and close the connection.
         drop((client, sink, source));
         within("the connection ends", io).await.unwrap().unwrap();
     }

@@ -1,4 +1,5 @@
-//! Connections to a Go server that has several streams, or retires its connections. With the clock paused.
+//! Connections to a Go server that carry several streams, or that the server retires. These tests use a
+//! paused clock.
 
 use std::io;
 use std::sync::Arc;
@@ -19,12 +20,13 @@ use crate::common::{ECHO, HOUR, MINUTE, MS, NOTE, OnConfiguration, OnNode, SECON
 use crate::go_peer::enforcement::{MIN_TIME, enforce};
 use crate::go_peer::{FRAME, LIMIT, framed};
 
-/// A server that sends two-way requests back, counts one-way messages, and answers the end of a stream with `UNKNOWN`.
+/// A server that echoes two-way requests, counts one-way messages, and responds to the end of a stream with
+/// `UNKNOWN`.
 #[derive(Default)]
 struct GoServer {
-    /// Its `MaxConnectionAge`.
+    /// The equivalent of grpc-go's `MaxConnectionAge`.
     max_age: Option<Duration>,
-    /// It ends each stream as soon as it is open.
+    /// Whether to end each stream as soon as it opens.
     ends_streams: bool,
     hangs: Arc<Notify>,
     dials: AtomicUsize,
@@ -48,6 +50,7 @@ impl GoServer {
         let io = enforce(io, MIN_TIME, self.hangs.clone());
         let handshake = h2::server::Builder::new().max_frame_size(FRAME as u32).handshake(io);
         let Ok(mut connection) = handshake.await else { return };
+
         let mut retires_at = self.max_age.map(|age| Instant::now() + age);
         loop {
             let accepted = match retires_at {
@@ -70,6 +73,7 @@ impl GoServer {
     async fn serve_stream(self: Arc<Self>, mut body: RecvStream, mut respond: SendResponse<Bytes>) {
         let head = || Response::builder().header("content-type", "application/grpc").body(()).unwrap();
         let (mut messages, mut replies) = (Messages::new(LIMIT), None);
+
         while !self.ends_streams
             && let Some(Ok(data)) = body.data().await
         {
@@ -85,9 +89,10 @@ impl GoServer {
                 }
             }
         }
+
         let mut status = HeaderMap::new();
         Status::unknown("EOF").add_header(&mut status).unwrap();
-        // Sending fails if the client has gone.
+        // Sending fails if the client has disconnected.
         if let Some(mut replies) = replies {
             let _ = replies.send_trailers(status);
         } else {
@@ -106,6 +111,7 @@ async fn a_silent_server_that_retires_its_connections_loses_no_messages() {
             nodes.multicast(&NOTE, text("x")).order_key(key).all().await.unwrap();
             sleep(33 * MS).await;
         }
+
         assert_eq!(server.notes.load(Relaxed), 1_000);
         assert!(server.dials.load(Relaxed) >= 5, "the connections were retired");
     }
@@ -116,10 +122,12 @@ async fn an_order_key_that_is_first_used_just_before_a_goaway_loses_no_messages(
     let (server, nodes) = GoServer { max_age: Some(8 * SECOND), ..GoServer::default() }.start();
     nodes.wait_connected().await.unwrap();
     sleep(7500 * MS).await;
+
     for _ in 0..1_000 {
         nodes.multicast(&NOTE, text("x")).order_key(1).all().await.unwrap();
         sleep(MS).await;
     }
+
     assert_eq!((server.notes.load(Relaxed), server.dials.load(Relaxed)), (1_000, 2));
 }
 
@@ -133,13 +141,14 @@ async fn a_server_that_keeps_ending_its_streams_gets_the_back_off() {
         let (server, nodes) = server.start();
         let _ = nodes.multicast(&NOTE, text("x")).all().await;
         sleep(10 * MINUTE).await;
-        // The longest pause is 5 s, and half of that on average.
+
+        // The maximum backoff is 5 s, and jitter halves it on average.
         let dials = server.dials.load(Relaxed);
         assert!((100..350).contains(&dials), "{dials} dials with a maximum age of {:?}", server.max_age);
     }
 }
 
-/// G7: replies and requests on the stream of an order key allow a ping, as those on the main stream do.
+/// G7: traffic on an order key's stream permits a ping, just like traffic on the main stream.
 #[tokio::test(start_paused = true)]
 async fn a_hang_is_noticed_as_soon_with_an_order_key() {
     for silence in [Duration::ZERO, HOUR] {
@@ -150,6 +159,7 @@ async fn a_hang_is_noticed_as_soon_with_an_order_key() {
             sleep(SECOND).await;
         }
         sleep(silence).await;
+
         server.hangs.notify_one();
         let start = Instant::now();
         let error = call().await.unwrap_err();
@@ -171,5 +181,6 @@ async fn traffic_with_order_keys_earns_no_complaint_about_pings() {
             sleep(pause).await;
         }
     }
+
     assert_eq!(server.dials.load(Relaxed), 1);
 }

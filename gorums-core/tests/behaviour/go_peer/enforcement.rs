@@ -1,5 +1,5 @@
-//! What grpc-go does about clients that ping too often: its `keepalive.EnforcementPolicy`, and the order in which it ends
-//! their connections.
+//! Emulates how grpc-go treats clients that ping too often: its `keepalive.EnforcementPolicy`, and the
+//! sequence in which it closes their connections.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -12,51 +12,53 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::spawn;
 
-/// The default of `MinTime`: pings have to be so far apart.
+/// The default `MinTime`, which is the minimum interval between pings.
 pub(crate) const MIN_TIME: Duration = Duration::from_secs(5 * 60);
-/// So far if the client has no stream, as `PermitWithoutStream` is off by default.
+/// The minimum interval if the client has no stream, since `PermitWithoutStream` is off by default.
 const MIN_TIME_WITHOUT_STREAM: Duration = Duration::from_secs(2 * 60 * 60);
-/// `maxPingStrikes`.
+/// The value of `maxPingStrikes` in grpc-go.
 const MAX_STRIKES: u32 = 2;
-/// How long the server still reads after its GOAWAY.
+/// How long the server keeps reading after it sends GOAWAY.
 const LINGER: Duration = Duration::from_secs(1);
 
 const PREFACE: usize = 24;
 const HEAD: usize = 9;
-/// Types of frames.
+/// HTTP/2 frame types.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const PING: u8 = 6;
-/// The flag of an answer to a ping.
+/// The flag that marks a ping acknowledgement.
 const ACK: u8 = 1;
-/// GOAWAY for the first stream of a client, with the error `ENHANCE_YOUR_CALM`.
+/// A GOAWAY frame for the client's first stream, with the `ENHANCE_YOUR_CALM` error code.
 const TOO_MANY_PINGS: &[u8] = b"\0\0\x16\x07\0\0\0\0\0\0\0\0\x01\0\0\0\x0btoo_many_pings";
 
-/// The pings of a connection, as the server counts them.
+/// The server's ping accounting for one connection.
 #[derive(Debug)]
 struct Pings {
     min_time: Duration,
     last: Option<Instant>,
     strikes: u32,
     has_stream: bool,
-    /// The server has sent headers or data since the last ping.
+    /// Whether the server has sent headers or data since the last ping.
     forgiven: bool,
 }
 
 impl Pings {
-    /// Takes a frame of the client. True if it is one ping too many.
+    /// Records a frame from the client. Returns `true` if it is a ping that exceeds the limit.
     fn received(&mut self, head: &[u8]) -> bool {
         let (kind, flags) = (head[3], head[4]);
         self.has_stream |= kind == HEADERS;
         if kind != PING || flags & ACK != 0 {
             return false;
         }
+
         let now = Instant::now();
         let last = self.last.replace(now);
         if std::mem::take(&mut self.forgiven) {
             self.strikes = 0;
             return false;
         }
+
         let min_time = if self.has_stream { self.min_time } else { MIN_TIME_WITHOUT_STREAM };
         if last.is_some_and(|last| last + min_time > now) {
             self.strikes += 1;
@@ -69,8 +71,8 @@ impl Pings {
     }
 }
 
-/// The transport of a Go server: gives the byte stream for its HTTP/2, and carries what is on it from and to the client. From
-/// when `hangs` is notified it does nothing more, and keeps the connection.
+/// Wraps a client connection in grpc-go's ping enforcement, and returns the byte stream for the server's
+/// HTTP/2 layer. Once `hangs` is notified, it stops forwarding but keeps the connection open.
 pub(crate) fn enforce(client: impl Io, min_time: Duration, hangs: Arc<Notify>) -> DuplexStream {
     let (far, near) = duplex(64 << 10);
     spawn(async move {
@@ -78,7 +80,7 @@ pub(crate) fn enforce(client: impl Io, min_time: Duration, hangs: Arc<Notify>) -
         tokio::select! {
             biased;
             () = hangs.notified() => std::future::pending().await,
-            // However it ends, both streams are closed.
+            // Both streams are closed when forwarding ends, whatever the outcome.
             _ = carry(&mut both.0, &mut both.1, min_time) => {}
         }
     });
@@ -91,6 +93,7 @@ async fn carry(client: &mut impl Io, server: &mut DuplexStream, min_time: Durati
     let pings = Pings { min_time, last: None, strikes: 0, has_stream: false, forgiven: false };
     let pings = Mutex::new(pings);
     let (one_too_many, mut too_many) = mpsc::channel(1);
+
     let requests = async {
         let mut preface = [0; PREFACE];
         from_client.read_exact(&mut preface).await?;
@@ -98,7 +101,7 @@ async fn carry(client: &mut impl Io, server: &mut DuplexStream, min_time: Durati
         while let Some(frame) = next_frame(&mut from_client).await? {
             if pings.lock().unwrap().received(&frame) {
                 let _ = one_too_many.send(frame).await;
-                // It goes on reading, and nobody looks at it.
+                // Keep reading, but discard everything.
                 copy(&mut from_client, &mut sink()).await?;
                 return Ok(());
             }
@@ -106,6 +109,7 @@ async fn carry(client: &mut impl Io, server: &mut DuplexStream, min_time: Durati
         }
         to_server.shutdown().await
     };
+
     let replies = async {
         loop {
             let frame = tokio::select! {
@@ -124,17 +128,19 @@ async fn carry(client: &mut impl Io, server: &mut DuplexStream, min_time: Durati
             pings.lock().unwrap().sent(&frame);
         }
     };
+
     let (requests, replies) = tokio::join!(requests, replies);
     requests.and(replies)
 }
 
-/// The next frame of HTTP/2, with its head; `None` at the end.
+/// Reads the next HTTP/2 frame, including its header. Returns `None` at the end of the stream.
 async fn next_frame(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Vec<u8>>> {
     let mut frame = vec![0; HEAD];
     match io.read_exact(&mut frame).await {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         read => read?,
     };
+
     let len = usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2]);
     frame.resize(HEAD + len, 0);
     io.read_exact(&mut frame[HEAD..]).await?;

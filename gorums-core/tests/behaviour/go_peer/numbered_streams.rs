@@ -1,4 +1,4 @@
-//! Newer Go clients number their streams, list those that drain, and wait for `gorums-accepted`.
+//! Newer Go clients number their streams, list the ones that are draining, and wait for `gorums-accepted`.
 
 use gorums_core::wire::Envelope;
 use prost::Message;
@@ -17,15 +17,18 @@ async fn a_new_stream_runs_behind_one_that_drains() {
     let cluster = Cluster::start(1).await;
     let mut old = GoClient::open(cluster.addresses[0], &[("gorums-stream", "token.1")]).await;
     assert_eq!(old.headers().await["gorums-accepted"], "1");
+
     let mut new =
         GoClient::open(cluster.addresses[0], &[("gorums-stream", "token.2"), ("gorums-draining", "1")]).await;
     new.send(&request(3)).await;
     new.headers().await;
+
     for id in [1, 2] {
         old.send(&request(id)).await;
         old.receive().await;
     }
     old.close().await;
+
     new.receive().await;
     assert_eq!(cluster.seen(0), [1, 2, 3]);
 }

@@ -1,4 +1,4 @@
-//! Our client towards Go servers.
+//! Tests our client against Go servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::vectors::{
     ReadResponse, Vector, WriteRequest, WriteResponse, conversation, found, read, to_hex, write,
 };
 
-/// A message of ours without the one addition to the format, the deadline.
+/// Strips the deadline, which is our only addition to the format, from one of our messages.
 fn without_deadline(message: &[u8]) -> Vec<u8> {
     const KEY: &[u8] = b"\x0a\x0cgrpc-timeout";
     let is_deadline = |(number, field): &(u8, Vec<u8>)| *number == 4 && field[2..].starts_with(KEY);
@@ -31,7 +31,7 @@ fn without_deadline(message: &[u8]) -> Vec<u8> {
     fields.into_iter().flat_map(|(_, field)| field).collect()
 }
 
-/// Checks that the next message is the recorded one, but for its id, and gives the id.
+/// Asserts that the next message matches the recording apart from its id, and returns that id.
 async fn expect(peer: &mut GoStream, recorded: &Vector) -> u64 {
     let message = peer.next().await.unwrap();
     let id = Envelope::from_message(message.clone()).unwrap().message_seq_no;
@@ -40,7 +40,7 @@ async fn expect(peer: &mut GoStream, recorded: &Vector) -> u64 {
     id
 }
 
-/// The recorded conversation of node 1 with its client.
+/// The recorded conversation between node 1 and its client.
 struct Script {
     requests: std::vec::IntoIter<Vector>,
     replies: Vec<Vector>,
@@ -52,7 +52,7 @@ impl Script {
         Self { requests, replies: conversation(&RECORDED_CALLS, "node1", false) }
     }
 
-    /// Expects the next recorded request and replies as was recorded.
+    /// Expects the next recorded request, and sends the recorded replies.
     async fn next(&mut self, peer: &mut GoStream) {
         let request = self.requests.next().unwrap();
         let id = expect(peer, &request).await;
@@ -111,7 +111,7 @@ async fn our_calls_are_the_recorded_bytes_and_understand_the_recorded_replies() 
     script.next(peer).await;
     eventually("the error is dropped", || node.stats().late_replies == 1).await;
 
-    // A payload that does not parse cannot be sent by this client; the reply to it can be understood.
+    // Our client cannot send an unparsable payload, but it should still understand the recorded reply to one.
     let unparsable = script.requests.next().unwrap();
     let call = rpc("k");
     let id = peer.receive().await.message_seq_no;
@@ -140,11 +140,13 @@ async fn our_request_for_a_stream_is_that_of_a_go_client() {
     metadata.insert("message", "hello".parse().unwrap());
     let configuration = server.builder().metadata(metadata).connect_lazy().unwrap();
     configuration.node(1).unwrap().unicast(&WRITE_UNICAST, write("x")).send().unwrap();
+
     let head = server.accept().await.head;
     assert_eq!(head.method, "POST");
     assert_eq!(head.uri.scheme_str(), Some("http"));
     assert_eq!(head.uri.path_and_query().unwrap(), "/stream.Gorums/NodeStream");
     assert_eq!(head.uri.authority().unwrap().as_str(), server.address());
+
     let mut names: Vec<_> = head.headers.keys().map(http::HeaderName::as_str).collect();
     names.sort_unstable();
     assert_eq!(
@@ -161,14 +163,17 @@ async fn one_way_calls_arrive_before_any_response_headers() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let recorded = conversation(&[4], "node1", true).remove(0);
+
     let first = configuration.node(1).unwrap().unicast(&WRITE_UNICAST, write("uni"));
     first.send().unwrap();
     let mut peer = server.accept().await;
     expect(&mut peer, &recorded).await;
+
     for _ in 0..100 {
         within("handed over", configuration.multicast(&WRITE_UNICAST, write("uni")).all()).await.unwrap();
         expect(&mut peer, &recorded).await;
     }
+
     assert!(!peer.has_answered());
     configuration.close().await;
 }
@@ -180,6 +185,7 @@ async fn a_quorum_call_has_one_id_and_a_late_reply_is_dropped() {
         Configuration::builder().nodes(servers.iter().map(GoServer::address)).connect_lazy().unwrap();
     let calls = [1, 2].map(|node| conversation(&[6, 7], &format!("node{node}"), true));
     let replies = [1, 2].map(|node| conversation(&[6, 7], &format!("node{node}"), false));
+
     let call = configuration.quorum_call(&READ_QC, read("k")).send();
     let mut peers = [servers[0].accept().await, servers[1].accept().await];
     let mut ids = [0; 2];
@@ -201,12 +207,13 @@ async fn a_quorum_call_has_one_id_and_a_late_reply_is_dropped() {
     let late = || configuration.iter().map(|node| node.stats().late_replies).collect::<Vec<_>>();
     eventually("the late reply is dropped", || late() == [1, 0]).await;
 
-    // A call that is given up tells a Go node nothing: the next message is the next call.
+    // Abandoning a call sends nothing to a Go node, so the next message it receives is the next call.
     let given_up = configuration.quorum_call(&READ_QC, read("given up")).send();
     for peer in &mut peers {
         assert_eq!(peer.receive().await.method_name(), READ_QC.name());
     }
     drop(given_up);
+
     let call = configuration.quorum_call(&READ_QC, read("k")).send();
     for node in [0, 1] {
         let id = expect(&mut peers[node], &calls[node][0]).await;
@@ -223,13 +230,15 @@ async fn replies_that_nobody_asked_for_are_dropped() {
     let call = node.rpc(&READ_RPC, read("k")).send();
     let mut peer = server.accept().await;
     let id = peer.receive().await.message_seq_no;
+
     let reply = conversation(&[2], "node1", false).remove(1);
     for other in [0, id + 1, u64::MAX >> 1] {
         peer.send(&with_id(&reply.bytes, other)).await;
     }
     peer.send(&with_id(&reply.bytes, id)).await;
     assert_eq!(call.await.unwrap(), found("val-A"));
-    // A second reply to the same call.
+
+    // A duplicate reply is dropped too.
     peer.send(&with_id(&reply.bytes, id)).await;
     eventually("dropped", || node.stats().late_replies == 4).await;
 }
@@ -240,12 +249,14 @@ async fn a_long_request_is_cut_into_frames() {
     let configuration = server.configuration();
     let recorded = conversation(&[23], "node1/3", true).remove(0);
     let node = configuration.node(1).unwrap();
+
     node.unicast(&WRITE_UNICAST, write(&"x".repeat(40_000))).send().unwrap();
     let mut peer = server.accept().await;
     expect(&mut peer, &recorded).await;
     assert!(peer.frames.iter().all(|&len| len <= FRAME), "{:?}", peer.frames);
     assert_eq!(peer.frames.len(), 3, "{:?}", peer.frames);
-    // Longer than the windows by far.
+
+    // This request is much larger than the flow-control windows.
     let value = "y".repeat(3 << 20);
     let handed_over = node.unicast(&WRITE_UNICAST, write(&value));
     let (received, handed_over) = tokio::join!(peer.receive(), handed_over);
@@ -263,7 +274,8 @@ async fn long_replies_come_in_frames() {
     let mut next = call();
     let mut peer = server.accept().await;
     let response = found(&"z".repeat(3 << 20));
-    // More than our window, unless it is given back.
+
+    // Together, the replies exceed our window, so the client has to replenish it.
     for _ in 0..3 {
         let id = peer.receive().await.message_seq_no;
         let (method, payload) = (READ_RPC.name().into(), response.encode_to_vec().into());
@@ -281,12 +293,14 @@ async fn streaming_replies_of_a_go_node_have_no_end() {
     let configuration = Configuration::builder().nodes(["go:1"]).connector(network).connect_lazy().unwrap();
     let call = configuration.streaming_call(&READ_CORRECTABLE, read("k")).timeout(Duration::from_millis(300));
     let replies = call.send();
+
     let connection = within("a connection", listener.next()).await.unwrap().unwrap();
     let mut peer = GoStream::accept(connection.into_io(), MIN_TIME, Arc::default()).await;
     let id = expect(&mut peer, &conversation(&[8], "node1", true)[0]).await;
     for update in conversation(&[8], "node1", false) {
         peer.send(&with_id(&update.bytes, id)).await;
     }
+
     let replies: Vec<_> = within("the deadline", replies.collect::<Vec<_>>()).await;
     let values: Vec<_> = replies.iter().filter_map(|reply| reply.result.as_ref().ok()).collect();
     assert_eq!(values.iter().map(|reply| reply.value.as_str()).collect::<Vec<_>>(), ["update 1", "update 2"]);
@@ -303,11 +317,13 @@ async fn a_call_back_is_refused_by_a_plain_client() {
     let call = node.rpc(&READ_RPC, read("k")).send();
     let mut peer = server.accept().await;
     let id = peer.receive().await.message_seq_no;
+
     let back = conversation(&[18], "node1/2", false).remove(0);
     peer.send(&back.bytes).await;
     let refusal = peer.receive().await;
     assert_eq!((refusal.message_seq_no, refusal.method_name()), (back.seq, "proto.Storage.ReadQC"));
     assert_eq!(refusal.status.unwrap().to_status().code(), Code::Unimplemented);
+
     peer.send(&with_id(&conversation(&[2], "node1", false)[1].bytes, id)).await;
     assert_eq!(call.await.unwrap(), found("val-A"));
 }
@@ -320,9 +336,11 @@ async fn a_server_that_stops_is_dialled_again() {
     let call = node.rpc(&READ_RPC, read("k")).send();
     let mut peer = server.accept().await;
     peer.receive().await;
+
     peer.stop();
     let error = within("lost", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+
     let call = node.rpc(&READ_RPC, read("k")).wait_for_ready(true).send();
     let mut peer = server.accept().await;
     let id = expect(&mut peer, &conversation(&[2], "node1", true)[1]).await;
@@ -339,12 +357,14 @@ async fn closing_ends_the_stream_and_the_connection() {
         let call = configuration.node(1).unwrap().rpc(&READ_RPC, read("k")).send();
         let mut peer = server.accept().await;
         let id = peer.receive().await.message_seq_no;
+
         if answers {
             peer.send(&with_id(&conversation(&[2], "node1", false)[1].bytes, id)).await;
             assert!(call.await.is_ok());
         } else {
             drop(call);
         }
+
         let ((), ()) = tokio::join!(within("closed", configuration.close()), peer.closed());
     }
 }
@@ -358,10 +378,12 @@ async fn a_server_that_talks_nonsense_loses_its_stream() {
         let call = node.rpc(&READ_RPC, read("k")).send();
         let mut peer = server.accept().await;
         let id = peer.receive().await.message_seq_no;
+
         peer.send_bytes(bytes).await;
         let error = within(what, call).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{what}: {error}");
         assert_eq!(peer.next().await, None, "{what}");
+
         let call = node.rpc(&READ_RPC, read("k")).wait_for_ready(true).send();
         let mut peer = server.accept().await;
         let again = peer.receive().await.message_seq_no;

@@ -1,4 +1,4 @@
-//! Go servers end the connections of clients that ping too often. With the clock paused.
+//! Go servers disconnect clients that ping too often. These tests use a paused clock.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::go_peer::storage::READ_RPC;
 use crate::go_peer::with_id;
 use crate::vectors::{conversation, found, read};
 
-/// A Go server on a network in memory, and a client of ours with its defaults.
+/// An in-memory Go server, and our client with its default settings.
 struct Scene {
     dialled: mpsc::UnboundedReceiver<DuplexStream>,
     min_time: Duration,
@@ -35,6 +35,7 @@ impl Scene {
             let connected = dialled.map(|()| Box::new(client) as BoxedIo);
             Box::pin(std::future::ready(connected)) as futures_util::future::BoxFuture<'static, _>
         };
+
         let configuration =
             Configuration::builder().nodes(["go:1"]).connector(connect).connect_lazy().unwrap();
         let node = configuration.node(1).unwrap().clone();
@@ -46,7 +47,7 @@ impl Scene {
         GoStream::accept(io, self.min_time, self.hangs.clone()).await
     }
 
-    /// Makes a call that is answered after a while.
+    /// Makes a call that the server answers after the given delay.
     async fn call(&self, peer: &mut GoStream, after: Duration) {
         let call = self.node.rpc(&READ_RPC, read("k")).timeout(after + SECOND).send();
         answer(peer, after).await;
@@ -60,7 +61,7 @@ async fn answer(peer: &mut GoStream, after: Duration) {
     peer.send(&with_id(&conversation(&[2], "node1", false)[1].bytes, id)).await;
 }
 
-/// Opens the stream with a first call.
+/// Creates a fixture, and opens its stream by making one call.
 async fn connected(min_time: Duration) -> (Scene, GoStream) {
     let mut scene = Scene::new(min_time);
     let call = scene.node.rpc(&READ_RPC, read("k")).send();
@@ -73,6 +74,7 @@ async fn connected(min_time: Duration) -> (Scene, GoStream) {
 #[tokio::test(start_paused = true)]
 async fn neither_silence_nor_long_calls_nor_many_calls_cost_the_connection() {
     let (scene, mut peer) = connected(MIN_TIME).await;
+
     sleep(HOUR).await;
     for _ in 0..6 {
         scene.call(&mut peer, 10 * MINUTE).await;
@@ -83,30 +85,36 @@ async fn neither_silence_nor_long_calls_nor_many_calls_cost_the_connection() {
             sleep(pause / 2).await;
         }
     }
+
     assert_eq!(scene.node.stats().connections, 1);
 }
 
-/// A server that tolerates fewer pings than others says so when it ends the connection, and has to say it a few times at most.
+/// A stricter server closes the connection with `too_many_pings`. The client then pings less often, so this
+/// happens only a few times.
 #[tokio::test(start_paused = true)]
 async fn a_stricter_server_is_pinged_less_often_after_it_has_complained() {
     let (mut scene, first) = connected(2 * HOUR).await;
     let lost = scene.node.rpc(&READ_RPC, read("k")).timeout(HOUR).send();
+
     let mut streams = vec![first];
     let ends = Instant::now() + 24 * HOUR;
     while let Ok(peer) = timeout_at(ends, scene.accept()).await {
         streams.push(peer);
     }
+
     let error = lost.await.unwrap_err();
     assert!(format!("{error:#}").contains("too_many_pings"), "{error}");
     assert!(scene.node.is_connected() && (2..10).contains(&streams.len()), "{} connections", streams.len());
 }
 
-/// G7, as far as a Go server lets it be: a call that gets no answer is a reason to ask whether the server is alive.
+/// G7, within a Go server's ping limits: an unanswered call triggers a ping to check whether the server is
+/// alive.
 #[tokio::test(start_paused = true)]
 async fn a_server_that_hangs_is_noticed_by_the_next_call() {
     let (scene, _peer) = connected(MIN_TIME).await;
     sleep(HOUR).await;
     scene.hangs.notify_one();
+
     let start = Instant::now();
     let call = scene.node.rpc(&READ_RPC, read("k")).timeout(MINUTE).send();
     let error = call.await.unwrap_err();
@@ -114,13 +122,14 @@ async fn a_server_that_hangs_is_noticed_by_the_next_call() {
     assert!(start.elapsed() <= 13 * SECOND, "{:?}", start.elapsed());
 }
 
-/// G7: a server that was heard of lately is pinged as often as one of ours.
+/// G7: a Go server that has recently sent data is pinged as often as one of our own servers.
 #[tokio::test(start_paused = true)]
 async fn a_server_that_hangs_after_a_reply_is_noticed_at_once() {
     let (scene, mut peer) = connected(MIN_TIME).await;
     sleep(HOUR).await;
     scene.call(&mut peer, SECOND).await;
     scene.hangs.notify_one();
+
     let start = Instant::now();
     let mut states = scene.node.states().filter(|state| std::future::ready(*state == NodeState::Unreachable));
     states.next().await.unwrap();

@@ -1,4 +1,4 @@
-//! Servers that answer the request for a stream with a status, before or after they have handled requests.
+//! Servers that respond to a new stream with a status, either before or after handling requests.
 
 use std::time::Duration;
 
@@ -24,8 +24,9 @@ fn answer(http: u16, code: Option<Code>, headers: &[(&str, &str)]) -> Response<(
     response.body(()).unwrap()
 }
 
-/// G5: a Go server sends no headers before its first message, so that a status in place of them may come when a handler has
-/// had the request already: from its stream, which has failed, or from a proxy that did not want to wait any longer.
+/// G5: a Go server sends no headers until its first message, so a status may arrive in their place after a
+/// handler has already received the request. The status can come from a failed stream, or from a proxy that
+/// timed out.
 #[tokio::test]
 async fn a_status_behind_a_request_leaves_open_whether_it_was_handled() {
     for response in [
@@ -39,14 +40,17 @@ async fn a_status_behind_a_request_leaves_open_whether_it_was_handled() {
         let server = GoServer::bind().await;
         let configuration = server.configuration();
         let node = configuration.node(1).unwrap();
+
         let call = node.rpc(&WRITE_RPC, write("v")).wait_for_ready(true).retry(Retry::up_to(3)).send();
         let mut peer = server.accept().await;
         peer.receive().await;
         let _rest = peer.end_with(response);
+
         let error = within(&what, call).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{what}: {error}");
         assert!(error.is_ambiguous(), "{what}: {error}");
-        // What comes next is what was asked next.
+
+        // The write is not retried, so the next request to arrive is the read.
         let next = node.rpc(&READ_RPC, read("k")).wait_for_ready(true).send();
         let mut peer = server.accept().await;
         let id = peer.receive().await;
@@ -56,7 +60,8 @@ async fn a_status_behind_a_request_leaves_open_whether_it_was_handled() {
     }
 }
 
-/// What is certain to come before any handler makes no call ambiguous, so that it can be retried whatever it does.
+/// A response that can only occur before any handler runs is not ambiguous, so even a non-idempotent call can
+/// be retried.
 #[tokio::test]
 async fn a_refusal_of_the_stream_is_no_answer_to_a_request() {
     for response in [
@@ -70,17 +75,19 @@ async fn a_refusal_of_the_stream_is_no_answer_to_a_request() {
         let server = GoServer::bind().await;
         let configuration = server.configuration();
         let node = configuration.node(1).unwrap();
+
         let call = node.rpc(&WRITE_RPC, write("v")).send();
         let mut peer = server.accept().await;
         peer.receive().await;
         let _rest = peer.end_with(response);
+
         let error = within(&what, call).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{what}: {error}");
         assert!(!error.is_ambiguous(), "{what}: {error}");
     }
 }
 
-/// Idempotent requests go out again, in their old order, and before what was asked later.
+/// Idempotent requests are resent in their original order, ahead of later requests.
 #[tokio::test]
 async fn what_may_be_repeated_is_sent_again_in_order() {
     let server = GoServer::bind().await;
@@ -90,10 +97,12 @@ async fn what_may_be_repeated_is_sent_again_in_order() {
         let safe = node.rpc(&crate::common::SAFE, crate::common::number(number)).wait_for_ready(true);
         safe.timeout(Duration::from_secs(20)).send()
     };
+
     let mut calls = vec![call(1), call(2)];
     let mut peer = server.accept().await;
     let sent = [peer.receive().await, peer.receive().await];
     let _rest = peer.end_with(answer(200, Some(Code::Unavailable), &[]));
+
     calls.push(call(3));
     let mut peer = server.accept().await;
     let again = [peer.receive().await, peer.receive().await, peer.receive().await];
@@ -101,6 +110,7 @@ async fn what_may_be_repeated_is_sent_again_in_order() {
         assert!(again.timeout().unwrap() < sent.timeout().unwrap());
         assert_eq!(*again, gorums_core::wire::Envelope { entry: again.entry.clone(), ..sent });
     }
+
     for request in &again {
         let (id, payload) = (request.message_seq_no, request.payload.clone());
         let reply = gorums_core::wire::Envelope {
@@ -116,7 +126,8 @@ async fn what_may_be_repeated_is_sent_again_in_order() {
     }
 }
 
-/// A server of ours gets no request before it has accepted the stream, although it has answered the ping long before.
+/// Our server is sent no requests until it has accepted the stream, even if it answered the ping much
+/// earlier.
 #[tokio::test]
 async fn our_server_refuses_before_it_reads() {
     let hook = |_| async {
@@ -130,11 +141,13 @@ async fn our_server_refuses_before_it_reads() {
     let configuration =
         gorums_core::Configuration::builder().nodes([address.to_string()]).connect_lazy().unwrap();
     let node = configuration.node(1).unwrap();
+
     let call = node.rpc(&ECHO, text("x")).send();
     let error = within("refused", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
     assert!(!error.is_ambiguous() && format!("{error:#}").contains("not you"), "{error}");
     assert_eq!(node.stats().queue.sent, 0);
+
     handle.shutdown().await;
     serving.await.unwrap().unwrap();
 }

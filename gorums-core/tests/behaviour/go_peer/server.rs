@@ -1,8 +1,7 @@
-//! A node that is called, as a Go server behaves on the wire.
+//! A server that behaves like a Go server on the wire.
 //!
-//! Its settings are those of grpc-go: frames of 16 KiB, windows of 64 KiB. It sends its response headers only
-//! together with its first message, and each message as a DATA frame of its own. Clients that ping too often lose their
-//! connection.
+//! It uses grpc-go's settings: 16 KiB frames and 64 KiB windows. It delays its response headers until its
+//! first message, sends each message in a separate DATA frame, and disconnects clients that ping too often.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -36,7 +35,7 @@ impl GoServer {
         self.listener.local_addr().unwrap().to_string()
     }
 
-    /// A configuration of this node only.
+    /// Creates a configuration that contains only this server.
     pub(crate) fn configuration(&self) -> Configuration {
         self.builder().connect_lazy().unwrap()
     }
@@ -61,20 +60,20 @@ enum Answer {
     Sent(SendStream<Bytes>),
 }
 
-/// The stream of one client.
+/// The server's end of one client's stream.
 pub(crate) struct GoStream {
     pub(crate) head: http::request::Parts,
     body: RecvStream,
     messages: Messages,
-    /// The length of each DATA frame that came.
+    /// The length of each DATA frame received so far.
     pub(crate) frames: Vec<usize>,
     answer: Answer,
     io: JoinHandle<()>,
 }
 
 impl GoStream {
-    /// Accepts a stream on a connection, whose client may ping once in `min_time`. From when `hangs` is notified the server does
-    /// nothing more.
+    /// Accepts a stream on a connection whose client may ping once per `min_time`. The server stops
+    /// responding once `hangs` is notified.
     pub(crate) async fn accept(io: impl Io, min_time: Duration, hangs: Arc<Notify>) -> Self {
         let mut connection: Connection<DuplexStream, Bytes> = h2::server::Builder::new()
             .initial_window_size(64 << 10)
@@ -82,17 +81,19 @@ impl GoStream {
             .handshake(enforce(io, min_time, hangs))
             .await
             .unwrap();
+
         let (request, respond) = connection.accept().await.unwrap().unwrap();
         let (head, body) = request.into_parts();
         let io = spawn(async move {
             let another = connection.accept().await;
             assert!(!matches!(another, Some(Ok(_))), "a second stream on the connection");
         });
+
         let (messages, frames) = (Messages::new(LIMIT), Vec::new());
         Self { head, body, messages, frames, answer: Answer::Owed(respond), io }
     }
 
-    /// The next message, undecoded; `None` when the client has ended the stream.
+    /// Returns the next message without decoding it, or `None` if the client has ended the stream.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         within("a message", async {
             loop {
@@ -108,22 +109,22 @@ impl GoStream {
         .await
     }
 
-    /// The next message, decoded.
+    /// Receives and decodes the next message.
     pub(crate) async fn receive(&mut self) -> Envelope {
         Envelope::from_message(self.next().await.unwrap()).unwrap()
     }
 
-    /// Whether the response headers have been sent.
+    /// Returns whether the response headers have been sent.
     pub(crate) fn has_answered(&self) -> bool {
         matches!(self.answer, Answer::Sent(_))
     }
 
-    /// Sends a message; before the first one, the response headers.
+    /// Sends a message, preceded by the response headers if it is the first.
     pub(crate) async fn send(&mut self, message: &[u8]) {
         self.send_bytes(framed(message)).await;
     }
 
-    /// Sends bytes that need not be messages.
+    /// Sends raw bytes, which do not have to form a valid message.
     pub(crate) async fn send_bytes(&mut self, bytes: Vec<u8>) {
         if let Answer::Owed(respond) = &mut self.answer {
             let mut response = Response::new(());
@@ -131,24 +132,24 @@ impl GoStream {
             response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
             self.answer = Answer::Sent(respond.send_response(response, false).unwrap());
         }
+
         let Answer::Sent(sink) = &mut self.answer else { unreachable!() };
         write(sink, bytes.into()).await;
     }
 
-    /// Answers with a response that is the end of the stream, in place of the headers. The requests that were not read are
-    /// not looked at.
+    /// Ends the stream by sending `response` instead of the usual headers. Any unread requests are ignored.
     pub(crate) fn end_with(mut self, response: Response<()>) -> Rest {
         let Answer::Owed(respond) = &mut self.answer else { panic!("the headers were sent") };
         respond.send_response(response, true).unwrap();
         Rest { _body: self.body, io: self.io }
     }
 
-    /// Closes the connection as `Server.Stop`: at once, without GOAWAY or trailers.
+    /// Closes the connection like Go's `Server.Stop`: immediately, without GOAWAY or trailers.
     pub(crate) fn stop(self) {
         self.io.abort();
     }
 
-    /// What is left after the client has closed: the connection ends.
+    /// Waits for the client to close the stream, and then for the connection to end.
     pub(crate) async fn closed(mut self) {
         assert_eq!(self.next().await, None);
         if let Answer::Sent(sink) = &mut self.answer {
@@ -156,12 +157,13 @@ impl GoStream {
             trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
             let _ = sink.send_trailers(trailers);
         }
+
         drop((self.body, self.answer));
         within("the connection ends", self.io).await.unwrap();
     }
 }
 
-/// The connection of a stream that the server has ended.
+/// Keeps a connection open after the server has ended its stream.
 pub(crate) struct Rest {
     _body: RecvStream,
     io: JoinHandle<()>,
@@ -173,7 +175,7 @@ impl Drop for Rest {
     }
 }
 
-/// Writes as grpc-go does: in frames of 16 KiB at most, as the windows allow.
+/// Writes data the way grpc-go does: in frames of at most 16 KiB, as flow control allows.
 pub(crate) async fn write(sink: &mut SendStream<Bytes>, mut data: Bytes) {
     while !data.is_empty() {
         let wanted = data.len().min(FRAME);

@@ -1,4 +1,4 @@
-//! The storage service as the recorded servers had it.
+//! The storage service that the Go servers in the recording ran.
 
 use std::sync::{Arc, Mutex};
 
@@ -25,7 +25,7 @@ pub(crate) const NO_SUCH_METHOD: Method<ReadRequest, ReadResponse> =
 pub(crate) const NO_SUCH_NOTE: Method<ReadRequest, ()> =
     Method::prost("proto.Storage.NoSuchMethod", CallType::Unicast);
 
-/// What its handlers have seen, and what they wait for.
+/// A storage service that records what its handlers receive.
 #[derive(Clone, Default)]
 pub(crate) struct Storage {
     pub(crate) started: Arc<Mutex<Vec<String>>>,
@@ -36,7 +36,8 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// A storage whose reads of the key `gate` wait until it is opened.
+    /// Creates a storage service that blocks each read of the `gate` key until the returned semaphore has a
+    /// permit.
     pub(crate) fn with_gate() -> (Self, Arc<Semaphore>) {
         let gate = Arc::new(Semaphore::new(0));
         (Self { gate: Some(gate.clone()), ..Self::default() }, gate)
@@ -46,6 +47,7 @@ impl Storage {
         let trace = ctx.metadata().get_all("x-trace").iter().filter_map(|value| value.to_str().ok());
         self.metadata.lock().unwrap().extend(trace.map(str::to_owned));
         self.started.lock().unwrap().push(request.key.clone());
+
         match request.key.as_str() {
             "missing" => Ok(ReadResponse::default()),
             "notfound" => Err(Status::not_found("no such key")),

@@ -1,4 +1,4 @@
-//! An error type of the user is an ordinary status detail to Go, in both directions.
+//! Go sees a user-defined error type as an ordinary status detail, in both directions.
 
 use gorums_core::wire::Envelope;
 use gorums_core::{Code, Next, Prost, Server, ServerCall, ServiceError};
@@ -52,7 +52,7 @@ struct GoStatus {
     details: Vec<Any>,
 }
 
-/// The reply of a Go handler that has added a `NotLeader` to its status with `WithDetails`.
+/// Returns the reply that a Go handler sends after adding a `NotLeader` to its status with `WithDetails`.
 fn refusal(id: u64) -> GoReply {
     let detail = Any { type_url: "type.googleapis.com/proto.NotLeader".into(), value: vec![8, 3] };
     let status = GoStatus { code: 9, message: "the leader is 3".into(), details: vec![detail] };
@@ -65,6 +65,7 @@ async fn a_go_client_finds_our_error_in_the_details() {
     let server = Server::builder().add_service(Storage::default()).interceptor(refuse);
     let (address, _) = spawn_tcp(server).await;
     let mut peer = GoClient::open(address, &[]).await;
+
     peer.send(
         &Envelope { message_seq_no: 1, method: READ_RPC.name().into(), ..Envelope::default() }
             .encode_to_vec(),
@@ -83,6 +84,7 @@ async fn our_client_reads_the_detail_of_a_go_server() {
         peer.send(&refusal(id).encode_to_vec()).await;
         peer
     };
+
     let (result, _peer) = tokio::join!(configuration.node(1).unwrap().rpc(&READ_RPC, read("k")), answer);
     let error = result.unwrap_err();
     assert_eq!((error.service_error(), error.is_ambiguous()), (Some(NotLeader { leader: 3 }), false));

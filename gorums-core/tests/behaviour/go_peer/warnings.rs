@@ -1,4 +1,4 @@
-//! What our server logs about Go callers, which do not learn of these problems themselves.
+//! Warnings that our server logs about problems that Go callers cannot see for themselves.
 
 use gorums_core::wire::{Entry, Envelope};
 use gorums_core::{CallType, Method, Server};
@@ -31,6 +31,7 @@ async fn count(peer: &mut GoClient, entries: &[(&'static str, &'static str)]) ->
 async fn the_log_of_refusals_says_why_a_stream_cannot_be_read() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
+
     let [(_, compressed), _, _, (_, malformed), _] = bad_bytes();
     for (headers, bytes, reason) in [
         (&[("grpc-encoding", "gzip")][..], &compressed, "\"gzip\", which the node stream does not support"),
@@ -40,6 +41,7 @@ async fn the_log_of_refusals_says_why_a_stream_cannot_be_read() {
         let mut peer = GoClient::open(address, headers).await;
         peer.send_bytes(bytes.clone()).await;
         peer.trailers().await;
+
         let lines = log.take_lines("refused a connection");
         assert!(lines.len() == 1 && lines[0].contains(reason) && lines[0].contains("127.0.0.1"), "{lines:?}");
     }
@@ -50,8 +52,10 @@ async fn metadata_that_is_left_out_is_logged_without_its_value() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
     let mut peer = GoClient::open(address, &[]).await;
+
     assert_eq!(count(&mut peer, &[("tenant", "a"), ("proof", "b")]).await, 2);
     assert_eq!(log.take_lines(""), [""; 0]);
+
     for (key, value, shown) in [
         ("example.org/tenant", "secret", "example.org/tenant"),
         ("proof", "secret\nlines", "proof"),
@@ -68,11 +72,13 @@ async fn metadata_that_is_left_out_is_logged_without_its_value() {
 async fn warnings_about_metadata_are_limited_across_connections() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
+
     for _ in 0..10 {
         let mut peer = GoClient::open(address, &[]).await;
         for _ in 0..10 {
             assert_eq!(count(&mut peer, &[("a/b", "c")]).await, 0);
         }
     }
+
     assert_eq!(log.take_lines("left out metadata").len(), 20);
 }
